@@ -1,9 +1,10 @@
-"""Control groups: how the kernel holds all processes of a job together to its memory and cores.
+"""Enforces a job's memory and CPU limits across all of its processes, using cgroups.
 
-The deployment says which group is Warrener's (`WARRENER_CGROUP`), or systemd does: a unit with `Delegate=yes` and
-`DelegateSubgroup=` has its programs in a subgroup, and leaves the group above to them. No other group is touched,
-because each has one owner (https://systemd.io/CGROUP_DELEGATION). A job gets a group of its own below it. Version 1 of
-the kernel's groups has a tree for each controller, version 2 one for all.
+Each job gets its own cgroup below a parent that belongs to Warrener. The parent is either set by `WARRENER_CGROUP` or
+delegated by systemd: a unit with `Delegate=yes` and `DelegateSubgroup=` runs in a subgroup and may manage the group
+above it. No other cgroup is used, because each cgroup must have a single owner (https://systemd.io/CGROUP_DELEGATION).
+
+Both cgroup v1, with one hierarchy per controller, and cgroup v2, with a unified hierarchy, are supported.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from warrener.targets.base import JobResources
 _PERIOD_US: Final = 100_000
 _CONTROLLERS: Final = ("memory", "cpu")
 _OPTIONAL_FILES: Final = ("memory.swap.max", "memory.memsw.limit_in_bytes")
-"""A host without disk space for swapped memory has no such file."""
+"""These files do not exist on a host without swap."""
 _OCTAL = re.compile(r"\\([0-7]{3})")
 _ENTER_SCRIPT = 'echo 0 > "$1/cgroup.procs"'
 
@@ -33,13 +34,13 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class CgroupManager:
-    """The groups below which jobs get their own: a folder for each controller that we may use."""
+    """Creates and removes the cgroups of jobs. `directories` maps each usable controller to the parent cgroup."""
 
     directories: Mapping[str, Path]
     version: int
 
     def create(self, name: str, resources: JobResources) -> tuple[Path, ...]:
-        """Make the groups of a job with their limits, and return their folders; on OSError none is left."""
+        """Create a job's cgroups with its limits, and return their directories. On `OSError`, none is left behind."""
         directories = {controller: parent / name for controller, parent in self.directories.items()}
         try:
             for controller, directory in directories.items():
@@ -52,16 +53,19 @@ class CgroupManager:
         return tuple(dict.fromkeys(directories.values()))
 
     def remove(self, name: str) -> None:
-        """Remove the groups of a job that has ended, if they are there."""
+        """Remove the cgroups of a finished job, if they exist."""
         for parent in self.directories.values():
             with contextlib.suppress(OSError):
                 (parent / name).rmdir()
 
 
 def find_cgroups(name: str) -> CgroupManager | None:
-    """Find the groups of this name, or without one those that systemd leaves to us; None if there are none.
+    """Return a manager for the named cgroup, or for the one that systemd delegated if `name` is empty.
 
-    Raises OSError when the named one cannot be used, with the reason.
+    Returns `None` if no name is given and no cgroup has been delegated.
+
+    Raises:
+        OSError: If the cgroup cannot be used. The message gives the reason.
     """
     mounts = _read_cgroup_mounts()
     unified_mount = mounts.get("")
@@ -92,7 +96,7 @@ def find_cgroups(name: str) -> CgroupManager | None:
 
 
 def _read_cgroup_mounts() -> dict[str, Path]:
-    """Return where the trees of groups are, by controller; that of version 2 has an empty name."""
+    """Return the mount point of each controller's hierarchy. The key of the v2 hierarchy is the empty string."""
     found: dict[str, Path] = {}
     for line in Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines():
         before, _, after = line.partition(" - ")
@@ -107,7 +111,7 @@ def _read_cgroup_mounts() -> dict[str, Path]:
 
 
 def _ensure_cgroup(mount: Path, name: str) -> Path:
-    """Return the group of a name, and make it if it is missing; raises OSError."""
+    """Return the directory of the named cgroup, creating it if necessary. Raises `OSError` on failure."""
     if ".." in name.split("/"):
         raise OSError("the name of a control group has no '..'")
     directory = mount / name.strip("/")
@@ -116,7 +120,7 @@ def _ensure_cgroup(mount: Path, name: str) -> Path:
 
 
 def _find_delegated_cgroup(mount: Path) -> Path | None:
-    """Return the group above our own, if systemd has marked it as ours."""
+    """Return the parent of this process's cgroup, if systemd has marked it as delegated."""
     own = next(
         (line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::/")), "/"
     )
@@ -129,19 +133,20 @@ def _find_delegated_cgroup(mount: Path) -> Path | None:
 
 
 def _enable_controllers(ancestors: Sequence[Path], mount: Path) -> None:
-    """Let the groups below the last one have limits: each group on the way there must allow it."""
+    """Enable the controllers in each of the cgroups, top down. Limits work only if every ancestor enables them."""
     for directory in sorted(directory for directory in ancestors if directory.is_relative_to(mount)):
         for controller in _CONTROLLERS:
-            with contextlib.suppress(OSError):  # of others' groups it is their affair; what counts is the last one
+            # Ancestors may belong to someone else. The caller checks the result in the last cgroup.
+            with contextlib.suppress(OSError):
                 _write_setting(directory / "cgroup.subtree_control", f"+{controller}")
 
 
 def _probe_cgroups(groups: CgroupManager) -> None:
-    """Let a process enter a group, as jobs will; raises OSError."""
+    """Check that a process can enter a new cgroup, as jobs will have to. Raises `OSError` if it cannot."""
     name = f"try-{os.getpid()}"
     try:
         for directory in groups.create(name, JobResources(cpus=1, memory_bytes=64 * 1024**2)):
-            result = subprocess.run(  # noqa: S603 - a fixed script
+            result = subprocess.run(  # noqa: S603 - the script is a constant
                 ["/bin/sh", "-c", _ENTER_SCRIPT, "sh", str(directory)], capture_output=True, check=False, timeout=30
             )
             if result.returncode:
@@ -152,14 +157,14 @@ def _probe_cgroups(groups: CgroupManager) -> None:
 
 
 def _iter_limit_settings(controller: str, version: int, resources: JobResources) -> Iterator[tuple[str, str]]:
-    """Yield the files of a group that hold what was asked for, and what belongs into them."""
+    """Yield the file names and values that apply the requested limits to one controller."""
     if controller == "cpu" and resources.cpus is not None:
         quota = round(resources.cpus * _PERIOD_US)
         yield ("cpu.max", f"{quota} {_PERIOD_US}") if version > 1 else ("cpu.cfs_quota_us", str(quota))
     if controller == "memory" and resources.memory_bytes is not None:
         limit = str(resources.memory_bytes)
         yield ("memory.max", limit) if version > 1 else ("memory.limit_in_bytes", limit)
-        # Disk space for swapped memory is no memory.
+        # Disallow swap, so that a job cannot use it to exceed its memory limit.
         yield ("memory.swap.max", "0") if version > 1 else ("memory.memsw.limit_in_bytes", limit)
 
 

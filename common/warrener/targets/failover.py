@@ -1,11 +1,12 @@
-"""The place of jobs knows which worker of a name acts there: its keeper. Others of that name can change nothing.
+"""Records at the target which of several workers with the same name is active, and fences the others.
 
-    keepers/<worker>/7/       the name was taken for the seventh time
-    keepers/<worker>/alive    the last words of the keeper; runners see by them whether anybody looks after their jobs
-    keepers/<worker>/by/      the hosts of the workers that stand by
+    keepers/<worker>/7/       the fencing token: a worker with this name has become active seven times
+    keepers/<worker>/alive    the active worker's record; runners use it to detect that their worker is gone
+    keepers/<worker>/by/      the hosts of the standby workers
 
-The next number is taken by renaming the folder of the last one, which only one can do, also on NFS. All of this works
-on a full disk: a keeper has to report ends there and to remove files, so that there is room again.
+A worker takes the next token by renaming the directory of the previous one. Only one worker can succeed at this, even
+on NFS. All operations work on a full disk, because the active worker must still be able to report results and remove
+files in order to free space.
 """
 
 from __future__ import annotations
@@ -26,25 +27,26 @@ from warrener.targets.base import ActiveWorkerRecord
 
 _MAX_RECORD_BYTES = 1024 * 1024
 _MISSING_RECORD_ERRNOS = frozenset({errno.ENOENT, errno.EINVAL, errno.EFBIG, errno.ELOOP})
-"""Errors that say that the last words are missing, or that a job has put something in their place."""
+"""Errors that mean that the record is missing, or that a job has replaced it with something else."""
 _TOKEN = re.compile(r"[1-9][0-9]{0,17}")
 _STANDBY_TTL_S = 180.0
 FENCED_RETRY_S = 30.0
-"""When to try again what the keeper of the jobs may do only; by then its worker has heard that it is none."""
+"""The retry delay for an operation that was fenced. By then the worker will have noticed that it is no longer active.
+"""
 
 
 class FailoverLeaseDirectory:
-    """The folder of a worker's name, as one process with that name sees it.
+    """One process's view of the failover directory for a worker name.
 
-    `orphan_after_s`: how long a job goes on whose keeper is silent; None: to its end.
+    `orphan_after_s` is how long a job keeps running after the active worker's last heartbeat. `None` means no limit.
     """
 
     def __init__(self, directory: Path, orphan_after_s: float | None = None) -> None:
         self.directory, self.orphan_after_s = directory.absolute(), orphan_after_s
         self.token = 0
-        """The number that this process has taken."""
+        """The fencing token that this process has acquired, or 0."""
         self._thread = ThreadPoolExecutor(1, "keeper")
-        """Its own: the common ones may read large files for minutes, and a keeper must not be silent for that."""
+        """A dedicated thread. The shared ones may read large files for minutes, which must not delay heartbeats."""
         self._next_check: asyncio.Task[bool] | None = None
         self._check_lock = asyncio.Lock()
 
@@ -59,16 +61,20 @@ class FailoverLeaseDirectory:
 
     @property
     def heartbeat_file(self) -> Path:
-        """The file whose content changes as long as the keeper lives."""
+        """The file whose content keeps changing while the active worker is alive."""
         return self.directory / "alive"
 
     def raise_if_fenced(self) -> None:
-        """Raise Fenced if another process has taken the name since; raises OSError, too."""
+        """Raise `FencedError` if another process has become active since this one. May also raise `OSError`."""
         if self.token and self._read_latest_token() != self.token:
             raise FencedError("another worker of this name has taken over its jobs")
 
     def is_fenced(self) -> bool:
-        """Tell whether another process has taken the name. Where that cannot be read, nothing can be changed either."""
+        """Return whether another process has become active.
+
+        If the directory is unreadable, the result is `False`. That is safe, because nothing can be modified then
+        either.
+        """
         try:
             self.raise_if_fenced()
         except FencedError:
@@ -78,7 +84,7 @@ class FailoverLeaseDirectory:
         return False
 
     async def is_fenced_now(self) -> bool:
-        """Tell the same by a look that begins after this call. Callers that come together share one."""
+        """Like `is_fenced`, but using a check that starts after this call. Concurrent callers share one check."""
         if self._next_check is None:
             self._next_check = asyncio.create_task(self._check_fenced())
         return await asyncio.shield(self._next_check)
@@ -118,7 +124,8 @@ class FailoverLeaseDirectory:
                 token_dir.mkdir(parents=True, mode=0o700)
         except (FileExistsError, FileNotFoundError):
             return False
-        if self._read_latest_token() != token:  # a list may miss a folder that is renamed meanwhile
+        # The earlier directory listing may have missed a token that was being renamed.
+        if self._read_latest_token() != token:
             token_dir.rmdir()
             return False
         self.token = token
@@ -129,17 +136,17 @@ class FailoverLeaseDirectory:
         with open_directory(self.directory) as dir_fd:
             try:
                 write_atomically(dir_fd, "alive", payload.encode())
-            except IsADirectoryError:  # a job has put it there
+            except IsADirectoryError:  # A job has put a directory there.
                 os.rename("alive", f".{secrets.token_hex(8)}", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
                 write_atomically(dir_fd, "alive", payload.encode())
-            except OSError:  # the disk is full, say: another byte still fits
+            except OSError:  # The disk may be full, but appending one byte usually still works.
                 _append(dir_fd, b" ")
-        now_s = self.heartbeat_file.stat().st_mtime  # by the clock of the file system, as all of these
+        now_s = self.heartbeat_file.stat().st_mtime  # All these times come from the file system's clock.
         standbys = [(entry.name, entry.stat().st_mtime) for entry in (self.directory / "by").glob("[!.]*")]
         return sorted(name for name, at_s in standbys if now_s - at_s < _STANDBY_TTL_S)
 
     def _read_latest_token(self) -> int:
-        """Return the highest number."""
+        """Return the highest fencing token, or 0 if there is none."""
         with contextlib.suppress(OSError):
             self._probe_disk_time_s()
         try:
@@ -148,7 +155,7 @@ class FailoverLeaseDirectory:
             return 0
 
     def _probe_disk_time_s(self) -> float:
-        """Change the folder, so that NFS forgets what it knows of it; return when, by the clock of the file system."""
+        """Modify the directory so that NFS invalidates its cache, and return the file system's current time."""
         probe = self.directory / f".{secrets.token_hex(8)}"
         probe.mkdir()
         try:
@@ -157,12 +164,12 @@ class FailoverLeaseDirectory:
             probe.rmdir()
 
     def _list_tokens(self) -> list[int]:
-        names = os.listdir(self.directory)  # noqa: PTH208 - names only
+        names = os.listdir(self.directory)  # noqa: PTH208 - only the names are needed
         return [int(name) for name in names if _TOKEN.fullmatch(name)]
 
 
 def _append(directory: int, data: bytes) -> None:
-    """Let the last words change a little; spaces behind them mean nothing."""
+    """Append to the record so that its content changes. Readers ignore trailing spaces."""
     file = open_for_append("alive", dir_fd=directory)
     try:
         os.write(file, data)

@@ -1,12 +1,12 @@
-"""The program of the starter: a small process beside each worker, from which the runners of its jobs are forked.
+"""The fork server: a small process that runs next to each worker and forks the runners of its jobs.
 
-    python -I -S fork_server.py <folder of the attempts>
+    python -I -S fork_server.py <attempts directory>
 
-A fork takes a tenth of the time that a new interpreter needs. The starter has one thread and holds nothing of a job. It
-may die at any moment: its runners live on, and the worker starts another.
+Forking takes a tenth of the time of starting a new interpreter. The server is single-threaded and holds no job state.
+It may die at any time: its runners keep running, and the worker starts a new server.
 
-Its standard input is a socket. Each message there is the folder of an attempt, with the two descriptors that its runner
-gets as standard input and output. The starter ends when its worker is gone.
+Its standard input is a socket. Each message contains an attempt directory and the two descriptors that become the
+runner's standard input and output. The server exits when its worker closes the socket.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 else:
     import _signal as signal
 
-    sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - as in the runner
+    sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - pathlib is avoided, as in the runner
     import runner
 
-MAX_PATH_BYTES = 8192  # more than a path can have
+MAX_PATH_BYTES = 8192  # Longer than any valid path.
 LOG_OPEN_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
 PR_SET_NAME = 15
 
 
 def serve(sock: _socket.socket) -> None:
-    """Fork a runner for each message, until the worker is gone."""
+    """Fork a runner for each message, until the worker closes the socket."""
     while True:
         directory, sent, _, _ = sock.recvmsg(MAX_PATH_BYTES, _socket.CMSG_SPACE(8), _socket.MSG_CMSG_CLOEXEC)
         if not directory:
@@ -49,14 +49,14 @@ def serve(sock: _socket.socket) -> None:
 
 
 def become_runner(directory: bytes, secrets_fd: int, reply_fd: int) -> None:
-    """Run an attempt, with nothing that belongs to the starter. This does not return."""
+    """Detach the forked child from the server and run an attempt in it. This function does not return."""
     try:
         os.setsid()
         for source, number in ((secrets_fd, 0), (reply_fd, 1), (os.open(os.devnull, os.O_WRONLY), 2)):
             os.dup2(source, number)
         set_process_title(b"runner " + directory)
         runner.main(os.fsdecode(directory))
-    except BaseException:  # noqa: BLE001 - this process must not go on as a starter
+    except BaseException:  # noqa: BLE001 - the child must never return into the server loop
         log = os.open(directory + b"/runner.log", LOG_OPEN_FLAGS, 0o600)
         os.dup2(log, 2)
         sys.excepthook(*sys.exc_info())
@@ -65,7 +65,7 @@ def become_runner(directory: bytes, secrets_fd: int, reply_fd: int) -> None:
 
 
 def set_process_title(title: bytes) -> None:
-    """Let `ps` show these words, in place of those that the starter was called with."""
+    """Replace the process name and the command line that `ps` shows."""
     runner.LIBC.prctl(PR_SET_NAME, title.partition(b" ")[0], 0, 0, 0)
     start, end = map(int, runner.read_text("/proc/self/stat").rpartition(")")[2].split()[45:47])
     ctypes.memset(start, 0, end - start)
@@ -73,7 +73,7 @@ def set_process_title(title: bytes) -> None:
 
 
 def reap(*_: object) -> None:
-    """Let no runner that has ended stay as a zombie."""
+    """Reap the runners that have exited, so that they do not remain as zombies."""
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass

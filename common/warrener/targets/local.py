@@ -1,16 +1,18 @@
-"""This host as a target: each job under a runner process of its own, which outlives the worker.
+"""The local target, which runs each job on this host under its own runner process. Runners outlive the worker.
 
-An attempt is a folder (`warrener.targets.runner` lists its files). It appears whole, by a rename, before anything runs;
-the runner's record in it appears at most once. These two decide the state of an attempt. A record that is missing
-although the file `unstarted` is gone counts as damaged:
+Each attempt has a directory, whose files are listed in `warrener.targets.runner`. The directory is created atomically,
+by a rename, before anything runs, and the runner's record is created in it at most once. Together they determine the
+attempt's state:
 
-    no folder                       never heard of it
-    folder, no record               intent only: starting it is safe
-    record, its process lives       it runs
-    record and end.json             it ended
-    record, no process, no end      its runner was killed: end what is left of it, never start it again
+    no directory                       the attempt is unknown
+    directory, no record               it has only been prepared, so it is safe to start
+    record, process alive              it is running
+    record and end.json                it has finished
+    record, no process, no end.json    its runner was killed; kill any leftover processes and never restart it
 
-The starter: a process beside each worker, from which the runners of its jobs are forked.
+If both the record and the file `unstarted` are missing, the record counts as damaged.
+
+Runners are forked by a helper process, which is described in `warrener.targets.fork_server`.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ FORK_SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
 
 
 class ForkServerClient:
-    """Has runners forked. Its process begins with the first one, and anew whenever it has ended."""
+    """Sends requests to the fork server. The server is started on first use, and restarted if it has exited."""
 
     def __init__(self, attempts: Path) -> None:
         self._attempts = attempts
@@ -64,13 +66,17 @@ class ForkServerClient:
         self._pids: set[int] = set()
 
     def fork(self, directory: Path, secrets_fd: int, reply_fd: int) -> None:
-        """Have a runner forked for an attempt. It reads secrets from `given`, and writes its record to `told`.
+        """Request a runner for an attempt. The runner reads `secrets_fd` and writes its record to `reply_fd`.
 
-        Both are closed without a word if the process ends first. Raises OSError.
+        If the server exits first, both descriptors are closed and nothing is written.
+
+        Raises:
+            OSError: If the server cannot be started or the request cannot be sent.
         """
         message = [os.fsencode(directory)], [secrets_fd, reply_fd]
         if self._socket is not None:
-            with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # then it has ended
+            # These errors mean that the server has exited.
+            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                 socket.send_fds(self._socket, *message)
                 return
             self._close_socket()
@@ -78,11 +84,11 @@ class ForkServerClient:
         socket.send_fds(self._socket, *message)
 
     def kill(self) -> None:
-        """End a process that hangs. Those who wait for it learn that by their descriptors."""
+        """Kill a hung server. Callers that are waiting for a runner see their reply pipe close."""
         self._close_socket()
         self._reap()
         for pid in self._pids:
-            os.kill(pid, signal.SIGKILL)  # it was not waited for: the number is still its own
+            os.kill(pid, signal.SIGKILL)  # The process has not been reaped, so its PID cannot have been reused.
 
     def _close_socket(self) -> None:
         if self._socket is not None:
@@ -98,7 +104,7 @@ class ForkServerClient:
             pid = os.posix_spawn(
                 sys.executable,
                 [sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(self._attempts)],
-                {},  # no variable of the worker: one may hold a password
+                {},  # Pass no environment variables, because the worker's may contain passwords.
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
@@ -121,14 +127,15 @@ class ForkServerClient:
 
 
 MAX_CONCURRENT_STARTS = 50
-"""The socket to the starter has room for some hundred messages."""
+"""The socket to the fork server can buffer only a few hundred messages."""
 MAX_CONCURRENT_WRITES = 24
-"""Intents wait for the disk, and those that wait together share a write of the file system's journal."""
+"""Creating an attempt waits for an fsync, and concurrent fsyncs share one write of the file system's journal."""
 START_TIMEOUT_S = 30.0
-"""A runner that takes longer hangs, as on a dead file system; the attempt then never starts."""
+"""A runner that takes longer to start is considered hung, for example on a dead file system. The attempt never starts.
+"""
 
 STOP_TIMEOUT_S = 45.0
-"""A runner that does not end its job within this time was frozen by the job or hangs; it is killed."""
+"""A runner that has not stopped its job after this long is killed. It is hung, or the job has suspended it."""
 _RETRY_DELAY_S = 1.0
 _ExitTask = asyncio.Task[JobFinished | JobLost | JobStatusUnknown]
 
@@ -138,8 +145,10 @@ log = structlog.get_logger(__name__)
 class LocalTarget:
     """Runs jobs on this host.
 
-    `attempts` is the folder of the attempts' folders. `groups` hold jobs to their resources; without them, only each
-    process of a job has limits. `keeper`: for jobs that are another host's, the name of their worker.
+    Args:
+        attempts: The parent of the attempt directories.
+        cgroups: Enforces resource limits for whole jobs. Without it, the limits apply to each process separately.
+        lease_dir: The failover directory of the worker, if the jobs are run for a worker on another host.
     """
 
     def __init__(
@@ -147,10 +156,11 @@ class LocalTarget:
     ) -> None:
         self._attempts, self._cgroups, self._lease_dir = attempts.absolute(), cgroups, lease_dir
         self._runners: dict[AttemptRef, ProcessIdentity] = {}
-        """The runners of this life, as their pipes named them: a job could change their files."""
+        """The runners that this process knows. They are kept in memory, because a job could modify the records on disk.
+        """
         self._exit_tasks: dict[AttemptRef, _ExitTask] = {}
         self._kill_timers: dict[AttemptRef, asyncio.TimerHandle] = {}
-        """The timers that kill runners which do not end their jobs."""
+        """The timers that kill runners that fail to stop their jobs in time."""
         self._fork_server = ForkServerClient(self._attempts)
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
         self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "intents")
@@ -209,8 +219,9 @@ class LocalTarget:
         try:
             await asyncio.to_thread(disk.write_lease, self.get_attempt_dir(job.ref), lease_until_s)
         except FileNotFoundError:
-            pass  # it was forgotten, or the job has removed the folder
-        except OSError as error:  # the next extension may succeed; otherwise the job ends with its present lease
+            pass  # The attempt was cleaned up, or the job removed its directory.
+        # The next extension may succeed. Otherwise the job is killed when its current lease expires.
+        except OSError as error:
             log.warning("the lease of a job cannot be written", attempt=str(job.ref), error=str(error))
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
@@ -233,7 +244,7 @@ class LocalTarget:
         await asyncio.to_thread(self._remove, self.get_attempt_dir(job.ref))
 
     def get_attempt_dir(self, ref: AttemptRef) -> Path:
-        """Return the folder with an attempt's files; `warrener.targets.runner` lists them."""
+        """Return the directory that holds an attempt's files, which `warrener.targets.runner` describes."""
         return self._attempts / ref.file_name
 
     async def _is_fenced(self) -> bool:
@@ -248,7 +259,7 @@ class LocalTarget:
         return list(disk.iter_attempts(self._attempts))
 
     async def _get_exit_task(self, ref: AttemptRef) -> _ExitTask | None:
-        """Return the wait for the end of a job; None if it was never started."""
+        """Return the asyncio task that waits for a job to finish, or `None` if the job was never started."""
         runner = self._runners.get(ref)
         if runner is None:
             directory = self.get_attempt_dir(ref)
@@ -266,7 +277,7 @@ class LocalTarget:
         return exit_task
 
     async def _get_current_state(self, ref: AttemptRef, exit_task: _ExitTask | None) -> JobStatus:
-        """Return the state of a job at this moment; `end` is the wait for its end."""
+        """Return a job's current status. If its runner has already exited, wait for `exit_task` to get the result."""
         try:
             if exit_task is not None and not is_alive(self._runners.get(ref, NO_PROCESS)):
                 await asyncio.wait([exit_task])
@@ -293,9 +304,9 @@ class LocalTarget:
             send_signal(runner, signal.SIGKILL)
 
     async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
-        """Start a runner, and wait until it, or another one, has the attempt."""
+        """Start a runner, and wait until it or another runner has claimed the attempt."""
         reply = b""
-        for _ in range(2):  # the starter can die over it
+        for _ in range(2):  # Try twice, because the fork server may die while handling the request.
             reply = await self._fork_runner(directory, job)
             record = disk.parse_runner_record(reply)
             if record is not None:
@@ -307,7 +318,7 @@ class LocalTarget:
         raise OSError(f"the runner ended at once: {reason or 'the log of this worker may say why'}")
 
     async def _fork_runner(self, directory: Path, job: Job) -> bytes:
-        """Have a runner forked, and return what it says of itself; empty if it ended before."""
+        """Request a runner from the fork server and return its reply, which is empty if it exited without one."""
         read_fd, write_fd = os.pipe()
         try:
             try:
@@ -340,7 +351,7 @@ def _reject_cluster_options(job: Job) -> None:
 def _prepare_attempt(
     directory: Path, job: Job, note: str, cgroups: CgroupManager | None, lease_dir: FailoverLeaseDirectory | None
 ) -> bool:
-    """Write the intent down; return whether a runner has the attempt already."""
+    """Create the attempt directory and cgroups, and return whether a runner has already claimed the attempt."""
     if disk.has_runner(directory):
         return True
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
@@ -353,12 +364,12 @@ def _prepare_attempt(
 
 
 async def _report_unknown_after_delay(error: OSError) -> JobStatusUnknown:
-    await asyncio.sleep(_RETRY_DELAY_S)  # whoever asks again at once would hear the same
+    await asyncio.sleep(_RETRY_DELAY_S)  # An immediate retry would fail in the same way.
     return _build_unknown_state(error)
 
 
 def _build_unknown_state(error: OSError) -> JobStatusUnknown:
-    """Return the answer when no descriptor is left, say."""
+    """Return the status of a job whose runner cannot be inspected, for example for lack of file descriptors."""
     return JobStatusUnknown(f"its runner cannot be looked at: {error}")
 
 

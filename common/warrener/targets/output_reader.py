@@ -1,6 +1,6 @@
-"""Reading a job's output, during the job and after; `warrener.targets.runner.OutputRecorder` writes it.
+"""Reads the log files that `warrener.targets.runner.OutputRecorder` writes, during a job and after it.
 
-The job may have changed or replaced the files. Unreadable parts are left out, and no read returns more bytes than
+The job may have modified or replaced the files. Unreadable parts are skipped, and a read never returns more bytes than
 requested.
 """
 
@@ -26,7 +26,7 @@ _MAX_READ_BYTES = 256 * 1024
 
 
 class LocalOutputReader:
-    """Reads the files of a record one after another."""
+    """A `JobOutputReader` that reads the numbered log files of an attempt directory in order."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -35,12 +35,12 @@ class LocalOutputReader:
         self._offset = 0
         self._stream = 0
         self._chunk_remaining = 0
-        """Bytes of the last piece that were not read yet."""
+        """The number of bytes of the current chunk that have not been read yet."""
         self._stream_offsets = [0, 0]
 
     @property
     def position(self) -> list[int]:
-        """How far it has read, for another reader that goes on from there."""
+        """The read position, which can be assigned to another reader so that it continues from there."""
         return [self._file_number, self._open, self._offset, self._stream, self._chunk_remaining, *self._stream_offsets]
 
     @position.setter
@@ -53,12 +53,12 @@ class LocalOutputReader:
         with contextlib.suppress(OSError), open_directory(self._directory) as directory:
             later = deque(
                 self._list_later_files(directory)
-            )  # the list comes first: all but the last of these are complete
+            )  # List the files before reading, so that all but the last one are known to be complete.
             while max_bytes > 0:
                 found = self._read_current_file(directory, max_bytes)
                 if not found:
                     if not later or (len(later) == 1 and not _get_file_size(directory, later[0])):
-                        break  # a file that was made a moment ago has not got its first line yet
+                        break  # A file that has just been created has no header line yet.
                     found = self._open_file(directory, later.popleft())
                 chunks += found
                 max_bytes -= sum(len(chunk.data) for chunk in found)
@@ -82,11 +82,11 @@ class LocalOutputReader:
         return read_progress(self._directory)
 
     def _list_later_files(self, directory: int) -> list[int]:
-        """Return the numbers of the files behind this one."""
+        """Return the numbers of the files that follow the current one."""
         return [number for number in _list_file_numbers(directory) if number > self._file_number]
 
     def _open_file(self, directory: int, number: int) -> list[OutputChunk]:
-        """Open a file, and note how much is missing before it."""
+        """Switch to a file, and return empty chunks that report how many bytes were dropped before it."""
         self._file_number, self._open = number, False
         try:
             with open_regular_file(f"printed.{number}", dir_fd=directory) as file:
@@ -101,7 +101,7 @@ class LocalOutputReader:
         return [OutputChunk(stream, b"", missing) for stream, missing in zip(_STREAMS, lost, strict=True) if missing]
 
     def _read_current_file(self, directory: int, max_bytes: int) -> list[OutputChunk]:
-        """Read on in the file that was entered."""
+        """Read the next chunks from the current file."""
         if not self._open:
             return []
         try:
@@ -118,7 +118,7 @@ class LocalOutputReader:
                 head = data[at : at + _HEAD_BYTES]
                 self._stream = b"oe".find(head[:1])
                 if self._stream < 0 or len(head) < _HEAD_BYTES:
-                    self._open = self._stream >= 0  # else it is damaged
+                    self._open = self._stream >= 0  # An unknown stream marker means that the file is damaged.
                     break
                 self._chunk_remaining = int.from_bytes(head[1:], "big")
                 at += _HEAD_BYTES

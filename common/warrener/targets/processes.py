@@ -1,4 +1,4 @@
-"""Processes on this host, named for good, and the leftovers of dead runners."""
+"""Identifies, signals and waits for local processes safely despite PID reuse, and kills what dead runners leave."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener.targets.runner import RLIMIT_LOCKS
 
 
 class ProcessIdentity(NamedTuple):
-    """A process, named for good: its number alone may come again."""
+    """Uniquely identifies a process. The PID alone is not enough, because PIDs are reused."""
 
     pid: int
     start_time: str
@@ -27,17 +27,17 @@ class ProcessIdentity(NamedTuple):
 
 
 NO_PROCESS = ProcessIdentity(0, "", "")
-"""Stands in the record of an attempt that must never start."""
+"""The placeholder in the runner record of an attempt that must never start."""
 
 
 @cache
 def get_current_process() -> ProcessIdentity:
-    """Return this process. Raises OSError."""
+    """Return the identity of this process. Raises `OSError` if `/proc` cannot be read."""
     return ProcessIdentity(os.getpid(), _read_start_time(os.getpid()), get_boot_id())
 
 
 async def wait_for_exit(process: ProcessIdentity) -> None:
-    """Wait until a process, child or not, has ended."""
+    """Wait until a process has exited. It does not have to be a child of this process."""
     with open_pidfd(process) as pidfd:
         if pidfd is not None:
             await wait_readable(pidfd)
@@ -45,7 +45,11 @@ async def wait_for_exit(process: ProcessIdentity) -> None:
 
 @contextlib.contextmanager
 def open_pidfd(process: ProcessIdentity) -> Iterator[int | None]:
-    """Lend a descriptor of exactly this process; None if it is gone. Raises OSError if no descriptor is left."""
+    """Yield a pidfd for exactly this process, or `None` if it no longer exists.
+
+    Raises:
+        OSError: If no file descriptor is available.
+    """
     if process.pid == 0 or process.boot_id != get_boot_id():
         yield None
         return
@@ -55,7 +59,7 @@ def open_pidfd(process: ProcessIdentity) -> Iterator[int | None]:
         yield None
         return
     try:
-        # Opened first, checked afterwards: if the number belongs to another process now, the start time differs.
+        # Open first and verify afterwards. If the PID has been reused, the start time differs.
         yield pidfd if _read_start_time(process.pid) == process.start_time else None
     finally:
         os.close(pidfd)
@@ -70,7 +74,7 @@ def send_signal(process: ProcessIdentity, number: signal.Signals) -> None:
 
 
 def is_alive(process: ProcessIdentity) -> bool:
-    """Tell whether exactly this process still runs. A zombie has ended."""
+    """Return whether exactly this process is still running. A zombie counts as exited."""
     with open_pidfd(process) as descriptor:
         if descriptor is None:
             return False
@@ -80,7 +84,7 @@ def is_alive(process: ProcessIdentity) -> bool:
 
 
 async def wait_readable(descriptor: int) -> None:
-    """Wait until a descriptor can be read, or its other side is closed."""
+    """Wait until a descriptor is readable or its other end is closed."""
     loop = asyncio.get_running_loop()
     ready = loop.create_future()
     loop.add_reader(descriptor, _set_ready, ready)
@@ -96,7 +100,7 @@ def _set_ready(ready: asyncio.Future[None]) -> None:
 
 
 def has_working_dir(process: ProcessIdentity, directory: Path) -> bool:
-    """Tell whether a folder is the working directory of a process."""
+    """Return whether a directory is the working directory of a process."""
     try:
         return os.path.samestat(Path(f"/proc/{process.pid}/cwd").stat(), directory.stat())
     except OSError:
@@ -104,12 +108,12 @@ def has_working_dir(process: ProcessIdentity, directory: Path) -> bool:
 
 
 def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], rlimit_marker: int) -> None:
-    """Kill the processes that a dead runner has left, and wait up to 30 s until they are gone. Call it in a thread.
+    """Kill the processes that a dead runner left behind, and wait up to 30 s for them to exit. This function blocks.
 
     Args:
-        runner: The runner. All processes of its session are killed.
-        marks: Environment entries, as `NAME=value`. Processes that have one of them are killed.
-        limit_mark: Processes with this soft RLIMIT_LOCKS are killed.
+        runner: The dead runner. All processes in its session are killed.
+        env_markers: Environment entries of the form `NAME=value`. Processes that have one of them are killed.
+        rlimit_marker: Processes with this soft RLIMIT_LOCKS value are killed.
     """
     deadline_s = time.monotonic() + 30
     while time.monotonic() < deadline_s:
@@ -135,7 +139,7 @@ def _is_leftover(pid: int, runner: ProcessIdentity, env_markers: AbstractSet[byt
 
 
 def _is_in_session(session: int, runner: ProcessIdentity) -> bool:
-    # While a session has members, its number belongs to no process but its first.
+    # While a session has members, the kernel does not reuse its leader's PID.
     return runner.pid > 0 and session == runner.pid and _read_start_time(session) in ("", runner.start_time)
 
 
@@ -145,7 +149,11 @@ def _list_pids() -> list[int]:
 
 
 def _read_start_time(pid: int) -> str:
-    """Return the start time as a runner records it; empty if the process is gone. Raises OSError."""
+    """Return a process's start time in the format that runners record, or an empty string if it does not exist.
+
+    Raises:
+        OSError: If `/proc` cannot be read for another reason.
+    """
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19].decode()
     except (FileNotFoundError, ProcessLookupError, PermissionError):
@@ -154,5 +162,5 @@ def _read_start_time(pid: int) -> str:
 
 @cache
 def get_boot_id() -> str:
-    """Return the id of this host's boot. Raises OSError."""
+    """Return the kernel's boot ID, which changes with every reboot. Raises `OSError` if it cannot be read."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

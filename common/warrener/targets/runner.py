@@ -1,41 +1,44 @@
-"""The runner: one small process for each attempt, which holds the command's process tree until its end.
+"""The runner: one small process per attempt, which supervises the command's process tree until it exits.
 
-    python -I -S runner.py <attempt folder>
+    python -I -S runner.py <attempt directory>
 
-On its worker's host it is forked from the starter (`starter_program.py`), which has this module loaded. Nodes of a
-batch system start it as above. It outlives its worker, so it imports nothing of warrener, and as little as it can of
-the standard library: it must stay small, as there is one for each running job. Its worker speaks to it by files in the
-attempt's folder, each replaced by an atomic rename. The command runs as the same user and could reach them: a file is
-opened through no link, without waiting, and only if it is a file.
+On the worker's host the runner is forked by `fork_server.py`, which has this module loaded. On compute nodes it is
+started as shown above. It outlives its worker and there is one for every running job, so it must stay small: it imports
+nothing from warrener, and as little as possible from the standard library.
 
-    spec        what to run: records `key=value`, each ended by NUL; on disk before the runner starts. The last one,
-                `note`, is for the worker
-    lease       until when, on the boot-time clock (and the boot it was counted in)
-    stop        why to end now; SIGTERM makes the runner look
-    unstarted   empty; the runner removes it. Only this file proves that the command has never started
-    runner      pid, start time and boot of the one runner that this attempt has; appears with its content or not at all
-    printed.N   the first half and the newest half of what the command prints (see `Record`)
-    end.json    how it ended; after it, nothing of the command is left
+**Files.** The worker and the runner communicate through files in the attempt directory, each of which is replaced by an
+atomic rename. The command runs as the same user and could tamper with them, so they are opened without following
+symlinks, without blocking, and only if they are regular files.
 
-Secrets come over standard input, as records `NAME=value`, and are never written down.
+    spec        what to run, as NUL-terminated `key=value` records; it is on disk before the runner starts, and
+                its last record, `note`, is metadata for the worker
+    lease       when the lease expires on the boot-time clock, and the boot ID that this time refers to
+    stop        the reason for a stop request; SIGTERM makes the runner check this file
+    unstarted   an empty file that the runner removes; it is the only proof that the command never started
+    runner      the PID, start time and boot ID of the attempt's only runner; it is created atomically
+    printed.N   the start and the end of the command's output (see `OutputRecorder`)
+    end.json    the exit report; once it exists, none of the command's processes is left
 
-How nothing is left behind. The runner is a child subreaper: whatever the command starts, however often it
-forks and whatever session it makes, stays below the runner, so "no child is left" means "nothing is left". If
-the runner itself is killed, the kernel kills the command (PR_SET_PDEATHSIG), and whoever waits for the
-attempt ends the rest. It recognizes them by a mark that they inherit even with a new session and an empty
-environment: a number in the soft RLIMIT_LOCKS, a limit that Linux does not enforce.
+Secrets arrive on standard input as `NAME=value` records, and are never written to disk.
 
-A job may have a command `before` the main one and one `after` it. They are parts of the attempt: its runner does them
-in turn, and a stop or the end of the lease ends all of them. Each part ends with all that it has started.
+**Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
+often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
+the kernel kills the command (PR_SET_PDEATHSIG), and whoever is waiting for the attempt kills the remaining processes.
+They are recognized by a marker that they inherit even with a new session and an empty environment: a number in the soft
+RLIMIT_LOCKS, a limit that Linux does not enforce.
 
-The command is held to its resources by control groups, if the worker made some, and by the kernel's limits for each
-process. The runner stays outside the groups, so that it can tell what became of the command.
+**Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
+these steps in order, and a stop request or an expired lease ends all of them. When a step ends, all of its processes
+are killed.
 
-A job that runs elsewhere than its worker has no lease. Its runner looks now and then whether anybody still looks after
-it (see `Keeper`).
+**Resources.** Limits are enforced by cgroups, if the worker has created them, and by per-process resource limits. The
+runner stays outside the cgroups so that it survives to report what happened to the command.
 
-The wait is one poll on the pipes and on the signals' wake-up descriptor. It is capped, because poll does not count the
-time that the machine was suspended, and the lease does.
+**Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
+worker is still responsible for it (see `OrphanDetector`).
+
+The main loop is a single poll on the output pipes and the signal wakeup descriptor. Its timeout is capped, because poll
+does not count the time during which the machine is suspended, whereas the lease does.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import signal
 else:
-    import _signal as signal  # `signal` makes enums of all numbers, which takes a third of the start
+    import _signal as signal  # `signal` creates enums for all signal numbers, which takes a third of the startup time.
 
 # pathlib and contextlib would take longer to import than all the rest.
 # ruff: noqa: PTH104, PTH106, PTH108, PTH118, PTH208, SIM105
@@ -60,20 +63,22 @@ IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ)
 HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD)
 MAX_POLL_S = 5.0
 HEARTBEAT_INTERVAL_S = 60.0
-POLLS_PER_HEARTBEAT = 12  # where no signal comes from its worker, it shows life once in so many looks at `stop`
-LEASE_GRACE_S = 2.0  # the owner places the task anew soon after the lease: the usual grace could be too long
-LEFTOVER_GRACE_S = 0.1  # a `tee` behind the command may still write what it has read
+POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbeat once per this many polls.
+# The scheduler requeues the task soon after its lease expires, so the normal grace period could be too long.
+LEASE_GRACE_S = 2.0
+LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
 MIN_SAMPLE_INTERVAL_S = 0.05
-WORKER_CHECK_INTERVAL_S = 300.0  # and sooner where a job soon counts as orphaned: a file server has other things to do
-KILL_TIMEOUT_S = 30.0  # a process that hangs in the kernel cannot be waited for for ever
+# The interval is long to spare the file server. It is shortened if the orphan timeout is short.
+WORKER_CHECK_INTERVAL_S = 300.0
+KILL_TIMEOUT_S = 30.0  # A process may be stuck in the kernel, so the wait for it must be limited.
 CHUNK_BYTES = 64 * 1024
-FILE_BYTES = 1024 * 1024  # of what is printed, in one file of the record
+FILE_BYTES = 1024 * 1024  # The maximum amount of output in one log file.
 SMALL_BYTES = 64 * 1024
-END_BYTES = 4096  # kept free for `end.json`, which a full disk must not keep from being told
-SPEC_BYTES = 16 * 1024 * 1024  # the kernel takes less of arguments and environment
-PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # each with the name of its command in the spec
+END_BYTES = 4096  # Reserved for `end.json`, so that a full disk cannot prevent the exit report.
+SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
+PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
-RLIMIT_LOCKS = 10  # the module `resource` does not have it
+RLIMIT_LOCKS = 10  # The `resource` module does not define this constant.
 LIMITS = {"data_bytes": resource.RLIMIT_DATA, "file_bytes": resource.RLIMIT_FSIZE}
 ERRNO_MESSAGES = {
     2: "there is no such file",
@@ -86,15 +91,16 @@ ERRNO_MESSAGES = {
     ),
 }
 EXTERNAL_STOP_MESSAGE = "another program than its worker told the runner to end (SIGTERM); the command was ended"
-NO_INTERPRETER = 79  # ELIBACC; the kernel says ENOENT, as if the command itself were not there
+NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
 
 
 class OutputRecorder:
-    """The output of the command, on both streams and in the order of reading: `printed.0`, `printed.1`, ….
+    """Writes the command's stdout and stderr, interleaved as they are read, to `printed.0`, `printed.1` and so on.
 
-    A file begins with a line: how many bytes of stdout and of stderr came before it. Pieces follow: `o` or `e` for the
-    stream, the length in four bytes, the text. The first half of the files is kept, and the newest half: disk and
-    memory stay bounded, however long the output is.
+    Each file starts with a line that gives the number of stdout and stderr bytes before the file. Chunks follow, each
+    consisting of `o` or `e` for the stream, a four-byte length, and the data. The number of files is limited: half of
+    them hold the start of the output, and half hold the latest output. Disk and memory usage are therefore bounded
+    however long the output is.
     """
 
     def __init__(self, keep_bytes: int) -> None:
@@ -103,16 +109,16 @@ class OutputRecorder:
         self._file_numbers: list[int] = []
         self._next = 0
         self._file = -1
-        self._size = 0  # of the whole pieces in the file, with their heads
-        self._text_bytes = 0  # of what was printed in the file
+        self._size = 0  # Bytes written to the current file, including headers.
+        self._text_bytes = 0  # Bytes of command output in the current file.
         self._stream_offsets = [0, 0]
         try:
-            self._open_next_file()  # before the command could put something in its place
+            self._open_next_file()  # Create the file before the command can put something at its path.
         except OSError:
-            pass  # a full disk must not stop the command
+            pass  # A full disk must not stop the command.
 
     def append(self, stream: int, chunk: bytes) -> None:
-        """Take bytes from a stream (0: stdout, 1: stderr)."""
+        """Record a chunk of output. `stream` is 0 for stdout and 1 for stderr."""
         while chunk:
             try:
                 if self._file < 0 or self._text_bytes >= self._max_file_bytes:
@@ -120,7 +126,7 @@ class OutputRecorder:
                 piece = chunk[: self._max_file_bytes - self._text_bytes]
                 self._write(b"oe"[stream : stream + 1] + len(piece).to_bytes(4, "big") + piece)
             except OSError:
-                self._close_file()  # the next file tells by its first line how much is missing
+                self._close_file()  # The header line of the next file shows how much was dropped.
                 self._stream_offsets[stream] += len(chunk)
                 return
             self._text_bytes += len(piece)
@@ -128,7 +134,7 @@ class OutputRecorder:
             chunk = chunk[len(piece) :]
 
     def free_space(self) -> None:
-        """Give up the newest half: the disk is full, and the end must still be written."""
+        """Delete the newer half of the files, to make space for the exit report on a full disk."""
         self._close_file()
         while len(self._file_numbers) > self._max_files // 2:
             remove_file(f"printed.{self._file_numbers.pop()}")
@@ -153,7 +159,7 @@ class OutputRecorder:
         self._file, self._size, self._text_bytes = -1, 0, 0
 
     def _write(self, data: bytes) -> None:
-        """Write all or nothing."""
+        """Write all of the data, or none of it if an error occurs."""
         try:
             write_all(self._file, data)
         except OSError:
@@ -163,10 +169,10 @@ class OutputRecorder:
 
 
 class UsageMonitor:
-    """The resources that the command uses, with all of its processes.
+    """Measures the resource usage of the command and all of its processes.
 
-    Only a control group knows the memory of all of them together. It is looked at each time that the command has run a
-    tenth longer, so a shorter peak may be missed. Without a group, the largest process counts.
+    Only a cgroup gives their combined memory usage. It is sampled each time the run time has grown by a tenth, so a
+    shorter peak may be missed. Without a cgroup, the peak of the largest process is reported.
     """
 
     def __init__(self, groups: list[bytes]) -> None:
@@ -175,25 +181,25 @@ class UsageMonitor:
         self._peak_bytes = 0
 
     def enter_cgroups(self) -> None:
-        """Let this process enter the groups; raises OSError."""
+        """Move this process into the cgroups. Raises `OSError` on failure."""
         for group in self._groups:
             file = os.open(f"{group}/cgroup.procs", os.O_WRONLY | os.O_CLOEXEC)
             os.write(file, b"0")
             os.close(file)
 
     def sample(self, now: float) -> None:
-        """Look at the memory, if it is time."""
+        """Sample the memory usage if a sample is due."""
         if self._groups and now >= self._next:
-            # Files that it has read do not count: the kernel keeps them in memory for as long as there is room.
+            # The page cache is not counted, because the kernel keeps files in memory as long as there is space.
             self._peak_bytes = max(self._peak_bytes, self._sum_counters("memory.stat", (b"anon", b"rss", b"shmem")))
             self._next = now + max(MIN_SAMPLE_INTERVAL_S, (now - self._started) / 10)
 
     def get_next_sample_delay_s(self, now: float) -> float:
-        """Return how long the next look can wait."""
+        """Return the time until the next sample is due."""
         return max(0.0, self._next - now) if self._groups else MAX_POLL_S
 
     def close(self) -> str:
-        """Return the fields of the end, and remove the groups: all processes have ended."""
+        """Remove the cgroups and return the usage fields of the exit report as JSON. All processes must have exited."""
         killed = self._sum_counters("memory.events", (b"oom_kill",)) + self._sum_counters(
             "memory.oom_control", (b"oom_kill",)
         )
@@ -201,7 +207,7 @@ class UsageMonitor:
             try:
                 os.rmdir(group)
             except OSError:
-                pass  # the worker tries again when it forgets the attempt
+                pass  # The worker tries again when it cleans up the attempt.
         used = resource.getrusage(resource.RUSAGE_CHILDREN)
         return (
             f'"out_of_memory": {"true" if killed else "false"}, '
@@ -211,15 +217,16 @@ class UsageMonitor:
         )
 
     def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
-        """Add up the numbers behind some words in a file of the groups."""
+        """Sum the values of the given keys in the named file of every cgroup."""
         lines = [
             line.split() for group in self._groups for line in read_bytes(f"{group}/{name}", SMALL_BYTES).split(b"\n")
         ]
-        return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in keys)  # noqa: PLR2004 - a word, a number
+        # a key and a value
+        return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in keys)  # noqa: PLR2004
 
 
 class OrphanDetector:
-    """The worker that looks after the jobs of another host. The file with its words changes as long as there is one."""
+    """Detects that a remote job has lost its worker. The active worker's record keeps changing while it is alive."""
 
     def __init__(self, file: str, orphan_after_s: float) -> None:
         self._file, self._orphan_after_s = file, orphan_after_s
@@ -227,10 +234,10 @@ class OrphanDetector:
         self._last_change = self._next = time.monotonic()
 
     def is_orphaned(self, now: float) -> bool:
-        """Look at the file, if it is time; return whether it has stood still for too long."""
+        """Check the record if a check is due, and return whether it has been unchanged for too long."""
         if now < self._next:
             return False
-        # Many runners begin together: their looks spread.
+        # Add jitter, because many runners start at the same time.
         self._next = now + min(WORKER_CHECK_INTERVAL_S, self._orphan_after_s / 10) * (0.75 + os.urandom(1)[0] / 512)
         content = read_bytes(self._file, SPEC_BYTES)
         if content and content != self._last_content:
@@ -239,7 +246,7 @@ class OrphanDetector:
 
 
 class JobRunner:
-    """The life of one attempt, from its spec to its end."""
+    """Runs one attempt, from reading its spec to writing its exit report."""
 
     def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
         self._parts = {part: spec[name] for part, name in PARTS if name in spec}
@@ -247,36 +254,38 @@ class JobRunner:
         self._skip_exit = int(spec["skip_exit"][0]) if "skip_exit" in spec else 0
         self._after_s = float(spec["after_s"][0]) if "after_s" in spec else None
         self._after_always = "after_always" in spec
-        # The signal for the command to save its state, the time that it has for that at the end, and the interval.
+        # The checkpoint signal, the time allowed for the final checkpoint, and the optional interval.
         saves = spec["checkpoint"][0].split() if "checkpoint" in spec else []
         self._save_signal, self._save_s = (int(saves[0]), float(saves[1])) if saves else (0, 0.0)
-        self._save_every_s = float(saves[2]) if len(saves) > 2 else None  # noqa: PLR2004 - the third one
+        # the interval is the third field
+        self._save_every_s = float(saves[2]) if len(saves) > 2 else None  # noqa: PLR2004
         self._save_at: float | None = None
-        self._end_at: float | None = None  # when the command had its time to save
-        self._part_results: list[str] = []  # of the parts, as JSON
+        self._end_at: float | None = None  # When the time allowed for the final checkpoint ends.
+        self._part_results: list[str] = []  # The result of each step, as JSON.
         self._directory = spec["cwd"][0]
         self._env = dict(_split_pair(record) for record in spec.get("env", []) + secrets)
         self._keep_bytes = max(2, int(spec["keep_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
         self._grace_s = float(spec["grace_s"][0])
         self._usage = UsageMonitor(spec.get("group", []))
-        # How often it looks whether to end, where no signal comes from its worker.
+        # How often to check for a stop request, if the worker cannot send signals.
         self._stop_poll_interval_s = float(spec["heeds_s"][0]) if "heeds_s" in spec else None
         self._orphan_detector = None
         if "keeper" in spec:
             self._orphan_detector = OrphanDetector(os.fsdecode(spec["keeper"][0]), float(spec["orphan_after_s"][0]))
-        self._event_file = spec["news"][0] if "news" in spec else None  # a file by which that worker hears of the end
+        # The file that notifies the worker that the job has finished.
+        self._event_file = spec["news"][0] if "news" in spec else None
         self._limits = [(kind, int(spec[name][0])) for name, kind in LIMITS.items() if name in spec]
         self._marker = int(spec["mark"][0])
         self._wakeup = wakeup
         self._poll = select.poll()
         self._poll.register(wakeup, select.POLLIN)
         self._recorder: OutputRecorder | None = None
-        self._pipes: list[int] = []  # stdout, stderr
-        self._exec_error_pipe = -1  # the pipe that tells why the command could not be started
+        self._pipes: list[int] = []  # The read ends of stdout and stderr.
+        self._exec_error_pipe = -1  # Receives the error if the command cannot be started.
         self._command = 0
         self._status: int | None = None
-        self._no_children = True  # no child is left
+        self._no_children = True  # Whether all child processes have exited.
         self._started = self._ended = time.monotonic()
         self._kill_at: float | None = None
         self._lease = read_lease()
@@ -285,14 +294,14 @@ class JobRunner:
         self._reserved_fd = reserve_space()
 
     def run(self) -> None:
-        """Do the parts of the attempt in their turn, and write the end down."""
+        """Run the attempt's steps in order, and write the exit report."""
         try:
             before = self._run_part("before") if "before" in self._parts else 0
             if before == 0:
                 self._run_part("main")
             if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
                 self._run_after(ran=before == 0)
-        except Exception as error:  # the end must be written in any case; the log has the traceback
+        except Exception as error:  # The exit report must be written in every case. The traceback goes to the log.
             self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in its folder"
             raise
         finally:
@@ -300,7 +309,7 @@ class JobRunner:
             self._write_end_event()
 
     def _run_part(self, part: str) -> int:
-        """Run one part until nothing of it is left, unless the attempt is to end; return its exit code."""
+        """Run one step until all of its processes have exited, and return its exit code. A stop skips the step."""
         self._status = self._kill_at = None
         self._check_stop(signalled=False)
         self._check_deadlines(time.monotonic())
@@ -318,13 +327,13 @@ class JobRunner:
         return _quote_json(self._stopped or self._error)
 
     def _run_after(self, *, ran: bool) -> None:
-        """Run `after` in a time of its own. The end that is told stays that of the main part, unless a stop comes."""
+        """Run the `after` step with its own timeout. The main step's result is reported, unless the job is stopped."""
         if self._stopped not in (None, "timeout"):
             return
         end = self._status, self._started, self._ended, self._stopped, self._error
         code = self._get_exit_code()
         state = (self._stopped or ("failed" if code else "succeeded")) if ran else "skipped"
-        exit_text = str(128 - code if code < 0 else code) if ran else ""  # as shells have it
+        exit_text = str(128 - code if code < 0 else code) if ran else ""  # Report signals as shells do.
         self._env |= {b"WARRENER_MAIN_STATE": state.encode(), b"WARRENER_MAIN_EXIT": exit_text.encode()}
         self._stopped = self._error = None
         self._started, self._timeout_s = time.monotonic(), self._after_s
@@ -344,7 +353,8 @@ class JobRunner:
             self._poll.register(pipe, select.POLLIN)
         runner = os.getpid()
         self._no_children = False
-        signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)  # until the command has no handlers of ours
+        # Block signals until the child has reset the runner's handlers.
+        signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)
         self._command = os.fork()
         if self._command == 0:
             self._exec_command(runner, out_end, err_end, error_write_fd)
@@ -358,7 +368,7 @@ class JobRunner:
         try:
             os.setpgid(0, 0)
             LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-            if os.getppid() != runner:  # it died before the kernel was told
+            if os.getppid() != runner:  # The runner died before PR_SET_PDEATHSIG took effect.
                 os._exit(127)
             for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
@@ -413,7 +423,7 @@ class JobRunner:
                     self._poll.unregister(pipe)
 
     def _pump(self, pipe: int) -> bool:
-        """Take one chunk from a pipe; return whether more may come."""
+        """Record one chunk from a pipe, and return whether the pipe is still open."""
         try:
             chunk = os.read(pipe, CHUNK_BYTES)
         except BlockingIOError:
@@ -423,7 +433,7 @@ class JobRunner:
         return bool(chunk)
 
     def _drain(self, pipe: int) -> None:
-        """Take the rest of a pipe once its writers are gone; other holders of the pipe are not waited for."""
+        """Record the rest of a pipe after its writers have exited, without waiting for other processes that hold it."""
         assert self._recorder is not None
         end = time.monotonic() + 1.0
         try:
@@ -448,7 +458,7 @@ class JobRunner:
             try:
                 self._lease = read_lease()
             except (ValueError, IndexError):
-                pass  # the file is damaged, so the lease was not extended
+                pass  # The file is damaged, so the lease counts as not extended.
         if get_boottime_s() >= self._lease:
             self._terminate("lease", min(self._grace_s, LEASE_GRACE_S))
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
@@ -503,7 +513,11 @@ class JobRunner:
             self._no_children = True
 
     def _kill_all(self) -> None:
-        """Kill until no child is left: a whole group at a time, as no fork escapes that, and faster than it forks."""
+        """Kill all descendants and wait until they have exited.
+
+        Whole process groups are killed, because no fork can escape that, and the runner raises its priority so that it
+        kills faster than the job can fork.
+        """
         self._reap()
         if self._no_children:
             return
@@ -511,7 +525,7 @@ class JobRunner:
         try:
             os.setpriority(os.PRIO_PROCESS, 0, -20)
         except OSError:
-            pass  # only root may; the passes below then need longer against a storm of forks
+            pass  # Only root may do this. Without it, the loop below takes longer to stop a fork bomb.
         deadline = time.monotonic() + KILL_TIMEOUT_S
         killed: set[int] = set()
         while not self._no_children:
@@ -532,19 +546,19 @@ class JobRunner:
 
     def _read_signals(self) -> bytes:
         try:
-            return os.read(self._wakeup, 4096)  # a byte for each signal: its number
+            return os.read(self._wakeup, 4096)  # One byte per signal, which holds the signal number.
         except BlockingIOError:
             return b""
 
     def _close(self) -> None:
-        """Let nothing of a part go on, and take the rest of what it has said."""
+        """Kill the remaining processes of a step, and record the rest of its output."""
         self._kill_all()
         for pipe in self._pipes:
             self._drain(pipe)
             try:
                 self._poll.unregister(pipe)
             except KeyError:
-                pass  # its writers had closed it
+                pass  # The pipe was already unregistered when its writers closed it.
             os.close(pipe)
         self._pipes = []
         if self._exec_error_pipe >= 0:
@@ -582,7 +596,7 @@ class JobRunner:
             try:
                 os.close(os.open(self._event_file, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
             except OSError:
-                pass  # the worker hears of it from the batch system
+                pass  # The worker finds out from the batch system instead.
 
     def _read_exec_error(self) -> str | None:
         try:
@@ -603,22 +617,25 @@ class JobRunner:
 
 
 LIBC = ctypes.CDLL(None)
-FILE_TYPE, REGULAR = 0o170000, 0o100000  # `stat` would take longer to import
+FILE_TYPE, REGULAR = 0o170000, 0o100000  # Defined here to avoid the import time of `stat`.
 
 
 def set_rlimit(kind: int, maximum: int) -> None:
-    """Bound a resource of this process and of those that it starts; a lower bound of the host stays."""
+    """Limit a resource for this process and its children. An existing lower hard limit is kept."""
     highest = resource.getrlimit(kind)[1]
     maximum = maximum if highest == resource.RLIM_INFINITY else min(maximum, highest)
     resource.setrlimit(kind, (maximum, maximum))
 
 
 def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
-    """Become a program, found by PATH; raises OSError. `os.execvpe` would import a module for each job."""
+    """Replace this process with a command, searching `PATH`. Raises `OSError` on failure.
+
+    `os.execvpe` is not used, because it would import a module for every job.
+    """
     missing, refused = None, None
     for directory in [b""] if b"/" in argv[0] else env.get(b"PATH", os.fsencode(os.defpath)).split(b":"):
         try:
-            os.execve(os.path.join(directory, argv[0]), argv, env)  # noqa: S606 - no shell is the point
+            os.execve(os.path.join(directory, argv[0]), argv, env)  # noqa: S606 - running without a shell is intended
         except (FileNotFoundError, NotADirectoryError) as error:
             missing = error
         except OSError as error:
@@ -627,12 +644,12 @@ def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
 
 
 def get_boottime_s() -> float:
-    """Return seconds since the machine's boot, suspended time included."""
+    """Return the seconds since the machine booted, including time spent suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def read_bytes(name: str, maximum: int) -> bytes:
-    """Return the content of a file, up to a bound; empty if it is missing, or no regular file."""
+    """Return up to `maximum` bytes of a file, or nothing if it is missing or is not a regular file."""
     try:
         file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
@@ -648,17 +665,17 @@ def read_bytes(name: str, maximum: int) -> bytes:
 
 
 def read_text(name: str) -> str:
-    """Return the text of a small file; empty if it is missing."""
+    """Return the text of a small file, or an empty string if it is missing."""
     return read_bytes(name, SMALL_BYTES).decode("utf-8", "replace").strip()
 
 
 def create_file(name: str) -> int:
-    """Make a file that is not there, and open it to write; raises OSError."""
+    """Create a new file and open it for writing. Raises `OSError` if it already exists."""
     return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
 
 
 def remove_file(name: str) -> None:
-    """Remove a file, if it is there."""
+    """Remove a file, ignoring errors."""
     try:
         os.unlink(name)
     except OSError:
@@ -666,23 +683,23 @@ def remove_file(name: str) -> None:
 
 
 def write_all(file: int, data: bytes) -> None:
-    """Write to the last byte; raises OSError."""
+    """Write all of the data, continuing after short writes. Raises `OSError` on failure."""
     while data:
         data = data[os.write(file, data) :]
 
 
 def read_lease() -> float:
-    """Return until when the command may run."""
+    """Return the expiry time of the lease, on the boot-time clock."""
     return float(read_text("lease").split()[0])
 
 
 def read_start_time(pid: int) -> str:
-    """Return a process's start time in ticks since boot: with its number, this names a process for good."""
+    """Return a process's start time in clock ticks since boot. With the PID, it identifies the process uniquely."""
     return read_text(f"/proc/{pid}/stat").rpartition(")")[2].split()[19]
 
 
 def write_atomically(name: str, text: str, *, sync: bool = False) -> None:
-    """Let a file appear with its whole content. Its temporary name cannot be guessed, so no job can be there first."""
+    """Write a file atomically. The temporary name is random, so a job cannot create it first."""
     new = f".{name}.{os.urandom(8).hex()}"
     file = create_file(new)
     try:
@@ -702,7 +719,7 @@ def write_atomically(name: str, text: str, *, sync: bool = False) -> None:
 
 
 def reserve_space() -> int:
-    """Open an unnamed file with room for the end; -1 if the disk is full, or cannot have one."""
+    """Open an unnamed file with space for the exit report. Returns -1 if the disk is full or does not support it."""
     file = -1
     try:
         file = os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600)
@@ -715,7 +732,7 @@ def reserve_space() -> int:
 
 
 def write_reserved(file: int, name: str, text: str) -> bool:
-    """Write into the reserved room, and give the file its name; return whether that went well."""
+    """Write a text to the reserved file and give the file a name; return whether that succeeded."""
     data = text.encode()
     if file < 0 or len(data) > END_BYTES:
         return False
@@ -725,7 +742,7 @@ def write_reserved(file: int, name: str, text: str) -> bool:
         os.ftruncate(file, len(data))
         os.fsync(file)
         remove_file(name)
-        # With a folder given, the link goes to the file and not to its entry in /proc.
+        # Passing a directory descriptor makes the link refer to the file itself, not to its entry in /proc.
         os.link(f"/proc/self/fd/{file}", name, src_dir_fd=dir_fd, follow_symlinks=True)
         os.fsync(dir_fd)
     except OSError:
@@ -736,9 +753,9 @@ def write_reserved(file: int, name: str, text: str) -> bool:
 
 
 def list_descendants() -> list[int]:
-    """List the processes below this one, parents first.
+    """List the descendants of this process, parents first.
 
-    This may miss processes that are born or die meanwhile: call it again.
+    Processes that start or exit during the scan may be missed, so call this repeatedly.
     """
     found = [os.getpid()]
     for pid in found:
@@ -751,7 +768,7 @@ def list_descendants() -> list[int]:
 
 
 def get_process_group(pid: int) -> int:
-    """Return a process's group; 0 if it is gone."""
+    """Return a process's group ID, or 0 if the process no longer exists."""
     try:
         return os.getpgid(pid)
     except ProcessLookupError:
@@ -759,7 +776,7 @@ def get_process_group(pid: int) -> int:
 
 
 def send_signal(pid: int, number: int) -> None:
-    """Send a signal, if the process exists and we may."""
+    """Send a signal, ignoring a missing process or missing permission."""
     try:
         os.kill(pid, number)
     except (ProcessLookupError, PermissionError):
@@ -767,7 +784,7 @@ def send_signal(pid: int, number: int) -> None:
 
 
 def touch_heartbeat() -> None:
-    """Leave a sign of life for other hosts of the site, which cannot see this process."""
+    """Update the heartbeat for the site's other hosts, which cannot see this process."""
     try:
         os.utime("runner")
     except OSError:
@@ -775,7 +792,7 @@ def touch_heartbeat() -> None:
 
 
 def claim_attempt() -> str:
-    """Become the one runner of this attempt, and return the record that says so; empty if there is or was another."""
+    """Claim the attempt and return this runner's record, or an empty string if another runner has claimed it."""
     try:
         os.lstat("unstarted")
     except FileNotFoundError:
@@ -797,7 +814,7 @@ def claim_attempt() -> str:
 
 
 def install_signal_handlers() -> int:
-    """Let SIGTERM and the end of a child wake the poll; return the descriptor to poll."""
+    """Make SIGTERM and SIGCHLD wake up the main loop, and return the descriptor to poll for them."""
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     os.set_blocking(writing, False)
@@ -805,12 +822,12 @@ def install_signal_handlers() -> int:
     for number in IGNORED_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     for number in HANDLED_SIGNALS:
-        signal.signal(number, lambda *_: None)  # the wake-up descriptor tells
+        signal.signal(number, lambda *_: None)  # The signal is handled through the wakeup descriptor.
     return reading
 
 
 def _raise_oom_score() -> None:
-    """Have the kernel take the command, and not its runner, when memory runs out."""
+    """Make the OOM killer choose the command rather than its runner."""
     try:
         file = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
         os.write(file, b"500")
@@ -820,11 +837,11 @@ def _raise_oom_score() -> None:
 
 
 def set_process_marker(pid: int, marker: int) -> None:
-    """Mark a process (0: this one) and its future descendants, so that `processes.kill_leftovers` finds them."""
+    """Mark a process and its future descendants for `processes.kill_leftovers`. PID 0 means this process."""
     try:
         resource.prlimit(pid, RLIMIT_LOCKS, (marker, resource.getrlimit(RLIMIT_LOCKS)[1]))
     except (OSError, ValueError):
-        pass  # the host has a lower hard limit; the session and the environment still identify most processes
+        pass  # The host has a lower hard limit. The session and the environment still identify most processes.
 
 
 def _split_records(raw: bytes) -> list[bytes]:
@@ -845,7 +862,7 @@ def _describe_errno(number: int) -> str:
 
 
 def _quote_json(text: str | None) -> str:
-    """Quote a text; the module `json` would take a third of the start."""
+    """Encode a text as JSON. Importing the `json` module would take a third of the startup time."""
     if not text:
         return "null"
     units = text.encode("utf-16-be", "replace")
@@ -855,7 +872,7 @@ def _quote_json(text: str | None) -> str:
 
 
 def main(directory: str) -> None:
-    """Run the attempt in a folder, if it has no other runner."""
+    """Run the attempt in a directory, unless another runner has claimed it."""
     os.chdir(directory)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
     secrets = b""
@@ -870,9 +887,10 @@ def main(directory: str) -> None:
     if not record:
         return
     try:
-        os.write(1, record.encode())  # the worker may go now; it needs no file to know this runner
+        # Send the record directly, so that the worker can continue and does not depend on the file.
+        os.write(1, record.encode())
     except OSError:
-        pass  # the worker has gone already: its next life finds this runner by its record
+        pass  # The worker has already exited. After a restart it finds this runner through the `runner` file.
     os.dup2(devnull, 1)
     spec: dict[str, list[bytes]] = {}
     for key, value in map(_split_pair, _split_records(read_bytes("spec", SPEC_BYTES))):

@@ -1,10 +1,12 @@
-"""The addresses that staging may connect to.
+"""Restricts the network addresses that staging may connect to.
 
-Any client that may submit can choose a URL, and the worker stands inside the network. So a name is resolved once, each
-of its addresses is checked, and the connection goes to a checked address: a name that changes its answer gains nothing
-(server-side request forgery, DNS rebinding). Addresses outside the public internet are refused, unless the settings
-name the host. The ranges are IANA's special-purpose registries (RFC 6890 and its successors), written out because
-Python's `is_global` has changed between releases.
+Any client that can submit a workflow can choose a URL, and the worker is inside the private network. To prevent
+server-side request forgery and DNS rebinding, a host name is resolved only once, all of its addresses are checked, and
+the connection is made to a checked address.
+
+Addresses outside the public internet are rejected unless the settings allow the host. The blocked ranges come from
+IANA's special-purpose registries (RFC 6890 and its successors). They are listed explicitly, because Python's
+`is_global` has changed between releases.
 """
 
 from __future__ import annotations
@@ -17,16 +19,16 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
 
 Resolver = Callable[[str, int], Awaitable[Sequence[str]]]
-"""Gives the addresses of a host for a port."""
+"""Resolves a host name and a port to IP addresses."""
 
 _BLOCKED_IPV4 = tuple(
     IPv4Network(text)
     for text in (
-        "0.0.0.0/8",  # this network
+        "0.0.0.0/8",  # "This network"
         "10.0.0.0/8",
-        "100.64.0.0/10",  # carrier-grade NAT
+        "100.64.0.0/10",  # Carrier-grade NAT
         "127.0.0.0/8",
-        "169.254.0.0/16",  # link-local, and the metadata service of clouds
+        "169.254.0.0/16",  # Link-local, including cloud metadata services
         "172.16.0.0/12",
         "192.0.0.0/24",
         "192.0.2.0/24",
@@ -35,23 +37,23 @@ _BLOCKED_IPV4 = tuple(
         "198.18.0.0/15",
         "198.51.100.0/24",
         "203.0.113.0/24",
-        "224.0.0.0/3",  # multicast, reserved, broadcast
+        "224.0.0.0/3",  # Multicast, reserved and broadcast
     )
 )
-_GLOBAL_IPV6 = IPv6Network("2000::/3")  # all that is given out of global unicast so far
+_GLOBAL_IPV6 = IPv6Network("2000::/3")  # The only global unicast range allocated so far.
 _BLOCKED_IPV6 = tuple(
     IPv6Network(text)
     for text in (
-        "2001::/23",  # Teredo, ORCHID, benchmarks
+        "2001::/23",  # Teredo, ORCHID and benchmarking
         "2001:db8::/32",
-        "2002::/16",  # 6to4: carries any IPv4 address
+        "2002::/16",  # 6to4, which can embed any IPv4 address
         "3fff::/20",
     )
 )
 
 
 def is_public(address: IPv4Address | IPv6Address) -> bool:
-    """Tell whether an address belongs to the public internet."""
+    """Return whether an address belongs to the public internet."""
     if isinstance(address, IPv4Address):
         return not any(address in network for network in _BLOCKED_IPV4)
     if address.ipv4_mapped is not None:
@@ -60,7 +62,7 @@ def is_public(address: IPv4Address | IPv6Address) -> bool:
 
 
 async def resolve_host(host: str, port: int) -> list[str]:
-    """Ask the system's resolver, in its order of preference."""
+    """Resolve a host with the system resolver, keeping its order of preference."""
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 
@@ -68,9 +70,16 @@ async def resolve_host(host: str, port: int) -> list[str]:
 async def resolve_allowed_addresses(
     host: str, port: int, allowed: frozenset[str], resolver: Resolver = resolve_host
 ) -> Sequence[str]:
-    """Return the addresses to connect to, best first; raises TaskFailed.
+    """Resolve a host and return its addresses in order of preference, if connecting to it is allowed.
 
-    `allowed` holds hosts as `host` or `host:port` (an IPv6 address in brackets) that may be private.
+    Args:
+        host: The host name or address.
+        port: The port to connect to.
+        allowed: The hosts that may have private addresses, as `host` or `host:port`. IPv6 addresses are in brackets.
+        resolver: The function that resolves the name.
+
+    Raises:
+        TaskFailedError: If the host cannot be resolved, or has a private address and is not in `allowed`.
     """
     try:
         addresses = await resolver(host, port)
@@ -78,7 +87,7 @@ async def resolve_allowed_addresses(
         raise TaskFailedError(
             FailureCause.STAGE, f"the host {host} cannot be found: {explain_connection_error(describe_error(error))}"
         ) from error
-    except UnicodeError as error:  # a part of the name is longer than 63 characters, or empty
+    except UnicodeError as error:  # A label of the name is empty or longer than 63 characters.
         raise TaskFailedError(FailureCause.REFUSED, f"{host[:100]!r} is no name of a host") from error
     display_host = f"[{host}]" if ":" in host else host
     if display_host.lower() in allowed or f"{display_host.lower()}:{port}" in allowed:

@@ -1,14 +1,17 @@
-"""A transfer brings files from their source to their destination, whole and checked, or not at all.
+"""The interface of transfers. A transfer copies files so that they arrive complete and verified, or not at all.
 
-The promises of an implementation:
+Every implementation guarantees the following:
 
-* The destination appears by an atomic rename, after fsync, after its checksum held; a partial file is never seen.
-* Paths stay below their roots, links included; a path that leads out raises TaskFailed(REFUSED).
-* It may hold connections, one for each host say, until it is closed.
-* Any failure raises TaskFailed(STAGE) with a sentence that names the source, the destination and the reason (missing,
-  checksum with both digests, disk full with the bytes missing, HTTP status, time-out).
+* The destination file is created by an atomic rename, after its checksum has been verified and it has been synced. A
+  partial file is never visible.
+* Paths stay below their roots, even through symlinks. A path that leads outside raises `TaskFailedError` with the cause
+  `REFUSED`.
+* A transfer may keep connections open, for example one per host, until it is closed.
+* Any other failure raises `TaskFailedError` with the cause `STAGE`. The message names the source, the destination and
+  the reason: a missing file, a checksum mismatch with both digests, a full disk with the space needed, an HTTP status,
+  or a timeout.
 
-Files have *places*: URLs, or paths below a run's folder. A place that ends with a slash is a folder.
+A *location* is a URL or a path below the run directory. A location that ends with a slash is a directory.
 """
 
 from __future__ import annotations
@@ -23,16 +26,16 @@ from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import TaskFailedError
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
-"""How long a transfer waits before it goes on, cut after cut without anything in between."""
+"""The delays before resuming after consecutive interruptions with no progress between them."""
 
 
 class TransferInterruptedError(TaskFailedError):
-    """A host went away in the middle of a transfer, which can go on once it is back."""
+    """A host became unreachable during a transfer. The transfer can resume when the host is back."""
 
 
 @dataclass(frozen=True, slots=True)
 class TransferredFile:
-    """A file that arrived."""
+    """A file that has been transferred."""
 
     path: str
     size_bytes: int
@@ -41,11 +44,19 @@ class TransferredFile:
 
 @dataclass(frozen=True, slots=True)
 class SourceFile:
-    """An open file, and what is known of it.
+    """An open source file and its metadata.
 
-    `name` is for people. `read` gives its bytes from one on; if it does not seek, only from the first, and once.
-    `stored_bytes` is its room on its disk, which is less than its size if it has holes. `changed_s` is the time of its
-    last change. `sha256` is what its content must have. `at`: its host and path, for a host that can copy it by itself.
+    Attributes:
+        name: The name to show in messages.
+        read: Yields the content from a given offset. If the file is not `seekable`, it can be called only once, with
+            the offset 0.
+        size_bytes: The size, if it is known.
+        stored_bytes: The space used on disk, which is less than the size for a sparse file.
+        mode: The permission bits.
+        mtime_s: The modification time, as a Unix time.
+        sha256: The digest that the content must have.
+        seekable: Whether reading can start at any offset.
+        remote_location: The SSH host and the path of the file, for direct copies between hosts.
     """
 
     name: str
@@ -60,22 +71,22 @@ class SourceFile:
 
     @property
     def remote_mode(self) -> int:
-        """Its permissions on another host, where no umask of ours keeps other accounts from writing it."""
+        """The permissions for a remote copy. They omit group and world write, because our umask does not apply there."""
         return self.mode & 0o755
 
 
 TransferObserver = Callable[[SourceFile], SourceFile]
-"""Stands between a source and its destination, to see the bytes that pass."""
+"""Wraps a source file in order to observe the bytes that are read from it."""
 
 
 def pass_through(source: SourceFile) -> SourceFile:
-    """Let a source pass as it is."""
+    """Return the source unchanged. This is the default observer."""
     return source
 
 
 @dataclass(frozen=True, slots=True)
 class ManifestEntry:
-    """A file in a manifest: its path below the folder, and what its host says of it."""
+    """A file in a manifest: its path relative to the directory, and the metadata that its host reports."""
 
     path: str
     size_bytes: int
@@ -85,84 +96,115 @@ class ManifestEntry:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The files that a place names, before any of them travels. `folder` is the place that their paths begin at."""
+    """The files that a location matches, listed before any is transferred. Their paths are relative to `directory`."""
 
     directory: str
     files: tuple[ManifestEntry, ...]
 
 
 class FileReader(Protocol):
-    """Files that can be read."""
+    """Opens files for reading."""
 
     def open(self, location: str) -> AbstractAsyncContextManager[SourceFile]:
-        """Lend an open file."""
+        """Return a context manager that opens the file at a location."""
         ...
 
 
 @runtime_checkable
 class FileWriter(Protocol):
-    """Single files that can be written."""
+    """Writes single files."""
 
     async def store(self, source: SourceFile, location: str) -> TransferredFile:
-        """Bring an open file to a place."""
+        """Write an open source file to a location."""
         ...
 
 
 @runtime_checkable
 class DirectoryStore(FileReader, Protocol):
-    """Files and folders that can be read and written.
+    """Reads and writes files and whole directories.
 
-    A folder arrives under another name, which only its transfer knows, and is renamed once everything is there.
-    `is_remote`: they travel over a network, so checksums of their own host are worth the asking.
+    A directory is first written to a hidden staging directory, which is renamed once all files have arrived.
+
+    Attributes:
+        is_remote: Whether the files cross a network, which makes it worthwhile to request checksums from their host.
     """
 
     is_remote: bool
 
     async def store(self, source: SourceFile, location: str, *, staged: bool = False) -> TransferredFile:
-        """Bring an open file to a place.
+        """Write an open source file to a location.
 
-        `hidden`: it belongs to a folder that nobody sees yet. So it is written in its place, and gets the time of its
-        source when it is whole.
+        Args:
+            source: The file to copy.
+            location: The destination.
+            staged: Whether the destination is inside a staging directory. If so, the file is written directly under its
+                final name, and gets the source's modification time once it is complete.
         """
         ...
 
     async def build_manifest(self, location: str) -> Manifest:
-        """List the files of a folder, or those that fit the `*` of a place; raises TaskFailed for too many."""
+        """List the files in a directory, or those that match the wildcards of a location.
+
+        Raises:
+            TaskFailedError: If there are too many files.
+        """
         ...
 
     async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
-        """Return the SHA-256 of files of a folder; None for one that is missing, or if the host cannot tell."""
+        """Return the SHA-256 digest of each path in a directory, or `None` if it is missing or cannot be computed."""
         ...
 
     async def has_directory(self, directory: str) -> bool:
-        """Tell whether a folder is there."""
+        """Return whether a directory exists."""
         ...
 
     async def get_free_bytes(self, directory: str) -> int | None:
-        """Return how much can be written below a folder, which need not be there; None if its host does not tell."""
+        """Return the free space for a directory, which need not exist yet, or `None` if the host does not report it."""
         ...
 
     async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
-        """Let a hidden folder take its name; `files` are all that belong to it, by their paths.
+        """Rename a staging directory to its final name. If that directory exists, move the files into it one by one.
 
-        If there is a folder of that name, they move into it one by one.
+        Args:
+            staging_dir: The location of the staging directory.
+            directory: The final location.
+            files: All files in the staging directory, with relative paths.
         """
         ...
 
 
 class Transfer(AsyncCloseable, FileReader, Protocol):
-    """The transfer of one or more schemes, such as `file`, `http`, `https`."""
+    """Transfers files for one or more URL schemes, such as `file`, or `http` and `https`."""
 
     schemes: tuple[str, ...]
 
     async def fetch(
         self, source: str, destination: Path, *, sha256: str | None, observer: TransferObserver = pass_through
     ) -> TransferredFile:
-        """Bring a source to a local path below the run's folder."""
+        """Copy a file from a URL into the run directory.
+
+        Args:
+            source: The URL of the file.
+            destination: A local path below the run directory.
+            sha256: The digest that the file must have, if it is known.
+            observer: Wraps the source, for example to report progress.
+
+        Raises:
+            TaskFailedError: If the transfer fails or is not allowed.
+        """
         ...
 
     async def deliver(
         self, source: Path, destination: str, *, observer: TransferObserver = pass_through
     ) -> TransferredFile:
-        """Bring a local file to a destination; raises TaskFailed(REFUSED) if the scheme cannot write."""
+        """Copy a file from the run directory to a URL.
+
+        Args:
+            source: A local path below the run directory.
+            destination: The URL to write to.
+            observer: Wraps the source, for example to report progress.
+
+        Raises:
+            TaskFailedError: If the transfer fails. The cause is `REFUSED` if the scheme is read-only.
+        """
         ...

@@ -1,23 +1,24 @@
-"""A whole folder on its way: listed first, then brought file by file under another name, which it sheds at the end.
+"""Transfers whole directories, and expands wildcards in locations.
 
-A folder that is new appears as a whole. If there is one of its name, its files are replaced one by one, once all of
-them have arrived; what else is in it stays.
+The matching files are listed in a manifest before any of them is transferred:
 
-The hidden name comes from the manifest. So the next try of a transfer that was cut off finds what is there, and brings
-only what is missing; a folder that has changed meanwhile is brought anew.
+    data/               all files below the directory
+    data/*.csv          the files in it whose names match
+    data/2026-*/        all files below the directories whose names match
+    data/*/table.csv    the files with this name in its subdirectories
 
-The files that a place names: all of a folder, or those that fit its `*`. They are listed before any of them travels.
+`*` matches any characters within one name. As in a shell, it does not match a leading dot. Each file keeps its path
+relative to the last directory without a `*`.
 
-    data/               all files below it
-    data/*.csv          the files in it with such names
-    data/2026-*/        all files below the folders with such names
-    data/*/table.csv    the files of this name in its folders
+The names are chosen by other hosts and users, so their number and length are limited. Unsafe names, symlinks and
+devices make the transfer fail, because a directory must arrive completely or not at all.
 
-`*` stands for any characters of one name; as in a shell, not for a dot at its beginning. Each file keeps its path below
-the last folder that is named without a `*`.
+Files are first written to a hidden staging directory. A new directory is then renamed into place as a whole. If the
+directory already exists, its files are replaced one by one after all of them have arrived, and its other content is
+kept.
 
-Other hosts and users chose the names, so their number and their length are bounded. Odd ones are refused, and so are
-links and devices: a folder arrives whole, or not at all.
+The name of the staging directory is derived from the manifest. A retry of an interrupted transfer therefore finds it
+and transfers only the missing files. If the source has changed in the meantime, the transfer starts over.
 """
 
 from __future__ import annotations
@@ -47,15 +48,15 @@ from warrener.transfers.base import (
 from warrener.transfers.receiver import build_no_space_error
 
 MAX_ENTRIES: Final = 100_000
-"""How many files and folders are looked at, at most."""
+"""The maximum number of files and directories that are examined."""
 MAX_TOTAL_PATH_CHARS: Final = 16 * 1024 * 1024
-"""Characters of all paths together."""
+"""The maximum combined length of all paths."""
 MAX_DEPTH: Final = 64
-"""How many folders lie within one another, at most."""
+"""The maximum nesting depth of directories."""
 _PARTIAL_FILE_PATTERN: Final = re.compile(r"\.[0-9a-f]{16}\.part")
 _MATCH_ALL: Final = ("",)
 _FORBIDDEN_CATEGORIES: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
-"""Categories of characters that begin a line, steer a terminal, or are no text at all."""
+"""Unicode categories that are rejected in names: control characters, surrogates, and line and paragraph separators."""
 _MAX_DISPLAY_CHARS: Final = 100
 
 EntryKind = Literal["file", "folder", "link", "other"]
@@ -64,7 +65,7 @@ _GlobSegment = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class DirectoryEntry:
-    """A name in a folder, as its host describes it."""
+    """An entry of a directory, as reported by its host."""
 
     name: str
     kind: EntryKind
@@ -73,22 +74,26 @@ class DirectoryEntry:
 
 
 DirectoryLister = Callable[[str, int], Awaitable[Sequence[DirectoryEntry]]]
-"""Lists the folder at a path ("" or "a/b/"), up to so many names."""
+"""Lists the directory at a relative path ("" or "a/b/"), returning at most the given number of entries."""
 
 
 def get_base_dir(location: str) -> str:
-    """Return the last folder that a place names without a `*`."""
+    """Return the part of a location up to the last directory that has no `*`."""
     known = location.partition("*")[0]
     return location[: max(known.rfind("/"), known.find(":") if has_scheme(known) else -1) + 1]
 
 
 def join_location(directory: str, path: str) -> str:
-    """Return the place of a file of a folder."""
+    """Return the location of a file inside a directory."""
     return directory + (quote(path) if has_scheme(directory) else path)
 
 
 async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple[ManifestEntry, ...]:
-    """List the files that a place names, in the order of their paths; raises TaskFailed."""
+    """List the files that a location matches, sorted by path.
+
+    Raises:
+        TaskFailedError: If a limit is exceeded, an entry is not allowed, or a wildcard matches nothing.
+    """
     files: list[ManifestEntry] = []
     names, text = 0, 0
     waiting = [("", _parse_glob(location))]
@@ -116,7 +121,7 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
 
 
 def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
-    """Return the names that are wanted below the known folder, each as its parts between the `*`."""
+    """Return the pattern for each path component below the base directory, split at the `*` characters."""
     *directories, last = location[len(get_base_dir(location)) :].split("/")
     read = unquote if has_scheme(location) else str
     return tuple(tuple(read(part) for part in name.split("*")) for name in (*filter(None, directories), last))
@@ -124,7 +129,7 @@ def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
 
 def _matches_glob(name: str, pattern: _GlobSegment) -> bool:
     if pattern == _MATCH_ALL:
-        return not _PARTIAL_FILE_PATTERN.fullmatch(name)  # the file of a transfer that is under way
+        return not _PARTIAL_FILE_PATTERN.fullmatch(name)  # Skip the partial files of transfers that are in progress.
     first, *others = pattern
     if not others:
         return name == first
@@ -140,7 +145,7 @@ def _matches_glob(name: str, pattern: _GlobSegment) -> bool:
 
 
 def _validate_entry(entry: DirectoryEntry, directory: str, location: str) -> None:
-    """Refuse a name that leads elsewhere, or that no output and no log could tell."""
+    """Reject symlinks, special files, and names that escape the directory or cannot be shown in outputs and logs."""
     display_name = ascii(f"{directory}{entry.name}"[:_MAX_DISPLAY_CHARS])
     if entry.name in ("", ".", "..") or "/" in entry.name:
         raise _build_rejection(location, f"has the name {display_name}, which leads elsewhere")
@@ -163,7 +168,7 @@ def _build_rejection(location: str, reason: str) -> TaskFailedError:
 log = structlog.get_logger(__name__)
 
 MAX_CONCURRENT_FILES: Final = 8
-"""How many files of a folder travel at the same time."""
+"""The maximum number of files of one directory that are transferred concurrently."""
 
 
 async def transfer_directory(
@@ -176,13 +181,27 @@ async def transfer_directory(
     expect: Callable[[int], None],
     observer: TransferObserver,
 ) -> Sequence[TransferredFile]:
-    """Bring the files that `source` names to the folder `to`, and return them by their paths there; raises TaskFailed.
+    """Transfer the files that `source` matches to the directory `to`.
 
-    `owner` tells this transfer from others to the same folder. `expect` is told how many bytes are to come. A host that
-    goes away in the middle is waited for.
+    If a host becomes unreachable during the transfer, the transfer waits for it and resumes.
+
+    Args:
+        source_store: The store to read from.
+        source: A directory, or a location with wildcards.
+        destination_store: The store to write to.
+        to: The destination directory.
+        owner: Distinguishes this transfer from others to the same directory.
+        expect: Called with the number of bytes that will be transferred.
+        observer: Wraps each source file, for example to report progress.
+
+    Returns:
+        The files, with paths relative to `to`.
+
+    Raises:
+        TaskFailedError: If the transfer fails.
     """
     manifest = await _load_manifest(source_store, source)
-    await destination_store.has_directory(to)  # a host that is away from the beginning is told at once
+    await destination_store.has_directory(to)  # Fail immediately if the host is unreachable from the start.
     for pause_s in (*RETRY_DELAYS_S, None):
         try:
             return await _resume_transfer(
@@ -198,7 +217,7 @@ async def transfer_directory(
 
 
 def _ignore_expected_size(_size_bytes: int) -> None:
-    """Say nothing of the bytes to come: people know of them."""
+    """Do nothing. The expected size has already been reported by the first try."""
 
 
 async def _resume_transfer(
@@ -211,7 +230,7 @@ async def _resume_transfer(
     expect: Callable[[int], None],
     observer: TransferObserver,
 ) -> Sequence[TransferredFile]:
-    """Bring what is missing, and let the folder appear."""
+    """Transfer the missing files, and commit the staging directory."""
     exists = await destination_store.has_directory(to)
     hidden = join_location(
         to if exists else get_base_dir(to.rstrip("/")), _build_staging_name(manifest, f"{owner} {to}")
@@ -236,7 +255,7 @@ async def _resume_transfer(
 
 
 async def _load_manifest(source_store: DirectoryStore, source: str) -> Manifest:
-    """Return the manifest, with the checksums that another host tells."""
+    """Return the manifest of a source, with checksums from its host if it is remote."""
     manifest = await source_store.build_manifest(source)
     if not source_store.is_remote:
         return manifest
@@ -255,7 +274,7 @@ def _build_staging_name(manifest: Manifest, owner: str) -> str:
 async def _find_identical_files(
     source_store: DirectoryStore, manifest: Manifest, destination_store: DirectoryStore, to: str
 ) -> dict[str, TransferredFile]:
-    """Return the files that a folder has already, with the same content."""
+    """Return the files that already exist at the destination with identical content."""
     sums = await destination_store.compute_checksums(to, [file.path for file in manifest.files])
     existing = {file.path: sum_ for file, sum_ in zip(manifest.files, sums, strict=True) if sum_ is not None}
     files = await _add_checksums(
@@ -271,7 +290,7 @@ async def _find_transferred_files(
     destination_store: DirectoryStore,
     hidden: str,
 ) -> dict[str, TransferredFile]:
-    """Return the files that an earlier transfer has left, as a whole: they have the time of their source."""
+    """Return the files that an earlier try completed, which are those with the size and mtime of their source."""
     existing = {
         file.path: (file.size_bytes, file.mtime_s) for file in (await destination_store.build_manifest(hidden)).files
     }
@@ -285,7 +304,7 @@ async def _find_transferred_files(
 async def _add_checksums(
     files: Sequence[ManifestEntry], *places: tuple[DirectoryStore, str]
 ) -> Sequence[TransferredFile]:
-    """Return files with their checksums, asked for at these places in turn; without those that nobody tells."""
+    """Add missing checksums by querying each store in turn. Files for which none has a checksum are omitted."""
     known = {file.path: file.sha256 for file in files}
     for side, directory in places:
         unknown = [path for path, sum_ in known.items() if sum_ is None]
@@ -298,7 +317,7 @@ async def _add_checksums(
 async def _check_free_space(
     incoming: Collection[ManifestEntry], source: str, destination_store: DirectoryStore, to: str
 ) -> None:
-    """Raise TaskFailed if the files will not fit."""
+    """Raise `TaskFailedError` if the files do not fit at the destination."""
     incoming_bytes = sum(file.size_bytes for file in incoming)
     free_bytes = await destination_store.get_free_bytes(to) if incoming else None
     if free_bytes is not None and incoming_bytes > free_bytes:
@@ -312,7 +331,7 @@ async def _transfer_files(
     hidden: str,
     observer: TransferObserver,
 ) -> dict[str, TransferredFile]:
-    """Bring files, several at a time; the first failure stops the others, and is raised."""
+    """Transfer files concurrently. The first failure cancels the other transfers and is raised."""
     arrived: dict[str, TransferredFile] = {}
     rest = iter(manifest.files)
 

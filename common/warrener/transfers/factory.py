@@ -1,4 +1,4 @@
-"""The transfers, by the scheme of their URLs."""
+"""Creates the transfers of a worker."""
 
 from __future__ import annotations
 
@@ -20,13 +20,21 @@ def open_transfers(
     direct: Sequence[str] = (),
     ssh: SshConnectionPool | None = None,
 ) -> Mapping[str, Transfer]:
-    """Return every transfer of this worker by scheme.
+    """Return the transfers that this worker supports, keyed by URL scheme.
 
-    `roots` is WARRENER_STAGE_ROOTS, `closed` are folders that no root opens, `hosts` is WARRENER_STAGE_HOSTS, `sftp` is
-    WARRENER_STAGE_SFTP, `direct` is WARRENER_STAGE_DIRECT, and `ssh` has the connections of this worker, which end with
-    its transfers. Raises InvalidSettings for a root that cannot be opened.
+    Args:
+        site: The worker's site.
+        roots: The local directories that staging may use (`WARRENER_STAGE_ROOTS`).
+        closed: Directories that staging must never access, even if they are inside a root.
+        hosts: The HTTP hosts that may have private addresses (`WARRENER_STAGE_HOSTS`).
+        sftp: The directories on SSH hosts that staging may use (`WARRENER_STAGE_SFTP`).
+        direct: The configuration of direct copies between SSH hosts (`WARRENER_STAGE_DIRECT`).
+        ssh: The worker's SSH connections. They are closed together with the transfers.
+
+    Raises:
+        InvalidSettingsError: If a root is not allowed.
     """
-    # Loaded only here: the workers of jobs use this package, too, and start sooner without the clients of the network.
+    # Imported lazily, because job workers also use this package and start faster without the network clients.
     from warrener.transfers.http import HttpTransfer
     from warrener.transfers.local import FileTransfer
     from warrener.transfers.paths import StagingRoots

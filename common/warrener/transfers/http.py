@@ -1,11 +1,12 @@
-"""`http:` and `https:` transfers: fetching only, from addresses that were checked first.
+"""Downloads over HTTP and HTTPS, restricted to the addresses that `address_checks` allows.
 
-Redirects are followed by hand, five at most, each to an address checked anew; never from https down to http.
-The body is stored as it travels (no decoding), so that sizes and checksums are those of the source. Proxies
-of the environment are not used: a proxy would resolve the name again, unchecked. Trying again is the
-scheduler's business.
+Up to five redirects are followed. The address of each one is checked again, and a redirect from HTTPS to HTTP is
+rejected. The body is stored without decoding, so that sizes and checksums match the source. Proxy settings from the
+environment are ignored, because a proxy would resolve the name again without the check. Retries are left to the
+scheduler.
 
-Single requests to addresses that users write: sensors, webhooks, HTTP jobs. All pass the guard of staging.
+`RestrictedHttpClient` applies the same address checks to single requests to user-supplied URLs, for sensors, webhooks
+and HTTP jobs.
 """
 
 from __future__ import annotations
@@ -46,11 +47,16 @@ _CHUNK_BYTES = 1024 * 1024
 
 
 class HttpTransfer(AsyncCloseable):
-    """Fetches over HTTP 1.1.
+    """Downloads files over HTTP/1.1.
 
-    `allowed` are the hosts that may have private addresses; `limit_bytes` bounds what one file may have; `timeout`
-    bounds connecting, and each wait for more data; `piece_within` bounds a server that sends a little now and then. The
-    default means 1 kB/s, which even slow links reach.
+    Args:
+        site: The site whose run directories receive the files.
+        allowed: The hosts that may have private addresses.
+        limit_bytes: The maximum size of one file.
+        timeout: The timeout for connecting, and for each wait for more data.
+        chunk_timeout: The timeout for receiving 1 MiB, which stops a server that sends data very slowly. The default
+            requires about 1 kB/s, which even slow links reach.
+        resolve: The function that resolves host names.
     """
 
     schemes: tuple[str, ...] = ("http", "https")
@@ -90,7 +96,7 @@ class HttpTransfer(AsyncCloseable):
             raise self._build_error(error, url) from error
 
     async def close(self) -> None:
-        """Close nothing: each connection ends with its file."""
+        """Do nothing, because each connection is closed together with its file."""
 
     async def deliver(
         self,
@@ -106,7 +112,7 @@ class HttpTransfer(AsyncCloseable):
 
     @asynccontextmanager
     async def _open_response(self, url: httpx.URL) -> AsyncIterator[httpx.Response]:
-        """Hold the answer with the file open, behind all redirects."""
+        """Follow any redirects, and yield the open response that contains the file."""
         timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
         async with httpx.AsyncClient(verify=ssl.create_default_context(), timeout=timeout, trust_env=False) as client:
             current_url = url
@@ -142,7 +148,7 @@ class HttpTransfer(AsyncCloseable):
             yield chunk
 
     async def _await_with_timeout(self, awaitable: Awaitable[T], url: httpx.URL) -> T:
-        """Wait for the head of an answer, or a piece of its body; raises TaskFailed if the server is too slow."""
+        """Wait for the response headers or a chunk of the body. Raises `TaskFailedError` if the server is too slow."""
         try:
             async with asyncio.timeout(self._chunk_timeout_s):
                 return await awaitable
@@ -178,7 +184,7 @@ async def send_checked(
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> httpx.Response:
-    """Send a request to the checked addresses of its host, in turn until one accepts; the answer is still open."""
+    """Send a request to each allowed address of its host until one connects, and return the open response."""
     last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
     request_headers = {
         **(headers or {}),
@@ -204,15 +210,15 @@ async def send_checked(
 
 
 def redact_url(url: httpx.URL) -> str:
-    """Spell a URL for people; a query may hold a signature, so it is left out."""
+    """Format a URL for messages. The query is omitted, because it may contain a signature."""
     return f"{url.copy_with(query=None, fragment=None)}{'?…' if url.query else ''}"
 
 
 def parse_url(text: str) -> httpx.URL:
-    """Read an http: or https: URL; raises TaskFailed(REFUSED)."""
+    """Parse and validate an HTTP or HTTPS URL. Raises `TaskFailedError` with the cause `REFUSED` if it is invalid."""
     try:
         url = httpx.URL(text)
-        _ = url.host  # read here: an invalid name (`xn--`) is found out only now
+        _ = url.host  # An invalid IDNA name (`xn--`) is only detected when the host is accessed.
     except (httpx.InvalidURL, ValueError) as error:
         raise TaskFailedError(
             FailureCause.REFUSED, f"{text[:200]!r} is not a URL; write it as https://host/path"
@@ -229,7 +235,7 @@ def parse_url(text: str) -> httpx.URL:
 
 
 def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_url: httpx.URL) -> httpx.URL:
-    """Return the address that an answer other than 200 sends us to; raises TaskFailed without one."""
+    """Return the redirect target of a non-200 response. Raises `TaskFailedError` if it has no acceptable one."""
     if response.status_code not in _REDIRECT_STATUSES or "Location" not in response.headers:
         status = f"{response.status_code} {response.reason_phrase}".strip()
         suffix = "" if current_url == original_url else f" (after a redirect to {redact_url(current_url)})"
@@ -252,7 +258,7 @@ _RETRYABLE_STATUSES = frozenset({408, 425, 429})
 
 
 class HttpResponse(NamedTuple):
-    """An answer, with the beginning of its body."""
+    """An HTTP response with the first part of its body."""
 
     status: int
     headers: Mapping[str, str]
@@ -264,13 +270,16 @@ class HttpResponse(NamedTuple):
 
 
 class RestrictedHttpClient:
-    """`allowed`: the hosts that may have private addresses, as WARRENER_STAGE_HOSTS names them."""
+    """An HTTP client for user-supplied URLs, which connects only to public addresses and allowed hosts.
+
+    `allowed` lists the hosts that may have private addresses, in the format of `WARRENER_STAGE_HOSTS`.
+    """
 
     def __init__(self, allowed: Iterable[str] = ()) -> None:
         self.allowed = frozenset(host.lower() for host in allowed)
 
     async def check_url(self, address: str) -> None:
-        """Raise TaskFailed if no request could go to an address now."""
+        """Raise `TaskFailedError` if a URL is invalid, or if its host is not allowed or cannot be resolved."""
         url = parse_url(address)
         await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], self.allowed)
 
@@ -283,9 +292,13 @@ class RestrictedHttpClient:
         headers: Mapping[str, str] | None = None,
         max_bytes: int = 0,
     ) -> HttpResponse:
-        """Send a request, and read at most so much of its answer. Only a GET without headers follows redirects.
+        """Send a request, and read at most `max_bytes` of the response body.
 
-        Raises TaskFailed(REFUSED) for the address, and TargetDown if the server is away, slow, busy or broken.
+        Redirects are followed only for a GET request without custom headers.
+
+        Raises:
+            TaskFailedError: If the URL is invalid or not allowed. The cause is `REFUSED`.
+            TargetDownError: If the server is unreachable, too slow or overloaded, or returns a server error.
         """
         url = current_url = parse_url(address)
         try:

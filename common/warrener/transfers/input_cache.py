@@ -1,13 +1,14 @@
-"""Files that were staged with their checksum, and are kept at the site: other runs need not fetch them again.
+"""A site-wide cache of staged files that have a declared checksum, so that other runs need not download them again.
 
-Each lies under its SHA-256. A run gets a copy, which is checked as if it had come from afar. A hard link would take no
-room, but jobs work as the user of their worker, and one of them could change the file for all others.
+Each file is stored under its SHA-256 digest. A run gets a copy, which is verified like a download. A hard link would
+save space, but jobs run as their worker's user, so one job could modify the file for all the others.
 
-The source is asked each time, though nothing travels. So no run gets a file from a place that does not let it in. But
-who knows the SHA-256 of a kept file can name another source, and have it, as every job of the site can.
+The source is still opened every time, although no data is read. A run therefore cannot get a file from a location that
+denies it access. However, anyone who knows the digest of a cached file can obtain it by naming a different source, just
+as every job at the site can read it directly.
 
-Of several transfers that want the same file, one fetches it, and the others wait for it. If there is no room, the files
-go whose last use is the longest ago.
+If several transfers need the same file, one downloads it and the others wait. When the cache is full, the least
+recently used files are evicted.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ from warrener.transfers.paths import ConfinedPath
 from warrener.transfers.receiver import receive_file
 
 _LOCK_POLL_INTERVAL_S: Final = 0.5
-"""How often a transfer looks whether another one has finished."""
+"""How often a waiting transfer checks whether the other one has finished."""
 
 
 class InputCache:
-    """The kept files of a site. They take `max_bytes` at most."""
+    """The input cache of a site, limited to `max_bytes`."""
 
     def __init__(self, site: SiteLayout, max_bytes: int) -> None:
         self._directory, self._runs, self._max_bytes = site.input_cache_dir, site.runs_dir, max_bytes
@@ -45,7 +46,7 @@ class InputCache:
     async def fetch(
         self, transfer: Transfer, source: str, destination: Path, *, sha256: str, observer: TransferObserver
     ) -> TransferredFile:
-        """Bring a file to a run: from the kept ones, or from its source, and then it is kept."""
+        """Copy a file into a run directory from the cache, or else from its source, adding it to the cache."""
         to, cached = confine_to_run_dir(self._runs, destination), ConfinedPath(self._directory, (sha256,))
         async with transfer.open(source) as file:
             result = await _copy_from_cache(cached, file, to, observer)
@@ -54,7 +55,7 @@ class InputCache:
         async with self._lock_entry(sha256), transfer.open(source) as file:
             if result := await _copy_from_cache(
                 cached, file, to, observer
-            ):  # another transfer has fetched it meanwhile
+            ):  # Another transfer has downloaded it in the meantime.
                 return result
             incoming = observer(replace(file, sha256=sha256))
             if not await run_in_thread(self._free_space_for, file):
@@ -67,20 +68,20 @@ class InputCache:
         )
 
     def _free_space_for(self, file: SourceFile) -> bool:
-        """Remove files until this one fits; return whether it may be kept at all."""
+        """Evict files to make space for a new one, and return whether it can be cached."""
         if file.size_bytes is None or file.size_bytes > self._max_bytes * LOW_WATERMARK:
             return False
         return evict_files(self._directory, file.size_bytes, self._max_bytes) <= self._max_bytes
 
     @asynccontextmanager
     async def _lock_entry(self, sha256: str) -> AsyncIterator[None]:
-        """Wait until no other transfer of this site fetches the file."""
+        """Lock a cache entry, waiting until no other transfer at this site is downloading it."""
         self._directory.mkdir(parents=True, exist_ok=True)
         with (
             open_directory(self._directory) as directory,
             close_on_fork(open_for_append(f".{sha256}.lock", dir_fd=directory)) as lock,
         ):
-            while not _try_lock(lock):  # noqa: ASYNC110 - the other one may be on another host
+            while not _try_lock(lock):  # noqa: ASYNC110 - the lock holder may be on another host
                 await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
             try:
                 yield
@@ -93,14 +94,14 @@ def _try_lock(lock: int) -> bool:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
-        return error.errno not in (errno.EAGAIN, errno.EACCES)  # some file systems have no locks
+        return error.errno not in (errno.EAGAIN, errno.EACCES)  # Some file systems do not support locks.
     return True
 
 
 async def _copy_from_cache(
     cached: ConfinedPath, wanted: SourceFile, to: ConfinedPath, observer: TransferObserver
 ) -> TransferredFile | None:
-    """Copy a kept file to a run; None if there is none, or if a job has changed it."""
+    """Copy a cached file into a run directory. Returns `None` if it is not cached or a job has modified it."""
     if not await run_in_thread(os.path.lexists, cached.path):
         return None
     try:

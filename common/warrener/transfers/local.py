@@ -1,12 +1,12 @@
-"""Files and folders of this host: those of a run, and those that `file:` URLs name.
+"""Access to local files for staging: the files of a run, and those that `file:` URLs name.
 
-`file:` transfers: between a run's folder and the folders that the settings open to staging.
+A `file:` transfer copies between a run directory and the directories in `WARRENER_STAGE_ROOTS`:
 
-    file:relative/path      below the first of WARRENER_STAGE_ROOTS
-    file:/absolute/path     below any; for reading also below the site's environments and the run's folder
-    file:///absolute/path   the same
+    file:relative/path      relative to the first root
+    file:/absolute/path     below any root; sources may also be in the site's environments or the run directory
+    file:///absolute/path   the same as above
 
-A root with `ro:` before it is only read. Percent signs are decoded (`%20` is a space); `?` and `#` are ordinary
+A root with the prefix `ro:` is read-only. Percent escapes are decoded (`%20` is a space), but `?` and `#` are ordinary
 characters.
 """
 
@@ -44,16 +44,16 @@ from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, recei
 
 _KINDS: Final[Mapping[int, EntryKind]] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 _PLACEHOLDER_NAME: Final = "_"
-"""Any name: a folder is found as that of a file in it."""
+"""`resolve` accepts only files, so a directory is resolved as the parent of a file with this arbitrary name."""
 
 
 class LocalFileStore(Protocol):
-    """Files and folders of this host, as `warrener.transfers.base.DirectoryStore` wants them."""
+    """A `DirectoryStore` for local files. Subclasses implement `resolve`."""
 
     is_remote: bool = False
 
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
-        """Find the file of a place; raises TaskFailed(REFUSED) if it is not open to staging."""
+        """Resolve a location to a file. Raises `TaskFailedError` with the cause `REFUSED` if it is not allowed."""
         ...
 
     @asynccontextmanager
@@ -96,22 +96,23 @@ class LocalFileStore(Protocol):
 
 
 class RunFileStore(LocalFileStore):
-    """The files of a run; their places are paths below its folder, which lies in `runs`."""
+    """The files of one run. Locations are paths relative to the run directory, which is inside `runs`."""
 
     def __init__(self, runs: Path, directory: Path) -> None:
         self.directory = directory
         self._runs, self._run = (
             runs,
             directory.relative_to(runs),
-        )  # a job may put a link in the place of its run's folder
+        )  # Paths are confined to `runs`, because a job could replace its run directory with a symlink.
 
-    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - a run may write all that it may read
+    # everything in a run directory is writable
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002
         return confine_path(self._runs, f"{self._run}/{location}")
 
 
 @asynccontextmanager
 async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | None = None) -> AsyncIterator[SourceFile]:
-    """Lend an open file; `name` and `to` are for people."""
+    """Open a local file as a source. `name` and `to` are only used in messages."""
     try:
         async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
             file_stat = os.fstat(descriptor)
@@ -128,7 +129,7 @@ async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | No
 
 
 def _set_error_path(error: OSError, path: Path) -> OSError:
-    """Let an error that names a file name its whole path: a relative one may be looked for in another folder."""
+    """Put the full path into an error that names a file, because a relative name would be ambiguous."""
     if error.filename is not None:
         error.filename = str(path)
     return error
@@ -157,7 +158,7 @@ def _build_entry(entry: os.DirEntry[str]) -> DirectoryEntry:
 
 
 def compute_sha256(file: ConfinedPath) -> str | None:
-    """Return the SHA-256 of a file; None if it cannot be read."""
+    """Return the SHA-256 digest of a file, or `None` if it cannot be opened."""
     digest = hashlib.sha256()
     try:
         descriptor = open_source(file)
@@ -180,7 +181,7 @@ def _is_directory(directory: ConfinedPath) -> bool:
 
 
 def _get_free_bytes(directory: ConfinedPath) -> int | None:
-    """Ask the disk of the folder, or of the first one above it that is there."""
+    """Return the free space for a directory, using its nearest existing ancestor if it does not exist."""
     for depth in range(len(directory.names) - 1, -1, -1):
         with (
             suppress(FileNotFoundError),
@@ -192,7 +193,7 @@ def _get_free_bytes(directory: ConfinedPath) -> int | None:
 
 
 def _commit_directory(hidden: ConfinedPath, directory: ConfinedPath, paths: Sequence[str]) -> None:
-    """Rename a folder as a whole if its name is free; else move its files, one by one."""
+    """Rename the staging directory if the destination does not exist, or else move its files one by one."""
     old, new = (ConfinedPath(confined.root, confined.names[:-1]) for confined in (hidden, directory))
     with open_parent_dir(hidden, create=True) as dir_fd:
         sync_filesystem(dir_fd)
@@ -219,7 +220,7 @@ def _commit_directory(hidden: ConfinedPath, directory: ConfinedPath, paths: Sequ
 
 
 class FileTransfer(LocalFileStore, AsyncCloseable):
-    """Copies between file systems that this worker can reach."""
+    """Copies files between the run directory and other file systems that are mounted on this host."""
 
     schemes: tuple[str, ...] = ("file",)
 
@@ -236,7 +237,7 @@ class FileTransfer(LocalFileStore, AsyncCloseable):
             return await receive_file(observer(replace(file, sha256=sha256)), to)
 
     async def close(self) -> None:
-        """Close nothing: each connection ends with its file."""
+        """Do nothing, because this transfer has no connections."""
 
     async def deliver(
         self, source: Path, destination: str, *, observer: TransferObserver = pass_through
@@ -251,7 +252,7 @@ class FileTransfer(LocalFileStore, AsyncCloseable):
         return self._resolve_source(location)
 
     def _resolve_source(self, url: str, *run: Path) -> ConfinedPath:
-        """Find a source: files of the roots, of the site's environments, and of the run itself."""
+        """Resolve a source URL, which may be in a root, in the site's environments, or in the run directory."""
         path = _parse_file_url(url)
         own = find_containing_root((self._environments, *run), path) if path.startswith("/") else None
         return own or self._roots.check(_resolve_in_roots(url, self._roots.readable, "read"))
@@ -273,9 +274,13 @@ def _resolve_in_roots(url: str, roots: Sequence[Path], access: str) -> ConfinedP
 
 
 def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
-    """Name a local file below a run's folder; raises TaskFailed(REFUSED) for any other."""
+    """Convert a path below a run directory to a `ConfinedPath`.
+
+    Raises:
+        TaskFailedError: If the path is anywhere else. The cause is `REFUSED`.
+    """
     file = confine_path(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
-    if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run, and a file in it
+    if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run directory and a file in it
         raise TaskFailedError(FailureCause.REFUSED, f"{path} does not lie below the folder of a run in {runs}")
     return file
 

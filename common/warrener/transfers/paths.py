@@ -1,17 +1,16 @@
-"""Files below a root, and never outside it, whatever links a job plants meanwhile.
+"""Confines staging to its root directories, even if a job creates symlinks while a transfer is running.
 
-A path is walked from a descriptor of its root, one name at a time, each relative to the folder already held open and
-with O_NOFOLLOW. `..` is refused before the walk, links during it, so no step can leave the root, and renaming folders
-under the walk only moves the work along with them. openat2(RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS) promises the same in
-one call, but is missing from the standard library, from containers with older seccomp filters, and cannot create the
-folders on the way; the walk is one code for all of this.
+A path is opened one component at a time, starting from a descriptor of its root, with O_NOFOLLOW and relative to the
+directory that is already open. `..` is rejected before the walk and symlinks during it, so no step can leave the root.
+If a directory is renamed during the walk, the operation simply follows it. The root itself is trusted and may be a
+symlink, because it comes from the settings.
 
-The root itself is trusted: it comes from the settings, and may be a link.
+openat2(RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS) gives the same guarantee in one call. It is not used, because the
+standard library lacks it, older seccomp filters in containers block it, and it cannot create missing directories.
 
-The folders outside the site that `file:` URLs may name: WARRENER_STAGE_ROOTS.
-
-A root may hold folders that stay closed: Warrener's state, its keys and its secrets. So `warrener up` can be started in
-a home folder without opening the keys that lie below it.
+`StagingRoots` holds the directories outside the site that `file:` URLs may name (`WARRENER_STAGE_ROOTS`). Warrener's
+own state, keys and secrets stay inaccessible even if they are inside a root. `warrener up` can therefore be started in
+a home directory without exposing the keys below it.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _LINK_ERRORS = frozenset({errno.ELOOP, errno.ENOTDIR})
 
 @dataclass(frozen=True, slots=True)
 class ConfinedPath:
-    """A file by its root and the names that lead to it from there."""
+    """A file, given as a root directory and the path components below it."""
 
     root: Path
     names: tuple[str, ...]
@@ -50,7 +49,11 @@ class ConfinedPath:
 
 
 def confine_path(root: Path, relative: str) -> ConfinedPath:
-    """Name a file below a root; raises TaskFailed(REFUSED) for a path that leaves it or names no file."""
+    """Convert a path relative to a root to a `ConfinedPath`.
+
+    Raises:
+        TaskFailedError: If the path leaves the root or names a directory. The cause is `REFUSED`.
+    """
     if relative.startswith("/") or "\0" in relative:
         raise TaskFailedError(FailureCause.REFUSED, f"the path {relative!r} must be relative to {root}")
     names = tuple(name for name in relative.split("/") if name not in ("", "."))
@@ -64,7 +67,7 @@ def confine_path(root: Path, relative: str) -> ConfinedPath:
 
 
 def find_containing_root(roots: Sequence[Path], path: str) -> ConfinedPath | None:
-    """Find the root that an absolute path lies below, by its spelling; None if there is none."""
+    """Confine an absolute path to the first root that is a textual prefix of it, or return `None` if none is."""
     for root in roots:
         for spelling in (str(root.absolute()), str(root.resolve())):
             prefix = spelling.rstrip("/") + "/"
@@ -75,9 +78,11 @@ def find_containing_root(roots: Sequence[Path], path: str) -> ConfinedPath | Non
 
 @contextmanager
 def open_parent_dir(file: ConfinedPath, *, create: bool = False) -> Iterator[int]:
-    """Hold the folder of a file open, as a descriptor; `create` makes the folders on the way below the root.
+    """Yield a descriptor of a file's parent directory. With `create`, missing directories are created.
 
-    Raises OSError as the system does, and TaskFailed(REFUSED) at a link.
+    Raises:
+        OSError: If a system call fails.
+        TaskFailedError: If the path contains a symlink. The cause is `REFUSED`.
     """
     if create:
         file.root.mkdir(parents=True, exist_ok=True)
@@ -93,10 +98,15 @@ def open_parent_dir(file: ConfinedPath, *, create: bool = False) -> Iterator[int
 
 
 def open_source(file: ConfinedPath) -> int:
-    """Open a regular file for reading; raises OSError, or TaskFailed(REFUSED) at a link or a device."""
+    """Open a regular file for reading, and return its descriptor.
+
+    Raises:
+        OSError: If the file cannot be opened or is a directory.
+        TaskFailedError: If the path contains a symlink or names a special file. The cause is `REFUSED`.
+    """
     with open_parent_dir(file) as directory:
         try:
-            # O_NONBLOCK: opening a pipe that nobody writes to would wait for ever.
+            # Without O_NONBLOCK, opening a FIFO that has no writer would block forever.
             descriptor = os.open(
                 file.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=directory
             )
@@ -128,7 +138,7 @@ def _open_child_dir(directory: int, name: str, file: ConfinedPath, depth: int, *
 
 
 def _reject_symlink(error: OSError, directory: int, file: ConfinedPath, depth: int) -> None:
-    """Raise TaskFailed if the walk stopped at a link at this depth."""
+    """Raise `TaskFailedError` if the error was caused by a symlink at this depth of the path."""
     if error.errno not in _LINK_ERRORS:
         return
     try:
@@ -143,12 +153,12 @@ def _reject_symlink(error: OSError, directory: int, file: ConfinedPath, depth: i
 
 
 READ_ONLY_PREFIX = "ro:"
-"""The prefix of a root that is only read."""
+"""The prefix that marks a root as read-only."""
 
 
 @dataclass(frozen=True, slots=True)
 class StagingRoots:
-    """The folders that staging may read and write; `closed` folders are neither, wherever they lie."""
+    """The directories that staging may read and write. `forbidden` directories are excluded, even inside a root."""
 
     readable: tuple[Path, ...]
     writable: tuple[Path, ...]
@@ -156,7 +166,7 @@ class StagingRoots:
 
     @classmethod
     def from_settings(cls, roots: Sequence[Path], forbidden: Sequence[Path]) -> StagingRoots:
-        """Read the setting; raises InvalidSettings for a root that would open everything, or a closed folder."""
+        """Parse the configured roots. Raises `InvalidSettingsError` if one is `/` or is inside a forbidden directory."""
         readable, writable = [], []
         for root in roots:
             path = Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/")
@@ -167,7 +177,7 @@ class StagingRoots:
         return cls(tuple(readable), tuple(writable), tuple(directory.resolve() for directory in forbidden))
 
     def check(self, file: ConfinedPath) -> ConfinedPath:
-        """Return a file of one of these roots; raises TaskFailed(REFUSED) when it lies in a closed folder."""
+        """Return the file unchanged, or raise `TaskFailedError` if it is inside a forbidden directory."""
         resolved = file.root.resolve().joinpath(*file.names)
         if any(resolved.is_relative_to(directory) for directory in self.forbidden):
             raise TaskFailedError(
@@ -178,10 +188,10 @@ class StagingRoots:
 
 
 def require_directories(roots: Sequence[Path]) -> None:
-    """Check the staging roots when a worker starts.
+    """Check that the staging roots exist. This is called when a worker starts.
 
     Raises:
-        InvalidSettings: One of them is not a directory.
+        InvalidSettingsError: If a root is not a directory.
     """
     for root in roots:
         if not (path := Path(str(root).removeprefix(READ_ONLY_PREFIX))).is_dir():

@@ -1,6 +1,6 @@
-"""A file on its way to its name: written beside it, checked, and renamed into place when it is whole.
+"""Receives a file: writes it under a temporary name, verifies it, and renames it into place.
 
-The sentence for a disk that is too small for what is to come.
+This module also builds the error messages for failed transfers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from warrener.transfers.paths import ConfinedPath, open_parent_dir
 
 CHUNK_BYTES: Final = 4 * 1024 * 1024
 MIN_RESUMABLE_BYTES: Final = 4 * CHUNK_BYTES
-"""From this size on, a file whose checksum is known goes on where an earlier transfer has ended."""
+"""The minimum size at which a file with a known checksum is resumed after an interrupted transfer."""
 _HOLE_BYTES: Final = 64 * 1024
 _ZERO_BLOCK: Final = bytes(_HOLE_BYTES)
 _DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -29,12 +29,13 @@ _WRITE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | o
 
 
 class IncomingFile:
-    """A file being written below a root under a name that nobody looks for.
+    """A file that is being written under a temporary name below a root.
 
-    Methods block: call them in a thread. They raise OSError as the system does; `receive` turns it into a sentence.
+    The methods block, so call them in a thread. They raise plain `OSError`, which `receive_file` converts to a
+    user-facing error.
 
-    A large file with a known checksum stays if its transfer is cut off, and the next one goes on with it. A `hidden`
-    file has its own name from the beginning, for its folder does not have its own yet.
+    If the transfer of a large file with a known checksum is interrupted, the partial file is kept and the next transfer
+    resumes it. A `hidden` file is inside a staging directory, so it is written directly under its final name.
     """
 
     def __init__(self, source: SourceFile, destination: ConfinedPath, *, hidden: bool) -> None:
@@ -57,14 +58,16 @@ class IncomingFile:
         self._max_bytes = self._get_free_bytes() // 2 if size_bytes is None else None
 
     def _open_partial(self, source: SourceFile) -> tuple[str, int]:
-        """Open the file that an earlier transfer has left, or a new one."""
+        """Open the partial file that an earlier transfer left behind, or create a new one."""
         if self._is_hidden:
             return self.destination.name, os.open(self.destination.name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
         if self._is_resumable:
-            with suppress(OSError):  # another transfer writes it now, or a job has put something in its place
+            # Another transfer may be writing the file, or a job may have put something at its path.
+            with suppress(OSError):
                 return self._open_resumable(source)
             self._is_resumable = False
-        name = f".{secrets.token_hex(8)}.part"  # this fits wherever the name itself does
+        # A short name, so that it stays within the length limit however long the final name is.
+        name = f".{secrets.token_hex(8)}.part"
         return name, os.open(name, _WRITE_FLAGS | os.O_EXCL, source.mode, dir_fd=self._dir_fd)
 
     def _open_resumable(self, source: SourceFile) -> tuple[str, int]:
@@ -72,7 +75,7 @@ class IncomingFile:
         name = f".{hashlib.sha256(identity).hexdigest()[:16]}.part"
         file = os.open(name, _WRITE_FLAGS, source.mode, dir_fd=self._dir_fd)
         try:
-            os.ftruncate(file, os.fstat(file).st_size)  # which only a file allows
+            os.ftruncate(file, os.fstat(file).st_size)  # This fails unless it is a regular file.
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BaseException:
             os.close(file)
@@ -80,7 +83,7 @@ class IncomingFile:
         return name, file
 
     def resume(self) -> int:
-        """Return how many bytes are there from an earlier transfer, and need not come again."""
+        """Hash the data from an earlier transfer, and return the offset at which to continue."""
         if not self._is_resumable:
             os.ftruncate(self._file, 0)
         while chunk := os.read(self._file, CHUNK_BYTES):
@@ -89,15 +92,15 @@ class IncomingFile:
         return self.size_bytes
 
     def restart(self) -> None:
-        """Forget what is there: it was the beginning of something else."""
+        """Discard the data written so far, because it came from a different file."""
         os.ftruncate(self._file, 0)
         os.lseek(self._file, 0, os.SEEK_SET)
         self._digest, self.size_bytes = hashlib.sha256(), 0
 
     def write(self, chunk: bytes) -> int:
-        """Append a piece; return the bytes so far.
+        """Append a chunk, and return the number of bytes written so far.
 
-        A source of unknown size may never end: it gets half of the room that was there.
+        A source of unknown size could be endless, so it may use at most half of the space that was free at the start.
         """
         if self._max_bytes is not None and self.size_bytes + len(chunk) > self._max_bytes:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -117,10 +120,10 @@ class IncomingFile:
             rest = rest[os.write(self._file, rest) :]
 
     def finish(self) -> str:
-        """Put the file in its place, durably; return its digest."""
+        """Sync the file, move it into place, and return its digest."""
         if self._is_sparse:
-            os.ftruncate(self._file, self.size_bytes)  # the file may end with a hole
-        if self._is_hidden:  # its folder is synced as a whole
+            os.ftruncate(self._file, self.size_bytes)  # The file may end with a hole.
+        if self._is_hidden:  # The staging directory is synced as a whole later.
             changed_s = self._changed_s or 0
             os.utime(self._file, (changed_s, changed_s))
         else:
@@ -135,7 +138,7 @@ class IncomingFile:
         return self._digest.hexdigest()
 
     def verify(self, source: SourceFile) -> None:
-        """Raise TaskFailed unless this is the file that was announced."""
+        """Raise `TaskFailedError` and discard the file if its size or checksum differs from the source's."""
         try:
             verify_transfer(source, self.destination, self.size_bytes, self.sha256)
         except TaskFailedError:
@@ -143,11 +146,11 @@ class IncomingFile:
             raise
 
     def discard(self) -> None:
-        """Let nothing of it stay, for it is no good, or there is no room."""
+        """Make `close` delete the partial file, because it is corrupt or the disk is full."""
         self._is_resumable = False
 
     def close(self) -> None:
-        """Release the descriptors, and remove the file if nothing will come of it."""
+        """Close the descriptors, and delete the file unless it is finished or can be resumed."""
         os.close(self._file)
         if not self._is_finished and not self._is_resumable:
             with suppress(FileNotFoundError):
@@ -155,7 +158,7 @@ class IncomingFile:
         os.close(self._dir_fd)
 
     def _check_free_space(self, size_bytes: int | None) -> None:
-        """Raise OSError if the rest of the file does not fit."""
+        """Raise `OSError` if the rest of the file does not fit on the disk."""
         existing_bytes = os.fstat(self._file).st_blocks * 512
         if size_bytes is not None and size_bytes - existing_bytes > self._get_free_bytes():
             self._is_resumable = False
@@ -169,9 +172,12 @@ class IncomingFile:
 
 
 async def receive_file(source: SourceFile, destination: ConfinedPath, *, hidden: bool = False) -> TransferredFile:
-    """Write a source to its destination, as a whole and checked, or not at all; raises TaskFailed.
+    """Write a source to its destination, so that it arrives complete and verified or not at all.
 
-    `hidden`: its folder does not have its name yet.
+    Set `hidden` if the destination is inside a staging directory.
+
+    Raises:
+        TaskFailedError: If the transfer fails.
     """
     written_bytes = 0
     try:
@@ -181,7 +187,7 @@ async def receive_file(source: SourceFile, destination: ConfinedPath, *, hidden:
             start = await run_in_thread(incoming.resume)
             try:
                 await _copy_chunks(source, incoming, start)
-                if start and incoming.sha256 != source.sha256:  # it began with something else
+                if start and incoming.sha256 != source.sha256:  # The resumed data came from a different file.
                     await run_in_thread(incoming.restart)
                     await _copy_chunks(source, incoming, 0)
                 incoming.verify(source)
@@ -203,7 +209,7 @@ async def _copy_chunks(source: SourceFile, incoming: IncomingFile, start: int) -
 
 
 def verify_transfer(source: SourceFile, to: object, size_bytes: int, sha256: str) -> None:
-    """Raise TaskFailed unless this is the file that was announced."""
+    """Raise `TaskFailedError` if a size or checksum differs from the one that the source announced."""
     if source.size_bytes is not None and size_bytes != source.size_bytes:
         raise TaskFailedError(
             FailureCause.STAGE,
@@ -221,7 +227,7 @@ def verify_transfer(source: SourceFile, to: object, size_bytes: int, sha256: str
 def build_transfer_error(
     error: OSError, source: str, destination: ConfinedPath | None, size_bytes: int | None = None, written_bytes: int = 0
 ) -> TaskFailedError:
-    """Return the error of a transfer for a system error."""
+    """Convert an `OSError` from a transfer to a user-facing error."""
     prefix = f"cannot stage {source}{f' to {destination}' if destination else ''}: "
     if error.errno in _DISK_FULL_ERRNOS and destination is not None:
         return TaskFailedError(
@@ -255,7 +261,7 @@ def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: i
 
 
 def build_no_space_error(source: str, to: str, free_bytes: int, required_bytes: int) -> TaskFailedError:
-    """Return the error of a transfer that does not begin, because it would not fit."""
+    """Return the error for a transfer that is not started because the destination has too little space."""
     free, required = format_binary_size(free_bytes), format_binary_size(required_bytes)
     return TaskFailedError(
         FailureCause.STAGE, f"cannot stage {source} to {to}: {free} are free there, {required} are to come; make room"

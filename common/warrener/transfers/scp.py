@@ -1,9 +1,10 @@
-"""`scp:` transfers: single files on SSH hosts that have a shell for us, and need no SFTP.
+"""Transfers single files to and from SSH hosts that provide a shell but may not provide SFTP.
 
-    scp://host/absolute/path        in the same folders, and by the same connection, as sftp:
+    scp://host/absolute/path        uses the same allowed directories and the same connection as sftp:
 
-The program `scp` is left out: it takes names from a command line, follows every link, and writes in place. One script
-sends a file, and another one takes a file. A file counts as being where its path leads to.
+The `scp` command itself is not used, because it passes names on a command line, follows every symlink, and writes files
+in place. Instead, one shell script sends a file and another receives one. Symlinks are resolved before a path is
+checked against the allowed directories.
 """
 
 from __future__ import annotations
@@ -31,12 +32,14 @@ from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, recei
 from warrener.transfers.sftp.locations import SftpRoot, resolve_location
 
 _MAX_CONCURRENT_FILES: Final = 2
-"""So many files are read on a host at a time, and so many written: each takes one of the ten sessions of sshd.
+"""The limit for concurrent reads on a host, and separately for writes. Each uses one of sshd's ten sessions.
 
-Readers and writers are counted apart, or the readers of copies within a host would wait for their writers for ever.
+Reads and writes are counted separately, because otherwise copies within one host could deadlock, with the readers
+waiting for their writers.
 """
 
-# The dot keeps a line break at the end of a link's target. Without that break, the path is the one of another file.
+# The dot preserves a trailing newline in a symlink's target. Without that newline, the path would name a different
+# file.
 _RESOLVE_SCRIPT: Final = """
     hear root path name;
     top=$(realpath -m "$root") && real=$(realpath -m "$path" && echo .) || exit; real=${real%??};
@@ -63,7 +66,7 @@ _UPLOAD_SCRIPT: Final = """
 
 
 class ScpTransfer(AsyncCloseable):
-    """Copies single files from and to SSH hosts. A file that is cut off begins anew."""
+    """Copies single files to and from SSH hosts. An interrupted transfer starts again from the beginning."""
 
     schemes: tuple[str, ...] = ("scp",)
 
@@ -95,7 +98,7 @@ class ScpTransfer(AsyncCloseable):
         async with self._open_script(location, f"cannot stage {location}", writing=False) as session:
             file_stat = await session.expect_reply(r"(\d{1,18}) ([0-7]{1,4}) (-?\d{1,12})")
             size_bytes, mode = int(file_stat[1]), int(file_stat[2], 8) & 0o777 | 0o600
-            changed_s = min(max(0, int(file_stat[3])), 2**32 - 1)  # SFTP can pass on no other times
+            changed_s = min(max(0, int(file_stat[3])), 2**32 - 1)  # SFTP cannot represent times outside this range.
             chunks = partial(_iter_chunks, session, size_bytes)
             yield SourceFile(location, chunks, size_bytes, mode=mode, mtime_s=changed_s, seekable=False)
 
@@ -116,7 +119,11 @@ class ScpTransfer(AsyncCloseable):
 
     @asynccontextmanager
     async def _open_script(self, url: str, error_prefix: str, *, writing: bool) -> AsyncIterator[ScriptSession]:
-        """Lend the script for a file, unless a link leads out of its root; tell errors in a sentence."""
+        """Start the download or upload script for a URL, and yield its session.
+
+        Raises:
+            TaskFailedError: If a symlink leads outside the root, or if the session fails.
+        """
         location, root = resolve_location(self._roots, url, writing=writing)
         script = _RESOLVE_SCRIPT + (_UPLOAD_SCRIPT if writing else _DOWNLOAD_SCRIPT)
         path, name = posixpath.split(location.path) if writing else (location.path, "")
@@ -146,7 +153,7 @@ async def _iter_chunks(session: ScriptSession, size_bytes: int, _start: int) -> 
 
 
 async def _upload_chunks(source: SourceFile, session: ScriptSession) -> tuple[int, str]:
-    """Send each piece behind its size, and a zero at the end; return the size and the digest of all."""
+    """Send each chunk preceded by its size, and then a zero. Returns the total size and the digest."""
     size_bytes, digest = 0, hashlib.sha256()
     async for chunk in source.read(0):
         if chunk:
@@ -159,7 +166,7 @@ async def _upload_chunks(source: SourceFile, session: ScriptSession) -> tuple[in
 
 
 async def _verify_checksum(session: ScriptSession, sha256: str) -> None:
-    """Raise Unavailable unless the host's file has the checksum of the bytes that have travelled."""
+    """Raise `UnavailableError` unless the remote file has the checksum of the transferred bytes."""
     remote_sha256 = (await session.expect_reply("[0-9a-f]{64}", timeout_s=CHECKSUM_TIMEOUT_S))[0]
     if remote_sha256 != sha256:
         raise UnavailableError(

@@ -1,13 +1,17 @@
-"""The worker's side of the protocol.
+"""The worker runtime, which receives dispatches from schedulers, runs them and reports the results.
 
-service.py     one worker: all of this together
-orders.py      orders come in, and are checked
-slots.py       the orders that wait for a slot
-attempts.py    the attempts in the worker's hands, with attempt.py, performing.py and endings.py
-owners/        what it says to the owners of these attempts, and hears
-kept/          what it keeps on its disk for its next life
-host/          how much of its host it takes
-several.py     workers of several kinds, on one budget of slots
-program.py     the settings become a worker
-functions/     `Worker`, for functions of users
+service.py         assembles and runs one worker
+startup.py         creates a worker from the settings
+instance.py        the identity and dependencies that the components of a worker share
+consumer.py        receives and verifies dispatches
+slots.py           slots, and the dispatches that wait for one
+attempts.py        the lifecycle of attempts, with attempt_runner.py, models.py and results.py
+executor.py        the interface that does the actual work for one kind of task
+control.py         handles messages that are broadcast to all workers
+failover.py        chooses the active one of several workers with the same name
+multi_kind.py      runs workers of several kinds that share their slots
+protocol/          claims, leases, heartbeats, logs and reports sent to schedulers
+persistence/       state that is kept on disk across restarts
+host/              the host's attributes, load and cleanup
+functions/         `Worker`, which runs users' Python functions
 """

@@ -1,7 +1,8 @@
-"""Performing one attempt, from its start to its ending.
+"""Runs one attempt with its timeout, and converts its output or error into a result.
 
-An attempt is interrupted by cancelling the task that performs it and taking the cancellation back (`Task.uncancel`), as
-`asyncio.timeout` does: one task may perform many light calls, one after another.
+An attempt is interrupted by cancelling the asyncio task that runs it and then undoing the cancellation with
+`Task.uncancel`, as `asyncio.timeout` does. This is necessary because one asyncio task may run many lightweight calls in
+sequence.
 """
 
 from __future__ import annotations
@@ -30,18 +31,19 @@ _JOB_MARGIN_S = 60.0
 
 
 class AttemptRunner:
-    """Performs attempts under their timeouts, and makes an ending of each result or error."""
+    """Runs attempts through an executor, enforces their timeouts, and sets their results."""
 
     def __init__(self, executor: TaskExecutor, is_stopping: Callable[[], bool] = lambda: True) -> None:
-        """`is_stopping`: whether the worker stops, so that a cancellation may be meant for its task."""
+        """Create the runner. `is_stopping` returns whether a cancellation may be due to the worker shutting down."""
         self._executor = executor
         self._lightweight_executor = executor if isinstance(executor, LightweightExecutor) else None
         self._is_stopping = is_stopping
 
     async def execute(self, attempt: ActiveAttempt) -> None:
-        """Perform to the end and note the ending; None if there is nothing to report.
+        """Run an attempt to its end and set `attempt.result`, which stays `None` if there is nothing to report.
 
-        Raises CancelledError only when the worker itself is stopping; then the work is not over.
+        Raises:
+            asyncio.CancelledError: Only if the worker is shutting down. The attempt is then unfinished.
         """
         task = attempt.task = asyncio.current_task()
         assert task is not None
@@ -49,7 +51,8 @@ class AttemptRunner:
         self._start_timer(attempt)
         try:
             reason = attempt.assignment.stop_reason
-            if reason is not None and attempt.recovered:  # a running job must be joined before it can be ended
+            # The executor must reattach to a running job before it can stop it.
+            if reason is not None and attempt.recovered:
                 asyncio.get_running_loop().call_soon(attempt.stop, reason)
             if reason is None or attempt.recovered:
                 attempt.result = await self._execute_to_result(attempt)
@@ -65,9 +68,10 @@ class AttemptRunner:
         _finalize(attempt)
 
     def start_lightweight(self, attempt: ActiveAttempt, on_finished: Callable[[ActiveAttempt], None]) -> bool:
-        """Perform without a task, if the performer can; `ended` hears once the ending is noted.
+        """Start an attempt without an asyncio task of its own, and return whether the executor supports that.
 
-        If the worker is stopping, the work may not be over then.
+        `on_finished` is called once the result is set. If the worker is shutting down, it may be called for an
+        unfinished attempt.
         """
         if self._lightweight_executor is None:
             return False
@@ -92,7 +96,7 @@ class AttemptRunner:
                 await run_in_thread(_remove_stale_outputs, attempt.assignment)
             output = await self._executor.execute(attempt.assignment)
         except BaseException as error:
-            # Any exception is the attempt's end, not the worker's; but for a coroutine that is thrown away.
+            # An exception ends the attempt, not the worker. The exceptions are a discarded coroutine and a shutdown.
             if isinstance(error, GeneratorExit) and not _is_current_task(attempt):
                 raise
             if (
@@ -107,13 +111,13 @@ class AttemptRunner:
     def _build_result(
         self, attempt: ActiveAttempt, output: Any, error: BaseException | None
     ) -> results.AttemptResult | None:
-        """Make an ending of the result or error."""
+        """Convert the executor's output or error into a result."""
         if error is None and not _has_exceeded_timeout(attempt):
             try:
                 return results.build_success(
                     output, _get_duration_s(attempt)
-                )  # also after a stop: the work was done before the kill
-            except BaseException as output_error:  # noqa: BLE001 - an output is somebody's own class, too
+                )  # This also applies after a stop request, because the work finished before it could be killed.
+            except BaseException as output_error:  # noqa: BLE001 - serializing the output may run user code
                 return results.build_failure_from_error(output_error, _get_duration_s(attempt))
         if error is None or (attempt.interrupted and not _is_own_exit(error)):
             return self._build_stopped_result(attempt)
@@ -124,7 +128,7 @@ class AttemptRunner:
         return results.build_failure_from_error(error, _get_duration_s(attempt))
 
     def _is_cancelled_by_shutdown(self, attempt: ActiveAttempt) -> bool:
-        """Tell whether the task was cancelled because the worker is stopping."""
+        """Return whether the attempt's asyncio task was cancelled because the worker is shutting down."""
         return isinstance(attempt.task, asyncio.Task) and attempt.task.cancelling() > 0 and self._is_stopping()
 
     def _build_stopped_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
@@ -144,7 +148,7 @@ class AttemptRunner:
         if limit_s is None:
             return
         if self._executor.kind is TaskKind.JOB:
-            # The runner keeps the exact time, from the job's own start.
+            # This timer is only a backstop. The job's runner enforces the exact timeout, from the job's actual start.
             limit_s += _JOB_MARGIN_S + _get_after_timeout_s(attempt.dispatch.body)
         attempt.timer = asyncio.get_running_loop().call_later(limit_s, self._on_timeout, attempt, limit_s)
 
@@ -164,7 +168,7 @@ def _stop_timer(attempt: ActiveAttempt) -> None:
 
 
 def _get_after_timeout_s(body: Mapping[str, Json]) -> float:
-    """Return how long the command after the main one of a job may run; 0 without one."""
+    """Return the timeout of a job's `after` command, or 0 if it has none."""
     after = body.get("after")
     return float(after.get("timeout", DEFAULT_AFTER_TIMEOUT_S)) if isinstance(after, dict) else 0.0
 
@@ -187,16 +191,17 @@ def _finalize(attempt: ActiveAttempt) -> None:
 
 
 def _has_exceeded_timeout(attempt: ActiveAttempt) -> bool:
-    """Tell whether a call really ran longer than its time-out; it may catch its interruption, and return a value.
+    """Return whether a call that returned a value actually ran longer than its timeout.
 
-    A call may also end in time while the worker's loop stands still, and the timer rings before the loop learns of it.
+    A call may catch its cancellation and return a value late. Conversely, it may finish in time while the worker's loop
+    is stalled, so that the timer fires before the loop sees the result.
     """
     took_s, timeout_s = attempt.assignment.duration_s, attempt.dispatch.timeout_s
     return attempt.timed_out and took_s is not None and timeout_s is not None and took_s >= timeout_s
 
 
 def _is_current_task(attempt: ActiveAttempt) -> bool:
-    """Tell whether the task runs now; one that is thrown away with its loop does not."""
+    """Return whether the attempt's asyncio task is running. It is not if it is being discarded with its loop."""
     try:
         return asyncio.current_task() is attempt.task
     except RuntimeError:
@@ -204,15 +209,15 @@ def _is_current_task(attempt: ActiveAttempt) -> bool:
 
 
 async def _undo_cancellations(task: asyncio.Task[Any], cancelling: int) -> None:
-    """Take back the cancellations of a function that has cancelled the task it shares with others."""
+    """Undo the cancellations that a user function made on the asyncio task that it shares with other calls."""
     while task.cancelling() > cancelling:
         task.uncancel()
     with suppress(asyncio.CancelledError):
-        await asyncio.sleep(0)  # where it would arrive
+        await asyncio.sleep(0)  # Absorb a pending CancelledError here.
 
 
 def _is_own_exit(error: BaseException) -> bool:
-    """Tell whether a command ended with its own exit code before it could be stopped."""
+    """Return whether the error means that a command exited on its own before it could be stopped."""
     return isinstance(error, TaskFailedError) and error.cause in (
         FailureCause.EXIT,
         FailureCause.OOM,
@@ -227,7 +232,7 @@ def _get_duration_s(attempt: ActiveAttempt) -> float:
 
 
 def discard_log(stream: Literal["stdout", "stderr"], text: str, missing: int = 0) -> None:
-    """Drop text that is printed before the start or after the end."""
+    """Discard output that is written before an attempt starts or after it ends."""
 
 
 def _remove_stale_outputs(assignment: Assignment) -> None:

@@ -1,15 +1,18 @@
-"""The attempts in a worker's hands: how each begins, runs, is stopped, and ends.
+"""The lifecycle of a worker's attempts: starting, running, stopping and reporting them.
 
-Two ways lead in. A *claimed* order takes its slots, asks its owner, and runs once the grant is there, if enough of the
-lease is left. A *direct* call runs at once. If it still runs after a second, its worker asks for a lease, and the grant
-makes it a claimed one. Light calls come by the thousand, so none of them has a task of its own here (`Light`).
+An attempt starts in one of two ways:
 
-Two ways lead out: a report (into the spool when claimed, in the next batch when direct), or nothing, if the attempt
-belongs to another worker.
+* A *claimed* attempt takes its slots and sends a claim to the scheduler. It runs when the claim is granted, provided
+  that enough of the lease remains.
+* A *direct* call runs immediately. If it is still running after a second, the worker requests a lease, and the grant
+  turns it into a claimed attempt. Direct calls arrive by the thousands, so those that a `LightweightExecutor` can start
+  do not get an asyncio task of their own.
 
-Threads that go on after their attempt was stopped. Until they end, no other attempt of their task begins here.
+A finished attempt is reported through the spool if it was claimed, and in the next batch if it was direct. It is not
+reported at all if it now belongs to another worker.
 
-The attempts that a worker began of late: an order that comes twice is carried out once.
+Recently started attempts are remembered, so that a redelivered dispatch runs only once. If a stopped attempt leaves a
+thread running, no other attempt of the same task starts on this worker until that thread exits.
 """
 
 from __future__ import annotations
@@ -42,11 +45,14 @@ from warrener.worker.slots import SlotPool, is_direct
 
 MAX_RECENT_ATTEMPTS = 50_000
 RECENT_ATTEMPT_TTL_S = 600.0
-"""How long an attempt is remembered. An order comes again soon, after a connection broke, or never."""
+"""How long an attempt is remembered. Redelivery happens soon after a connection failure, or not at all."""
 
 
 class RecentAttemptSet:
-    """Remembers attempts in two halves; the older one goes when the younger one is full, or ten minutes old."""
+    """A bounded set of recently started attempts.
+
+    It has two generations. The older one is dropped when the newer one is full or ten minutes old.
+    """
 
     def __init__(self) -> None:
         self._new: set[AttemptRef] = set()
@@ -63,24 +69,24 @@ class RecentAttemptSet:
 
 
 class LingeringThreadTracker:
-    """The tasks with a thread that goes on, and the orders that are held back for them."""
+    """Tracks the tasks whose stopped attempt still has a running thread, and defers their new dispatches."""
 
     def __init__(self) -> None:
         self._deferred: dict[TaskRef, list[PendingDispatch]] = {}
 
     def add(self, task: TaskRef, thread: Future[Any], on_exit: Callable[[], None]) -> None:
-        """Have `ended` called on this loop when the thread has ended."""
+        """Track a thread, and call `on_exit` on the current event loop when it exits."""
         loop = asyncio.get_running_loop()
         self._deferred.setdefault(task, [])
 
         def notify(_: Future[Any]) -> None:
-            with suppress(RuntimeError):  # the loop is closed: the worker is no more
+            with suppress(RuntimeError):  # The loop is closed, so the worker has already shut down.
                 loop.call_soon_threadsafe(on_exit)
 
         thread.add_done_callback(notify)
 
     def defer(self, item: PendingDispatch) -> bool:
-        """Hold an order back if a thread of its task goes on; return whether it is held."""
+        """Defer a dispatch if its task has a lingering thread, and return whether it was deferred."""
         deferred = self._deferred.get(item.ref.task) if self._deferred else None
         if deferred is None:
             return False
@@ -88,12 +94,12 @@ class LingeringThreadTracker:
         return True
 
     def remove(self, task: TaskRef) -> list[PendingDispatch]:
-        """Forget a task, and return the orders that were held back."""
+        """Stop tracking a task, and return its deferred dispatches."""
         return self._deferred.pop(task, [])
 
 
 LONG_CALL_S = 1.0
-"""A direct call that runs longer needs a lease."""
+"""A direct call that runs longer than this needs a lease."""
 
 _LONG_CALL_POLL_S = 0.25
 _RECOVERY_GRACE_S = 10.0
@@ -103,7 +109,7 @@ log = structlog.get_logger("warrener.worker")
 
 @dataclass(frozen=True, slots=True)
 class SchedulerChannels:
-    """The ways to the owners of attempts."""
+    """The components through which a worker talks to the schedulers about its attempts."""
 
     claims: ClaimClient
     leases: LeaseTracker
@@ -113,7 +119,7 @@ class SchedulerChannels:
 
 
 class AttemptManager:
-    """Starts, watches and ends the attempts of one worker."""
+    """Starts, supervises and finishes the attempts of one worker."""
 
     def __init__(
         self,
@@ -125,7 +131,7 @@ class AttemptManager:
         journal: AttemptJournal,
         on_claim_result: Callable[[bool], None],
     ) -> None:
-        """`heard` learns whether a scheduler answered a claim."""
+        """Create the manager. `on_claim_result` is called after each claim with whether a scheduler answered."""
         self._identity, self._clock, self._spawn = instance.identity, instance.clock, instance.spawn
         self._executor, self._slots, self._journal, self._on_claim_result = executor, slots, journal, on_claim_result
         self._claims, self._leases = channels.claims, channels.leases
@@ -137,21 +143,21 @@ class AttemptManager:
         self._runner = AttemptRunner(executor, instance.is_stopping)
         self._lingering_threads = LingeringThreadTracker()
         self._active: dict[AttemptRef, ActiveAttempt] = {}
-        """Begun attempts without a report; claimed ones stay until their report is in `spooled`."""
+        """Started attempts that have not been reported. A claimed attempt stays until its report is spooled."""
         self._pending_claims: dict[AttemptRef, Literal["cancelled", "not yours"] | None] = {}
-        """Open claims of orders, with the stop that came before the work could begin."""
+        """Attempts with an unanswered claim, each with the reason of any stop request that has already arrived."""
         self._recently_started = RecentAttemptSet()
         self._tasks: set[asyncio.Task[None]] = set()
         self._claiming_tasks: set[asyncio.Task[None]] = set()
         self._long_call_poll_scheduled = False
         self._lightweight_calls: set[ActiveAttempt] = set()
-        """Direct calls that run without a task for each."""
+        """The direct calls that are running without an asyncio task of their own."""
         self._no_lightweight_calls = asyncio.Event()
 
-    # ── beginning ────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Starting ──
 
     def start_pending(self) -> None:
-        """Start as many orders as fit into the free slots."""
+        """Start as many pending dispatches as fit into the free slots."""
         while item := self._slots.take_next(self._handle_duplicate):
             if is_direct(item):
                 self._run_direct(self._register_direct(item))
@@ -160,11 +166,11 @@ class AttemptManager:
                 self._spawn_tracked(self._run_claimed(item))
 
     async def wait_for_report_capacity(self) -> None:
-        """Wait while too many reports of direct calls cannot leave: more calls must not begin then."""
+        """Wait while too many reports of direct calls are unsent. No further calls may start during that time."""
         await self._direct_reports.has_capacity.wait()
 
     async def recover(self) -> bool:
-        """Take back the work that an earlier life left running or unreported; return whether that was possible."""
+        """Resume the attempts that an earlier worker process left running or unreported; return whether that worked."""
         if not isinstance(self._executor, RecoverableExecutor):
             return True
         try:
@@ -183,11 +189,12 @@ class AttemptManager:
         return True
 
     def _handle_duplicate(self, item: PendingDispatch) -> bool:
-        """Deal with an order that came before; return whether this is one."""
+        """Return whether a dispatch must not start now, because it is a duplicate or has been deferred."""
         ref = item.ref
         attempt = self._active.get(ref)
         if attempt is not None and attempt.batches and not attempt.claimed:
-            attempt.batches.append(item.batch)  # settled with the first, when the report is confirmed
+            # The duplicate is acknowledged together with the original, once the report is confirmed.
+            attempt.batches.append(item.batch)
             return True
         if (
             attempt is None
@@ -212,7 +219,7 @@ class AttemptManager:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    # ── the claimed way ──────────────────────────────────────────────────────────────────────────────────────────
+    # ── Claimed attempts ──
 
     async def _run_claimed(self, item: PendingDispatch) -> None:
         attempt: ActiveAttempt | None = None
@@ -236,7 +243,7 @@ class AttemptManager:
             self.start_pending()
 
     def _release_slots(self, dispatch: Dispatch, attempt: ActiveAttempt | None) -> None:
-        """Give the slots of an attempt back, as soon as none of its work runs any more."""
+        """Release an attempt's slots, either now or when its lingering thread exits."""
         if attempt is None or attempt.assignment.lingering_thread is None:
             self._slots.release(dispatch)
         else:
@@ -247,7 +254,7 @@ class AttemptManager:
     def _on_lingering_thread_exit(self, attempt: ActiveAttempt) -> None:
         self._slots.release(attempt.dispatch)
         for item in self._lingering_threads.remove(attempt.ref.task):
-            if not item.batch.requeued:  # the token may be old by now: ask for the attempt
+            if not item.batch.requeued:  # The token may be stale by now, so drop it and claim the attempt.
                 self._slots.enqueue(item.batch, [item.dispatch.model_copy(update={"token": None})])
         self.start_pending()
 
@@ -259,7 +266,7 @@ class AttemptManager:
             self._journal.remove(attempt)
 
     async def _claim(self, item: PendingDispatch) -> ActiveAttempt | None:
-        """Ask for the attempt; return the work if it may begin."""
+        """Claim an attempt, and return it if it may start."""
         dispatch = item.dispatch
         reply: GrantedClaim | ClaimRejection | None = None
         try:
@@ -310,7 +317,7 @@ class AttemptManager:
         return attempt
 
     def _finish_claimed(self, attempt: ActiveAttempt) -> None:
-        """Hand the report over to the spool, or drop an attempt that belongs to another worker."""
+        """Spool the attempt's report, or drop the attempt if it now belongs to another worker."""
         self._leases.release(attempt)
         self._active.pop(attempt.ref, None)
         if attempt.result is None:
@@ -323,7 +330,7 @@ class AttemptManager:
             report, attempt.assignment.instance_id, attempt.result.size_bytes, self._log_sender.finish(attempt)
         )
 
-    # ── the direct way ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── Direct calls ──
 
     def _run_direct(self, attempt: ActiveAttempt) -> None:
         self._journal.add(attempt)
@@ -346,7 +353,7 @@ class AttemptManager:
             self.start_pending()
 
     async def _supervise_lightweight(self) -> None:
-        """Run as long as there are light calls: to cancel this task is to cancel them."""
+        """Run as long as there are lightweight calls, and cancel them if this task is cancelled."""
         try:
             await self._no_lightweight_calls.wait()
         except asyncio.CancelledError:
@@ -382,7 +389,7 @@ class AttemptManager:
         if attempt.claimed:
             self._finish_claimed(attempt)
         elif attempt.claim_pending:
-            return  # the answer to the claim decides the fate of the result
+            return  # The reply to the claim determines what happens to the result.
         elif attempt.result is None or attempt.assignment.stop_reason == "not yours":
             self._drop_direct(attempt)
         else:
@@ -397,7 +404,7 @@ class AttemptManager:
         self._spawn(ack_finished_deliveries(batches))
 
     def on_report_confirmed(self, attempt: ActiveAttempt) -> None:
-        """Note that the report of a direct call is confirmed."""
+        """Forget a direct call whose report has been confirmed."""
         self._active.pop(attempt.ref, None)
 
     def _schedule_long_call_poll(self) -> None:
@@ -418,7 +425,7 @@ class AttemptManager:
                 self._schedule_long_call_poll()
 
     async def _lease_long_call(self, attempt: ActiveAttempt) -> None:
-        """Ask for a lease until a scheduler answers; the call goes on meanwhile."""
+        """Request a lease for a running call, retrying until a scheduler answers."""
         reply = None
         while reply is None:
             reply = await self._claims.claim(attempt.dispatch)
@@ -439,7 +446,7 @@ class AttemptManager:
             self._finish_claimed(attempt)
         else:
             self._journal.remove(attempt)
-            self._journal.add(attempt)  # the grant has brought another token
+            self._journal.add(attempt)  # Journal it again, because the grant has a new token.
             self._leases.hold(attempt)
 
     def _abandon_running(self, attempt: ActiveAttempt) -> None:
@@ -450,10 +457,10 @@ class AttemptManager:
         else:
             attempt.stop("not yours")
 
-    # ── stopping ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Stopping ──
 
     def handle_stop(self, stop: StopCommand) -> None:
-        """Stop an attempt, because its owner says so."""
+        """Stop an attempt at its scheduler's request."""
         if stop.ref in self._pending_claims:
             self._pending_claims[stop.ref] = stop.reason
         attempt = self._active.get(stop.ref)
@@ -465,17 +472,17 @@ class AttemptManager:
         attempt.stop(stop.reason)
 
     def on_lease_expired(self, attempt: ActiveAttempt) -> None:
-        """Stop an attempt whose lease is nearly over."""
+        """Stop an attempt whose lease is about to expire."""
         attempt.stop("not yours")
 
     async def wait_until_idle(self) -> None:
-        """Wait until no attempt runs; the caller has stopped all new orders before."""
+        """Wait until no attempt is running. The caller must already have stopped consuming dispatches."""
         await self._wait()
 
     async def close(self, grace_s: float) -> None:
-        """Begin no more work, let attempts end within the grace, then end them; jobs are left to their runners at once.
+        """Shut down: requeue the dispatches that have not started, and cancel attempts that outlast the grace period.
 
-        Orders that were not begun go back to their queue.
+        Jobs are not waited for. They keep running under their runners.
         """
         await requeue_deliveries(self._slots.remove_waiting())
         for task in list(self._claiming_tasks):

@@ -1,8 +1,8 @@
-"""Taking orders in: only as many as can start soon, only from schedulers of this deployment.
+"""Receives dispatches from the broker, taking only as many as the worker can start soon.
 
-While no slot is free, the subscription is paused, so that pulled orders go to another worker instead of waiting here.
-The same happens while no scheduler answers claims. Orders without the signature of this deployment are parked, and
-never run.
+The subscription is paused while no slot is free, so that prefetched dispatches go to another worker instead of waiting
+here. It is also paused while no scheduler answers claims. A dispatch without a valid signature from this installation's
+schedulers is dead-lettered and never runs.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ _CALL_SLOT_WAIT_S = 0.5
 _MULTI_SLOT_WAIT_S = 5.0
 _INITIAL_BACKOFF_S = 5.0
 _MAX_BACKOFF_S = 12.0
-"""Less than 15 s with its spread: schedulers still count the slots of a worker that rests."""
+"""This stays below 15 s including jitter, so that schedulers still count the slots of a worker that is backing off."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class DispatchConsumer:
-    """The way in of orders."""
+    """Consumes a worker's task queues, and passes verified dispatches to its slot pool."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class DispatchConsumer:
         slots: SlotPool,
         on_queue_lost: Callable[[str], None],
     ) -> None:
-        """`lost` hears of lanes whose queue is gone."""
+        """Create the consumer. `on_queue_lost` is called with the name of a task queue that has been deleted."""
         self._instance, self._broker, self._verifier, self._slots, self._queue_lost_callback = (
             instance,
             broker,
@@ -71,7 +71,7 @@ class DispatchConsumer:
         self._wakeup = asyncio.Event()
 
     async def run(self, attempts: AttemptManager, subscribed: Callable[[], None]) -> None:
-        """Take orders, for ever; replace a subscription that is lost for good."""
+        """Consume dispatches until cancelled, and resubscribe if the subscription is lost."""
         queues = [topology.get_dispatch_queue(task_queue) for task_queue in self._identity.task_queues]
         while True:
             subscription = await self._instance.publisher.retry_until_available(
@@ -87,7 +87,7 @@ class DispatchConsumer:
                 await asyncio.sleep(compute_backoff_s(1, self._instance.rng, initial_s=1, max_s=1))
 
     async def stop(self) -> None:
-        """Pull no more orders; those in work here can still be settled."""
+        """Stop receiving dispatches. Those already received can still be acknowledged."""
         try:
             async with asyncio.timeout(_PAUSE_TIMEOUT_S):
                 await self._pause("stopping")
@@ -95,12 +95,12 @@ class DispatchConsumer:
             log.warning("the broker did not take the pause; orders that come now are given back")
 
     async def close(self) -> None:
-        """Give back all unsettled orders."""
+        """Close the subscription, which requeues all unacknowledged dispatches."""
         if self._subscription is not None:
             await self._subscription.close()
 
-    def on_claim_result(self, answered: bool) -> None:  # noqa: FBT001 - a callback
-        """Note whether a claim was answered; without answers, stop pulling for a while."""
+    def on_claim_result(self, answered: bool) -> None:  # noqa: FBT001 - used as a callback
+        """Record whether a claim was answered. If it was not, stop consuming for a while."""
         if answered:
             self._unanswered_count = 0
         elif not self._backing_off:
@@ -110,7 +110,7 @@ class DispatchConsumer:
             self._instance.spawn(self._back_off())
 
     def cancel_backoff(self) -> None:
-        """Rest no longer, because a roll call came: perhaps a scheduler has just started."""
+        """End the backoff early. This is called on a heartbeat request, which suggests that a scheduler has started."""
         self._wakeup.set()
 
     def _on_lost(self, queue: str) -> None:
@@ -129,7 +129,7 @@ class DispatchConsumer:
             limit = _CALL_FETCH_LIMIT if self._identity.kind is TaskKind.CALL else max(1, self._slots.available)
             deliveries = await subscription.receive(limit)
             if self._pause_reasons:
-                await subscription.requeue(deliveries)  # taken just before the pause
+                await subscription.requeue(deliveries)  # These arrived just before the pause.
                 continue
             for delivery in deliveries:
                 self._accept(delivery, subscription)
@@ -156,7 +156,8 @@ class DispatchConsumer:
                     f"an order of kind {dispatch.task_kind} came to {self._identity.name}, "
                     f"a worker of kind {self._identity.kind}"
                 )
-        if self._identity.detached_jobs:  # its schedulers know that, and place no copy
+        # The schedulers know that this worker's jobs are detached, and do not start a second copy.
+        if self._identity.detached_jobs:
             held = {"on_lost": "hold"}
             dispatches = [
                 dispatch.model_copy(update=held) if dispatch.on_lost == "retry" else dispatch
@@ -174,7 +175,7 @@ class DispatchConsumer:
         await self._instance.publisher.send_to_dead_letter(delivery, reason)
         await subscription.ack([delivery])
 
-    # ── pausing ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Pausing ──
 
     async def _wait_for_capacity(self) -> None:
         if self._slots.has_capacity.is_set():
@@ -190,9 +191,10 @@ class DispatchConsumer:
             await self._resume("full")
 
     async def _wait_for_slots(self, need: int) -> None:
-        """Wait until the returned order would fit, at most 5 s: it is the first of its queue, and comes straight back.
+        """Wait up to 5 s for `need` free slots, and then for at least one.
 
-        Another worker may take it, and the next order may need fewer slots.
+        The requeued dispatch is at the head of its queue, so it would otherwise come straight back. The wait is
+        limited, because another worker may take it and the next dispatch may need fewer slots.
         """
         self._slots.expect(need)
         with suppress(TimeoutError):

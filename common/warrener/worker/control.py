@@ -1,4 +1,4 @@
-"""Messages to all workers: roll calls, questions for whole logs, looks, and names that are taken."""
+"""Handles control messages: heartbeat requests, log requests, sensor checks and duplicate-name notices."""
 
 from __future__ import annotations
 
@@ -28,16 +28,17 @@ from warrener.worker.instance import WorkerInstance
 from warrener.worker.protocol.heartbeats import HeartbeatSender
 
 MAX_CONCURRENT_LOG_REQUESTS = 4
-"""How many questions for whole logs are answered at a time."""
+"""The maximum number of requests for full logs that are handled concurrently."""
 _MAX_CONCURRENT_SENSOR_CHECKS = 64
 
 log = structlog.get_logger("warrener.worker")
 
 
 class ControlMessageHandler:
-    """Answers roll calls and questions for one worker.
+    """Handles the control messages that are broadcast to all workers.
 
-    `called` hears of each roll call: perhaps a scheduler has just started.
+    `on_heartbeat_request` is called for each general heartbeat request, which suggests that a scheduler has just
+    started.
     """
 
     def __init__(
@@ -53,10 +54,10 @@ class ControlMessageHandler:
         self._active_log_requests, self._active_sensor_checks = 0, 0
         self._handled_tokens = deque[str](maxlen=1_000)
         self.duplicate_name_error = ""
-        """The reason why this worker must end: another one has its name."""
+        """The error with which this worker must exit because another worker has the same name, or an empty string."""
 
     async def handle_deliveries(self, deliveries: Sequence[Delivery]) -> None:
-        """Take messages to all workers."""
+        """Handle a batch of control messages."""
         for delivery in deliveries:
             if delivery.kind == FullLogRequest.KIND:
                 self._schedule_log_reply(delivery)
@@ -76,7 +77,7 @@ class ControlMessageHandler:
             self._heartbeats.trigger_with_attributes()
 
     def _on_duplicate_name(self, delivery: Delivery) -> None:
-        """End if a scheduler says that another worker has our name: otherwise answers to one would reach the other."""
+        """Shut down if a scheduler reports that another worker has this name, because their replies would get mixed up."""
         for notice in decode_deliveries(self._filter_signed(delivery), DuplicateWorkerNotice):
             if notice.boot == self._instance.identity.instance_id:
                 self.duplicate_name_error = (
@@ -121,12 +122,13 @@ class ControlMessageHandler:
             self._active_sensor_checks -= 1
 
     def _schedule_log_reply(self, delivery: Delivery) -> None:
-        if self._active_log_requests < MAX_CONCURRENT_LOG_REQUESTS:  # a gateway without an answer asks again
+        # Excess requests are dropped. The gateway retries if it gets no response.
+        if self._active_log_requests < MAX_CONCURRENT_LOG_REQUESTS:
             self._active_log_requests += 1
             self._instance.spawn(self._send_log_page(delivery))
 
     async def _send_log_page(self, delivery: Delivery) -> None:
-        """Answer a gateway that asks this worker for a page of a whole log; the log may have to be copied first."""
+        """Send a gateway the requested page of a full log. The log may have to be copied first."""
         try:
             for request in decode_deliveries([delivery], FullLogRequest):
                 if request.worker == self._instance.identity.name and isinstance(self._executor, LogRetainingExecutor):
@@ -144,7 +146,7 @@ class ControlMessageHandler:
 
 
 async def run_sensor_check(executor: SensorExecutor, check: SensorCheck) -> SensorResult:
-    """Take a look in time; an error becomes its sighting."""
+    """Run a sensor check with a timeout, and convert any error into a result."""
     try:
         async with asyncio.timeout(SENSOR_CHECK_TIMEOUT_S):
             return await executor.check_sensor(check)
@@ -152,5 +154,5 @@ async def run_sensor_check(executor: SensorExecutor, check: SensorCheck) -> Sens
         return SensorResult(state="down", says=f"no answer within {SENSOR_CHECK_TIMEOUT_S:g} s")
     except TaskFailedError as error:
         return SensorResult(state="refused" if error.cause is FailureCause.REFUSED else "down", says=str(error))
-    except Exception as error:  # noqa: BLE001 - an adapter is somebody's own code
+    except Exception as error:  # noqa: BLE001 - adapters are third-party code
         return SensorResult(state="down", says=describe_error(error))

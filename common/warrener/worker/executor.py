@@ -1,13 +1,13 @@
-"""A performer does the work of one kind of task inside a worker; it knows nothing of queues, claims and reports.
+"""The interface of executors. An executor does the work for one kind of task inside a worker.
 
-The promises of an implementation:
+Executors know nothing about queues, claims or reports. Every implementation guarantees the following:
 
-* `perform` returns the task's output (JSON), or raises TaskFailed. Performing the same assignment again, after a crash
-  or a redelivery, does no harm.
-* When it is cancelled and `assignment.stop` is set, all work has ended when CancelledError leaves `perform`, but for
-  the thread of `assignment.lingering_thread`. Work that ended by itself before may be reported as always.
-* When it is cancelled and `assignment.stop` is None, the worker itself is stopping: work that can outlive it (a job
-  under its runner) is left alone, other work ends.
+* `execute` returns the task's output as JSON data, or raises `TaskFailedError`. It is safe to execute the same
+  assignment again after a crash or a redelivery.
+* If `execute` is cancelled and `assignment.stop_reason` is set, all work has ended by the time `CancelledError` is
+  raised, except for `assignment.lingering_thread`. Work that had already finished may be returned normally.
+* If `execute` is cancelled and `assignment.stop_reason` is `None`, the worker is shutting down. Work that can outlive
+  the worker, such as a job under its runner, keeps running. All other work is stopped.
 """
 
 from __future__ import annotations
@@ -35,19 +35,24 @@ S = TypeVar("S", bound=BaseModel)
 
 
 class LogWriter(Protocol):
-    """Takes the output of an attempt: on the worker's event loop, in order, cheaply and without waiting."""
+    """Receives an attempt's log output. It is called in order on the worker's event loop, and never blocks."""
 
     def __call__(self, stream: Literal["stdout", "stderr"], text: str, missing_bytes: int = 0, /) -> None:
-        """Take text; `missing`: how many bytes of the stream before it are lost."""
+        """Append text to a stream. `missing_bytes` is the number of bytes of the stream that were dropped before it."""
         ...
 
 
 @dataclass(slots=True, eq=False)
 class Assignment:
-    """One attempt in a worker's hands. Only the worker changes it.
+    """An attempt that has been assigned to this worker, as its executor sees it. Only the worker modifies it.
 
-    `token` and `boot` prove the attempt, also after a restart (`boot` is the life that got the grant).
-    `lease_until_s` is on the boot-time clock; None for a direct call, which has no lease yet.
+    Attributes:
+        dispatch: The dispatch message.
+        site: The worker's site.
+        token: The claim token. With `instance_id`, it proves ownership of the attempt, even after a restart.
+        instance_id: The worker instance to which the claim was granted.
+        lease_until_s: When the lease expires, on the boot-time clock. It is `None` for a direct call that has no lease
+            yet.
     """
 
     dispatch: Dispatch
@@ -56,33 +61,35 @@ class Assignment:
     instance_id: InstanceId
     lease_until_s: float | None
     log: LogWriter = field(repr=False)
-    """Takes the task's output, as it comes, until `perform` returns or raises."""
+    """Receives the task's log output as it is produced, until `execute` returns or raises."""
     stop_reason: Literal["cancelled", "not yours"] | None = None
     timeout_start_s: float = float("-inf")
-    """The moment from which its timeout counts, on the loop's clock, if the work had to wait before; infinite while it
-    waits."""
+    """The event loop time from which the timeout counts, if the work had to wait first. Infinite while it waits."""
     lingering_thread: Future[Any] | None = None
-    """The thread that still runs although the attempt was stopped. It cannot be ended, and keeps its slots until its
-    end."""
+    """A thread that is still running although the attempt was stopped. It keeps its slots until it exits."""
     duration_s: float | None = None
-    """How long the work itself took, without its waiting; None if the performer has not measured it."""
+    """How long the work took, excluding any wait, or `None` if the executor did not measure it."""
     exit_summary: str = ""
-    """How the parts of the attempt ended, if it has several: a sentence for people, told in any case."""
+    """A user-facing summary of how the attempt's steps ended, if it has several. It is reported for every outcome."""
     failure_note: str = ""
-    """A sentence for people about the performance, if it fails."""
+    """A user-facing note about how the attempt was run. It is reported only if the attempt fails."""
     usage: ResourceUsage | None = None
-    """The resources that it has used, if the performer has measured them."""
+    """The resource usage, if the executor measured it."""
     progress: ProgressPoint | None = None
-    """How far the work is, by its own words; moments are on the monotonic clock."""
+    """The latest progress that the work has reported. Its times are on the monotonic clock."""
     redact: Callable[[str], str] | None = field(default=None, repr=False)
-    """Hides the attempt's secrets in a text. The worker applies it to the message of the report."""
+    """Redacts the attempt's secrets from a text. The worker applies it to the report's message."""
 
     @property
     def ref(self) -> AttemptRef:
         return self.dispatch.ref
 
     def parse_spec(self, model: type[S]) -> S:
-        """Return the rendered section of the order; raises TaskFailed(REFUSED) with its problems."""
+        """Validate the task spec in the dispatch, whose templates are already rendered, against a model.
+
+        Raises:
+            TaskFailedError: If the spec is invalid. The cause is `REFUSED`, and the message lists the problems.
+        """
         try:
             return model.model_validate(self.dispatch.body)
         except ValidationError as error:
@@ -96,67 +103,86 @@ class Assignment:
 
 @runtime_checkable
 class LogRetainingExecutor(Protocol):
-    """A performer that keeps whole logs for a time."""
+    """An executor that keeps full logs for a limited time."""
 
     async def read_full_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
-        """Return a page of an attempt's whole log, in order; None if no more of it is kept."""
+        """Return the page of an attempt's full log that begins at `start`, or `None` if the log is no longer kept."""
         ...
 
 
 @runtime_checkable
 class SensorExecutor(Protocol):
-    """A performer that looks at files, URLs or jobs for the dispatcher, beside its slots."""
+    """An executor that checks files, URLs or jobs for the event processor. The checks do not use slots."""
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
-        """Take a look. TaskFailed(REFUSED) fails the waiting task; any other error means that it cannot ask now."""
+        """Run one sensor check.
+
+        Raises:
+            TaskFailedError: With the cause `REFUSED`, to fail the waiting task. Any other exception means that the
+                check is temporarily impossible.
+        """
         ...
 
 
 class Cancellable(Protocol):
-    """Work that can be stopped, as an asyncio task can."""
+    """Work that can be cancelled like an asyncio task."""
 
     def cancel(self) -> object: ...
 
 
 @runtime_checkable
 class LightweightExecutor(Protocol):
-    """A performer that can do much work at a time, without a task for each piece."""
+    """An executor that can run many assignments concurrently without an asyncio task for each."""
 
     def start(self, assignment: Assignment, on_done: Callable[[Any, BaseException | None], None]) -> Cancellable | None:
-        """Begin the work; None if it must be performed. `ended` gets the result or error of `perform`, once."""
+        """Start an assignment.
+
+        Args:
+            assignment: The work to do.
+            on_done: Called exactly once, with the output or the exception that `execute` would have produced.
+
+        Returns:
+            A handle for cancelling the work, or `None` if the assignment must be run with `execute` instead.
+        """
         ...
 
 
 class TaskExecutor(Protocol):
-    """The work of one kind of task."""
+    """Does the work for one kind of task. The module docstring lists the guarantees of every implementation."""
 
     kind: TaskKind
 
     async def execute(self, assignment: Assignment) -> Json:
-        """Do the work; return its output or raise TaskFailed."""
+        """Run an assignment and return the task's output.
+
+        Raises:
+            TaskFailedError: If the task fails.
+        """
         ...
 
 
 @runtime_checkable
 class RecoverableExecutor(Protocol):
-    """A performer whose work can outlive the worker, as jobs do.
+    """An executor whose work can outlive the worker, as jobs do.
 
-    `leased`: whether its work ends with its lease, even if the worker cannot end it. If not, no copy follows a silence.
+    Attributes:
+        enforces_lease: Whether the work is stopped when its lease expires, even if the worker cannot stop it. If not,
+            the scheduler does not start a second copy when the worker stops responding.
     """
 
     enforces_lease: bool
 
     async def extend_lease(self, assignment: Assignment) -> None:
-        """Note that `assignment.lease_until_s` moved."""
+        """Apply a new value of `assignment.lease_until_s`."""
         ...
 
     async def recover(self) -> Sequence[Assignment]:
-        """List the work that an earlier life of this worker left, running or unreported; `perform` joins it.
+        """Return the assignments that an earlier worker process left running or unreported.
 
-        Their `log` is replaced by the worker before it performs them.
+        The worker replaces their `log`, and then passes each one to `execute`, which reattaches to the work.
         """
         ...
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        """Drop the files of an attempt: its report is committed."""
+        """Remove an attempt's files. This is called once its report has been committed."""
         ...

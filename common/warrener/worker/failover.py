@@ -1,7 +1,8 @@
-"""The keeper of the jobs at a place: the one that works, of several workers with one name on different hosts.
+"""Failover between workers on different hosts that have the same name and manage the same target.
 
-The others stand by. They are connected to the place only, and listen there for the words of the keeper. Its words have
-all that another one needs to go on: the proofs of the lives before it, which schedulers want to see.
+One worker is active, and the others are standbys. A standby connects only to the target, where it watches the active
+worker's record. That record contains everything needed to take over, including the tokens of earlier worker instances,
+which schedulers require as proof.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ from warrener.worker.persistence.spool import DirectorySpool
 
 _RELEASE_TIMEOUT_S = 3.0
 _MAX_LEASE_FACTOR = 10
-"""How many times as long as ours another worker's lease may be: a job could have written there that it is for ever."""
+"""Another worker's lease is capped at this multiple of our own, because a job could have forged an endless one."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class ActiveWorkerState(MessageModel):
-    """The words of a keeper. `count` changes with each of them, `token` is the number that it has taken."""
+    """The record that the active worker writes. `token` is its fencing token, and `count` grows with every write."""
 
     token: int = 0
     count: int = 0
@@ -42,15 +43,15 @@ class ActiveWorkerState(MessageModel):
     lease_s: float = Field(default=30.0, gt=0, lt=1e6)
     process: tuple[int, str, str] = (0, "", "")
     pids: int = 0
-    """The namespace in which the number of its process means something."""
+    """The PID namespace to which the PID in `process` belongs."""
     left: bool = False
-    """Whether it has ended as planned."""
+    """Whether the worker has shut down cleanly."""
     lives: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
-    """The proofs of its life, and of those before it that schedulers may not have heard of."""
+    """The tokens of this worker instance, and of earlier ones whose end the schedulers may not know about."""
 
     @classmethod
     def parse(cls, text: str) -> ActiveWorkerState:
-        """Read words; those that something has spoilt are nobody's."""
+        """Parse a record. A corrupt record gives a state whose token matches no worker."""
         try:
             return cls.model_validate_json(text)
         except ValidationError:
@@ -65,7 +66,7 @@ class ActiveWorkerState(MessageModel):
 
 
 class FailoverCoordinator:
-    """Holds the name of a worker at the place of its jobs."""
+    """Acquires and holds the active role for a worker name at the target."""
 
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._store, self._clock, self._name = store, clock, name
@@ -77,22 +78,23 @@ class FailoverCoordinator:
         self._standby_hosts: Sequence[str] = ()
 
     def has_valid_lease(self) -> bool:
-        """Tell whether no other worker can have taken the name."""
+        """Return whether the lease was renewed recently enough that no other worker can have taken over."""
         return self._clock.uptime_s() - self._renewed_at_s < get_active_period_s(self._record.lease_s)
 
     def get_standby_hosts(self) -> Sequence[str]:
-        """Return the hosts of the workers that stand by."""
+        """Return the hosts of the standby workers."""
         return self._standby_hosts
 
     def create_spool(self, directory: Path) -> DirectorySpool:
-        """Return a spool whose proofs of lives are also kept at the place."""
+        """Return a spool that also stores instance tokens at the target."""
         return _FailoverSpool(directory, self)
 
     @asynccontextmanager
     async def hold_active_role(self, on_lost: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
-        """Stand by until the name is free, and hold it.
+        """Wait as a standby until the active role is free, and then hold it until the context exits.
 
-        If another worker takes it, this calls `lost`, cancels the caller, and raises Fenced.
+        Raises:
+            FencedError: If another worker takes over. `on_lost` is called and the body is cancelled first.
         """
         await self._wait_as_standby()
         try:
@@ -109,7 +111,7 @@ class FailoverCoordinator:
             raise
 
     async def _wait_as_standby(self) -> None:
-        """Wait until the name is free, and take it."""
+        """Wait until the active role is free, and acquire it."""
         silence, logged_host = FailoverDetector(), ""
         while True:
             try:
@@ -139,7 +141,7 @@ class FailoverCoordinator:
         self._record = self._record.model_copy(update={"token": active_record.token + 1, "lives": record.lives})
 
     async def _has_changed(self, active_record: ActiveWorkerRecord) -> bool:
-        """Tell whether the last keeper has spoken a moment before its name was taken."""
+        """Return whether the previous active worker wrote its record again just before the takeover."""
         try:
             return (await self._store.read_active_record("")).payload != active_record.payload
         except OSError:
@@ -165,31 +167,32 @@ class FailoverCoordinator:
             self._record = self._record.model_copy(update={"count": self._record.count + 1})
             started_s = self._clock.uptime_s()
             hosts = await self._store.write_active_record(self._record.model_dump_json())
-            others = (host for host in hosts if host != self._record.host)  # a job may have put any names there
+            # The names are validated, because a job could have written anything there.
+            others = (host for host in hosts if host != self._record.host)
             self._standby_hosts = [
                 host for host in others if host.isprintable() and len(host) <= MAX_SHORT_STRING_LENGTH
             ][:MAX_STANDBY_HOSTS]
             self._renewed_at_s = started_s
 
     async def _release(self) -> None:
-        """Let another one begin at once."""
+        """Mark the record as released, so that a standby can take over immediately."""
         self._record = self._record.model_copy(update={"left": True})
         with suppress(TimeoutError, OSError, FencedError):
             async with asyncio.timeout(_RELEASE_TIMEOUT_S):
                 await self._renew()
 
     def list_instances(self) -> Sequence[EndedInstance]:
-        """Return the proofs of the lives before this one."""
+        """Return the tokens of earlier worker instances."""
         return self._record.lives
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        """Keep the proof of a life at the place."""
+        """Store the token of a worker instance at the target."""
         others = [saved for saved in self._record.lives if saved.boot != instance.boot]
         self._record = self._record.model_copy(update={"lives": [*others, instance][-MAX_ENDED_INSTANCES:]})
         await self._renew()
 
     def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        """Forget the proofs of these lives."""
+        """Forget the tokens of these worker instances."""
         others = [saved for saved in self._record.lives if saved.boot not in instance_ids]
         self._record = self._record.model_copy(update={"lives": others})
 
@@ -207,7 +210,7 @@ class _FailoverSpool(DirectorySpool):
 
     async def save_instance(self, instance: EndedInstance) -> None:
         await super().save_instance(instance)
-        with suppress(FencedError):  # the worker hears of it soon
+        with suppress(FencedError):  # The renewal loop notices the takeover soon.
             await self._failover.save_instance(instance)
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
@@ -216,4 +219,4 @@ class _FailoverSpool(DirectorySpool):
 
 
 def _get_pid_namespace() -> int:
-    return os.stat("/proc/self/ns/pid").st_ino  # noqa: PTH116 - a link to no path
+    return os.stat("/proc/self/ns/pid").st_ino  # noqa: PTH116 - the symlink's target is not a real path

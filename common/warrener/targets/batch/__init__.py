@@ -1,15 +1,17 @@
-"""A batch system as a target, for a worker on its login node: nodes and login node share the folder of the attempts.
+"""A target that submits jobs to a batch system such as Slurm.
 
-system.py       the contract of a batch system's dialect: questions, and how their answers read
-systems/        the dialects: Slurm's
-reach.py        where its commands run
-folders.py      the files of a batch; member.py is the program of a batch's members on their nodes
-submitting.py   attempts that come together are submitted together
-starting.py     from an attempt to its place in a batch
-bad_nodes.py    the nodes that have lost attempts
-queue.py        what the batch system says of the jobs; budget.py bounds how often it is asked
-signs.py        what the files of an attempt say; news.py says of which to read them
-looking.py      the states of attempts, from both
-ends.py         how an end is decided
-target.py       `BatchTarget`: starts, looks and ends by all of these
+The worker runs on a login node, which shares the attempt directories with the compute nodes. Attempts are submitted in
+batches (job arrays), and each element of a batch is called a member.
+
+target.py          `BatchTarget`, which combines the modules below
+base.py            the interface of a batch system: building its commands and parsing their output
+slurm.py           the implementation for Slurm; registry.py lists the implementations
+command_runner.py  runs the batch system's commands, with rate limits
+starter.py         assigns attempts to batches, and avoids nodes on which a task was lost
+submitter.py       groups attempts into batches and submits them
+store.py           the files of submitted batches
+member.py          the script that runs on a compute node
+queue.py           a cache of the batch system's job list
+status_files.py    reads the files that jobs write on the compute nodes
+poller.py          derives the status of attempts from the job list and the status files
 """

@@ -1,7 +1,8 @@
-"""The dialect of a batch system: pure functions that make commands, and read their answers.
+"""The interface of a batch system: pure functions that build commands and parse their output.
 
-A batch is what is submitted at once: its members differ only in their attempts, and are numbered from 0. Its name is
-unique, and is the only thing by which a batch is found whose submission was not confirmed.
+A batch is a group of attempts that is submitted with one command. Its members are numbered from 0 and differ only in
+the attempt that they run. A batch has a unique name, which is the only way to find it if its submission was not
+confirmed.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ T = TypeVar("T")
 
 
 NOT_STARTED_EXIT_CODE = 127
-"""The code of a command that could not be started."""
+"""The exit code reported for a command that could not be started."""
 
 
 class CommandResult(NamedTuple):
-    """The answer to a command; `code` is None if the command did not end in time."""
+    """The exit code and output of a command. `code` is `None` if the command timed out."""
 
     code: int | None
     stdout: str = ""
@@ -30,22 +31,27 @@ class CommandResult(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BatchCommand(Generic[T]):
-    """A command, and how its answer reads."""
+    """A batch system command, together with the function that parses its result."""
 
     argv: Sequence[str]
     parse: Callable[[CommandResult], T]
     stdin: str = ""
-    """Its standard input."""
+    """The text to pass on the command's standard input."""
     timeout_s: float = 60.0
     rate_class: Literal["", "look", "act"] = ""
-    """Its cost for the system's controller, which has a budget for looks and one for acts."""
+    """The rate limit that applies: `look` for queries to the controller, `act` for updates, or empty for none."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobArray:
-    """Members that are submitted at once. `folder` has their files; the line of shell `command` runs one.
+    """A batch to submit.
 
-    `asks` are the lines by which it asks for resources, as `build_resource_options` of its system writes them.
+    Attributes:
+        name: The unique name of the batch.
+        directory: The directory with the batch's files.
+        size: The number of members.
+        command: The shell command that runs one member.
+        resource_options: The options from `BatchSystem.build_resource_options`.
     """
 
     name: str
@@ -56,31 +62,31 @@ class JobArray:
 
 
 class SubmitAccepted(NamedTuple):
-    """The batch system has the batch, under this number of its own."""
+    """The batch system accepted the batch and gave it this job ID."""
 
     id: str
 
 
 class SubmitDeferred(NamedTuple):
-    """It takes no batch now; it may later. `why` is a sentence for people."""
+    """The batch system is temporarily not accepting batches. `reason` is a user-facing message."""
 
     reason: str
 
 
 class SubmitTooLarge(NamedTuple):
-    """It takes no batch of this size now; perhaps it takes a smaller one."""
+    """The batch system currently rejects a batch of this size, but may accept a smaller one."""
 
     reason: str
 
 
 class SubmitRejected(NamedTuple):
-    """It will never take this batch."""
+    """The batch system will never accept this batch."""
 
     reason: str
 
 
 class SubmitUnconfirmed(NamedTuple):
-    """It may have taken the batch, or not."""
+    """It is unknown whether the batch system accepted the batch."""
 
     reason: str
 
@@ -89,7 +95,7 @@ SubmitResult = SubmitAccepted | SubmitDeferred | SubmitTooLarge | SubmitRejected
 
 
 class BatchMember(NamedTuple):
-    """A member of a batch, by the name of the batch and its place there."""
+    """Identifies a member by the name of its batch and its index in the batch."""
 
     batch: str
     index_in_batch: int
@@ -101,9 +107,10 @@ PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", 
 
 
 class BatchJobStatus(NamedTuple):
-    """A member, as its batch system describes it. `word` is the system's own word for the state.
+    """The status of one member, as reported by the batch system.
 
-    One that is `held` waits for a person, and one that is `never` will not start as it is.
+    `native_state` is the batch system's own name for the state. A job in the phase `held` must be released manually,
+    and a job in the phase `never` cannot start unless it is changed.
     """
 
     member: BatchMember
@@ -114,46 +121,57 @@ class BatchJobStatus(NamedTuple):
     reason: str = ""
     node: str = ""
     termination_cause: TerminationCause = ""
-    """The cause of its end, or of its failure to begin. The exit codes of a batch system are not to be trusted."""
+    """Why the job was terminated or failed to start. The exit codes that batch systems report are not reliable."""
 
 
 JobStatusResult = Sequence[BatchJobStatus] | JobStatusUnknown
 
 
 class BatchSystem(Protocol):
-    """The dialect of a batch system. A batch's id must be the number with which its members' ids begin."""
+    """Builds the commands for one kind of batch system, and parses their output.
+
+    A batch's ID must be a number, and the job ID of each member must start with that number.
+    """
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
-        """Write the lines that ask for a job's resources and time. Jobs with the same ones may share a batch."""
+        """Return the options that request a job's resources and time limit. Jobs with equal options can share a batch."""
         ...
 
     def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:
-        """Submit a batch."""
+        """Return the command that submits a batch."""
         ...
 
     def build_status_command(self) -> BatchCommand[JobStatusResult]:
-        """Ask for all members that this user has there, waiting, running, or ended a moment ago."""
+        """Return the command that lists all of this user's pending, running and recently finished members."""
         ...
 
     def build_history_command(self, batches: Collection[str]) -> BatchCommand[JobStatusResult]:
-        """Ask for the ended members of some batches; CannotTell where no history is kept."""
+        """Return the command that lists the finished members of the named batches.
+
+        Its result is `JobStatusUnknown` if the batch system keeps no accounting history.
+        """
         ...
 
     def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchCommand[bool]:
-        """End a batch, or some of its members, by one request; tell whether the system has heard it.
+        """Return the command that cancels a batch, or some of its members, in one request.
 
-        Unknown and ended ones are no failure.
+        The command's result is whether the batch system received the request. Unknown or finished jobs do not count as
+        a failure.
+
+        Args:
+            batch_id: The job ID of the batch.
+            indexes: The members to cancel, or `None` for all of them.
         """
         ...
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
-        """Write the lines that keep a job off some nodes."""
+        """Return the options that keep a job off the given nodes."""
         ...
 
     def is_rate_limited(self, result: CommandResult) -> bool:
-        """Tell whether an answer asks for fewer requests."""
+        """Return whether a command's output shows that the controller is rate limiting this client."""
         ...
 
     def describe_pending(self, row: BatchJobStatus) -> str:
-        """Return a sentence for people about a member that waits."""
+        """Return a user-facing message that explains why a member is pending."""
         ...

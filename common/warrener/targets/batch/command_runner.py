@@ -1,7 +1,4 @@
-"""How much a batch system is asked for: its controller serves everybody there.
-
-Where the commands of a batch system run.
-"""
+"""Runs the commands of a batch system, and limits their rate because all users of a cluster share its controller."""
 
 from __future__ import annotations
 
@@ -20,20 +17,20 @@ from warrener.targets.batch.base import NOT_STARTED_EXIT_CODE, BatchCommand, Com
 
 T = TypeVar("T")
 INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
-"""The variables of this program that the commands get. Batch systems hand them on to jobs, and keep them in logs."""
+"""The only worker variables that commands inherit. Batch systems pass variables on to jobs and store them in logs."""
 MAX_OUTPUT_BYTES = 64 * 1024 * 1024
 
 
 class CommandRunner(Protocol):
-    """A way to the place where the commands of a batch system run."""
+    """Runs commands on a host where the batch system's tools are available."""
 
     async def run(self, command: BatchCommand[T]) -> T:
-        """Ask, and return what the answer says."""
+        """Run a command and return its parsed result."""
         ...
 
 
 class LocalCommandRunner:
-    """The commands run on this host. `env`: variables that they get besides."""
+    """Runs commands on this host, with the additional environment variables in `env`."""
 
     def __init__(self, env: Mapping[str, str] | None = None) -> None:
         found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
@@ -61,13 +58,14 @@ class LocalCommandRunner:
         finally:
             if process.returncode is None:
                 with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)  # the command may be a site's script around the real one
+                    # Kill the whole group, because the command may be a site-specific wrapper script.
+                    os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
         return CommandResult(process.returncode, _decode_output(out), _decode_output(err))
 
 
 def _create_memory_file(text: str) -> int:
-    """Return a file in memory with a text, to be read: unlike a pipe, a command may leave it unread."""
+    """Return a descriptor of an in-memory file that contains a text. Unlike a pipe, it can safely be left unread."""
     file = os.memfd_create("given", os.MFD_CLOEXEC)
     with os.fdopen(os.dup(file), "wb") as writer:
         writer.write(os.fsencode(text))
@@ -86,7 +84,7 @@ SLOWDOWN_DURATION_S: Final = 600.0
 
 
 class RateLimiter:
-    """Lets at most so many pass within so many seconds."""
+    """Allows at most `max_calls` calls in any window of `window_s` seconds."""
 
     def __init__(self, max_calls: int, window_s: float) -> None:
         self._max_calls, self._window_s = max_calls, window_s
@@ -98,13 +96,13 @@ class RateLimiter:
         self._halved_until_s = asyncio.get_running_loop().time() + SLOWDOWN_DURATION_S
 
     async def acquire(self) -> None:
-        """Wait until one more may pass."""
+        """Wait until another call is allowed."""
         async with self._lock:
             await asyncio.sleep(self._get_wait_s())
             self._call_times_s.append(asyncio.get_running_loop().time())
 
     def _get_wait_s(self) -> float:
-        """Return how long the next one has to wait."""
+        """Return how long the next call must wait."""
         now_s = asyncio.get_running_loop().time()
         max_calls = self._max_calls if now_s >= self._halved_until_s else max(1, self._max_calls // 2)
         return (
@@ -115,9 +113,9 @@ class RateLimiter:
 
 
 class RateLimitedRunner:
-    """A way to a batch system that keeps to a budget, and to half of it for ten minutes if the site wants that.
+    """A `CommandRunner` that limits the rate of queries and updates.
 
-    `is_rate_limited` tells it from an answer.
+    If `is_rate_limited` detects that the controller is throttling requests, both rates are halved for ten minutes.
     """
 
     def __init__(

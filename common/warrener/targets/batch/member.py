@@ -1,10 +1,12 @@
-"""The program of a batch's member on its node: it takes its attempt, and becomes its runner.
+"""The script that a batch member runs on its compute node. It claims an attempt and then executes the runner.
 
-    python -I -S member.py <folder of the batch> <index> <number of the job>
+    python -I -S member.py <batch directory> <index> <job ID>
 
-A batch may have been submitted twice, or restarted by the batch system: whoever links its number to the attempt first
-has it, and no other one runs. Secrets wait in the memory of the worker until the member makes the file `asks`, into
-which the worker writes them, once or several times. The member removes it, and so no secret is ever left on disk.
+A batch may have been submitted twice, or requeued by the batch system. The first job to hard-link its `owner` file into
+the attempt directory claims the attempt, and any other job exits.
+
+Secrets stay in the worker's memory until the member creates the file `asks`. The worker writes them to that file,
+possibly more than once. The member removes the file after reading it, so no secret remains on disk.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ SECRETS_TERMINATOR = b"\0\0"
 
 
 def claim_attempt(owner: str) -> bool:
-    """Take the attempt whose folder this is, and write down for whom; return whether nobody has had it."""
+    """Try to claim the attempt in the current directory for `owner`, and return whether that succeeded."""
     temp_name = f"owner.{os.urandom(8).hex()}"
     with open(temp_name, "x") as file:
         file.write(owner)
@@ -32,14 +34,17 @@ def claim_attempt(owner: str) -> bool:
     except FileExistsError:
         return (
             os.stat(temp_name).st_nlink > 1
-        )  # NFS repeats a link whose answer was lost, and says then that it is there
+        )  # NFS retries a link whose reply was lost, and then reports that the file exists.
     finally:
         os.unlink(temp_name)
     return True
 
 
 def wait_for_secrets() -> bytes | None:
-    """Wait for the secrets that were asked for; None if no worker looks after this job. None are needed for a stop."""
+    """Wait for the worker to deliver the secrets, and return them, or `None` on timeout.
+
+    If the job is stopped in the meantime, it needs no secrets and the result is empty.
+    """
     until = time.monotonic() + SECRETS_TIMEOUT_S
     data = b""
     while not data.endswith(SECRETS_TERMINATOR) and time.monotonic() < until and not os.path.exists("stop"):
@@ -53,7 +58,7 @@ def wait_for_secrets() -> bytes | None:
 
 
 def write_start_event(batch: str) -> None:
-    """Let the worker know that there is something to read here; without that, it hears of it from the batch system."""
+    """Notify the worker that this attempt has started. If that fails, the worker finds out from the batch system."""
     site = os.path.dirname(os.path.dirname(batch))
     try:
         with open(os.path.join(site, "news", f"{os.path.basename(os.getcwd())}.begun"), "x"):
@@ -63,7 +68,7 @@ def write_start_event(batch: str) -> None:
 
 
 def set_stdin(data: bytes) -> None:
-    """Make bytes the standard input."""
+    """Replace the standard input with an in-memory file that contains `data`."""
     file = os.memfd_create("given")
     with os.fdopen(os.dup(file), "wb") as writer:
         writer.write(data)
@@ -72,7 +77,7 @@ def set_stdin(data: bytes) -> None:
 
 
 def main(batch: str, index: str, job: str) -> None:
-    """Take the attempt with this index, and run it."""
+    """Claim the attempt with this index in the batch, and run it."""
     with open(os.path.join(batch, "batch.json"), "rb") as file:
         description = json.load(file)
     directory, has_secrets = description["members"][int(index)]
@@ -93,7 +98,8 @@ def main(batch: str, index: str, job: str) -> None:
             sys.exit(f"job {job}: no worker has brought the secrets within {SECRETS_TIMEOUT_S:.0f} s")
         data += secrets
     set_stdin(data)
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the runner tells a worker there who it is; the log is for trouble
+    # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], directory])
 
 

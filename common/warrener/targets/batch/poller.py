@@ -1,11 +1,11 @@
-"""The states of attempts, kept from one look to the next.
+"""Derives the status of attempts from their status files and from the batch system's job list.
 
-Most of 10,000 attempts are as they were. Files are read of those only that have news, and of those whose files and
-whose batch system do not agree.
+With 10,000 attempts, most are unchanged from one poll to the next, so their states are cached. An attempt's files are
+read only if it has a new event, or if its files and the batch system disagree.
 
-How a member ended that has left no report, from the words of its batch system.
-
-Only a report says how a command ended: batch systems change exit codes, and call jobs completed that never began.
+Only the runner's exit report (`end.json`) is trusted for the result of a command, because batch systems alter exit
+codes and report jobs as completed that never started. If a member ends without an exit report, its final state is
+inferred from the batch system and saved as the attempt's verdict.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ _NODE_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}")
 def infer_final_state(
     rows: Sequence[BatchJobStatus], *, has_started: bool, log_tail: str = ""
 ) -> JobFinished | JobLost:
-    """Return the end of an attempt whose members are all gone. `said`: the last lines of their log."""
+    """Infer the final state of an attempt whose jobs have all ended, from the batch system's last status.
+
+    `log_tail` is the end of the batch's log, which is added to the error message.
+    """
     if not rows:
         return JobLost(f"its job is gone, and the batch system knows nothing of its end{_format_log_suffix(log_tail)}")
     row = rows[-1]
@@ -54,7 +57,7 @@ def infer_final_state(
         return _KILLED_STATES[row.termination_cause]
     if (
         row.termination_cause == "a person" and row.node and not has_started
-    ):  # Slurm itself cancels what a node cannot start
+    ):  # Slurm itself cancels a job that a node cannot start.
         return JobLost(f"job {row.id} did not begin on node {row.node}", is_target_fault=True)
     if row.termination_cause == "a person":
         return JobFinished(-signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled there {row.reason}".strip())
@@ -70,9 +73,10 @@ def infer_final_state(
 
 
 def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
-    """Return the node that has lost an attempt, or could not begin it; empty if the site took the attempt from there.
+    """Return the node that lost an attempt or failed to start it. The result is empty if the job was preempted.
 
-    `node` is where it has begun, if it has: a job that was put back into the queue has none any more.
+    `node` is the node on which the attempt started, if it did. It is needed because a requeued job no longer has a
+    node.
     """
     if rows and rows[-1].termination_cause == "the site":
         return ""
@@ -81,9 +85,10 @@ def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
 
 
 def attribute_external_stop(end: JobFinished, rows: Sequence[BatchJobStatus]) -> JobFinished | JobLost:
-    """Return the end of an attempt that another program than its worker has ended, as far as its runner can tell.
+    """Determine the cause for an attempt that was stopped by something other than its worker.
 
-    The runner cannot know who that was: the job itself, a person, or the site that needs the node for something else.
+    The runner cannot know who sent the signal: the job itself, a user, or the cluster preempting the job. The batch
+    system's status tells them apart.
     """
     if not rows or (rows[-1].phase == "ended" and not rows[-1].termination_cause):
         return end
@@ -99,34 +104,34 @@ def _format_log_suffix(log_tail: str) -> str:
 
 _NOT_SUBMITTED: Final = JobActive("waiting", "it is not submitted yet")
 _EVALUATION_BATCH_SIZE: Final = 50
-"""The verdicts of so many share one thread, and one check of the keeper."""
+"""The number of attempts whose verdicts are saved with one thread call and one fencing check."""
 
 
 @dataclass(slots=True, eq=False)
 class TrackedAttempt:
-    """An attempt, as the last look has it."""
+    """The state of an attempt as of the last poll."""
 
     ref: AttemptRef
     directory: Path
     secrets: Mapping[str, str] | None = None
     is_starting: bool = False
     stop_requested_s: float | None = None
-    """When it was told to end."""
+    """When the attempt was requested to stop."""
     status_files: AttemptStatusFiles | None = None
     state: JobStatus = _NOT_SUBMITTED
     event_count: int = 1
-    """How often something was heard of it, and how often before its files were read."""
+    """The number of events seen for the attempt. `events_read` is that number when its files were last read."""
     events_read: int = 0
     poll_number: int = -1
-    """The number of the batch system's answer by which it was judged."""
+    """The value of the queue's `poll_count` when the attempt was last evaluated."""
     missing_since_s: float | None = None
-    """Since when the batch system has nothing at work of it, while it has told no end."""
+    """When the batch system stopped listing the job as active, if there is no final result yet."""
     heartbeat_mtime: int = 0
-    """The last sign of life of its runner, if the batch system does not have its job at work."""
+    """The runner's last heartbeat. It is tracked while the batch system does not list the job as active."""
     reported_phase: str = ""
-    """The phase that the worker has heard of last."""
+    """The phase that was last reported to the worker."""
     unschedulable_since_s: float | None = None
-    """Since when the batch system says that it will never start."""
+    """When the batch system first reported that the job can never start."""
 
     @property
     def is_finished(self) -> bool:
@@ -134,7 +139,7 @@ class TrackedAttempt:
 
 
 class BatchJobPoller:
-    """Tells the states of attempts, from their files and from what the batch system says."""
+    """Tracks the status of attempts, using their files and the batch system's job list."""
 
     def __init__(
         self,
@@ -149,7 +154,7 @@ class BatchJobPoller:
         self._attempts, self._store, self._events = attempts, store, NodeEventWatcher(attempts)
         self._system, self._queue, self._starter, self._timeouts = system, queue, starter, timeouts
         self._by_name: dict[str, TrackedAttempt] = {}
-        """All of them, by the names of their folders."""
+        """The tracked attempts, keyed by directory name."""
         self._tracked: dict[AttemptRef, TrackedAttempt] = {}
         self.job_counts = JobCounts(0, 0)
         self._unread: set[TrackedAttempt] = set()
@@ -158,7 +163,7 @@ class BatchJobPoller:
         self._has_unfinished = self._has_new_states = False
 
     def get_or_track(self, ref: AttemptRef) -> TrackedAttempt:
-        """Return what is kept of an attempt."""
+        """Return the tracked state of an attempt, and start tracking it if necessary."""
         attempt = self._tracked.get(ref)
         if attempt is None:
             attempt = self._tracked[ref] = self._by_name[ref.file_name] = TrackedAttempt(
@@ -170,7 +175,7 @@ class BatchJobPoller:
         return list(self._tracked.values())
 
     def untrack(self, ref: AttemptRef) -> None:
-        """Forget an attempt; this waits for a disk."""
+        """Stop tracking an attempt and remove its event files. This method blocks on disk I/O."""
         attempt = self._tracked.pop(ref, None)
         if attempt is not None:
             self._unread.discard(attempt)
@@ -181,7 +186,7 @@ class BatchJobPoller:
         self._events.clear_stale()
 
     async def poll(self, tracked_attempts: Sequence[TrackedAttempt]) -> JobStatusUnknown | None:
-        """Bring the states of some attempts up to date; return why that is not possible, if so."""
+        """Update the status of the given attempts. Returns `None` on success, or the reason for the failure."""
         await self._starter.recover()
         try:
             fresh = await asyncio.to_thread(self._events.poll)
@@ -193,7 +198,7 @@ class BatchJobPoller:
         poll_count = self._queue.poll_count
         if (
             self._unread or (tracked_attempts, poll_count) != self._last_polled
-        ):  # compared by identity first, so this takes no time
+        ):  # The elements are compared by identity first, so this check is cheap.
             await self._evaluate_changed(
                 [attempt for attempt in tracked_attempts if self._has_changed(attempt, poll_count)], poll_count
             )
@@ -204,12 +209,12 @@ class BatchJobPoller:
         return None
 
     def mark_dirty(self, attempt: TrackedAttempt) -> None:
-        """Take it that something has happened to an attempt."""
+        """Mark an attempt so that the next poll rereads its files."""
         attempt.event_count += 1
         self._unread.add(attempt)
 
     def mark_reported(self, tracked_attempts: Sequence[TrackedAttempt]) -> bool:
-        """Take the present phases for told; return whether one of them is new, or an end."""
+        """Record the current phases as reported, and return whether any attempt has changed phase or has finished."""
         if self._last_reported is tracked_attempts and not self._has_new_states:
             return False
         self._last_reported, self._has_new_states, is_new = tracked_attempts, False, False
@@ -236,7 +241,7 @@ class BatchJobPoller:
             for attempt, state in (await self._evaluate(changed[first : first + _EVALUATION_BATCH_SIZE])).items():
                 attempt.state, attempt.poll_number = state, poll_count
                 if isinstance(state, JobStatusUnknown):
-                    self.mark_dirty(attempt)  # read it again
+                    self.mark_dirty(attempt)  # Retry on the next poll.
                 elif attempt.is_finished:
                     self._unread.discard(attempt)
         if changed:
@@ -251,7 +256,7 @@ class BatchJobPoller:
         return JobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
 
     async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedAttempt]) -> None:
-        """Read the files of some attempts, and bring their members the secrets that they ask for."""
+        """Read the status files of the given attempts, and deliver secrets to the members that request them."""
         if not tracked_attempts:
             return
         event_counts = [attempt.event_count for attempt in tracked_attempts]
@@ -262,18 +267,20 @@ class BatchJobPoller:
             strict=True,
         ):
             attempt.status_files, attempt.events_read = status_files, event_count
-            if status_files.stop_requested and attempt.stop_requested_s is None:  # by an earlier life
+            # An earlier worker process requested the stop.
+            if status_files.stop_requested and attempt.stop_requested_s is None:
                 attempt.stop_requested_s = asyncio.get_running_loop().time()
             if attempt.event_count == event_count:
                 self._unread.discard(attempt)
             if status_files.needs_secrets:
-                self.mark_dirty(attempt)  # until it has them, or has left
+                self.mark_dirty(attempt)  # Keep checking until the member has read the secrets or has exited.
                 if attempt.secrets is not None:
-                    with contextlib.suppress(OSError):  # the disk is full, say; it goes on asking
+                    # The disk may be full. The request stays, so the next poll retries.
+                    with contextlib.suppress(OSError):
                         await asyncio.to_thread(deliver_secrets, attempt.directory, attempt.secrets)
 
     def _is_consistent(self, attempt: TrackedAttempt) -> bool:
-        """Tell whether the batch system says of an attempt what its files have said."""
+        """Return whether the batch system's status agrees with the attempt's last known status files."""
         if attempt.status_files is None or attempt.status_files.end is not None:
             return False
         rows = self._get_job_statuses(attempt.status_files, self._starter.get_members(attempt.ref))
@@ -282,7 +289,7 @@ class BatchJobPoller:
         return bool(rows) and len(filter_pending(rows)) == len(rows)
 
     async def _evaluate(self, tracked_attempts: Sequence[TrackedAttempt]) -> Mapping[TrackedAttempt, JobStatus]:
-        """Return the states of some attempts, once the new verdicts among them are written down."""
+        """Return the status of the given attempts, after saving any new verdicts."""
         states: dict[TrackedAttempt, JobStatus] = {}
         concluded: dict[TrackedAttempt, JobStatus] = {}
         for attempt in tracked_attempts:
@@ -305,12 +312,12 @@ class BatchJobPoller:
         return states
 
     def _get_recorded_end(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus | None:
-        """Return the end that the files of an attempt have; None if they do not settle it."""
+        """Return the final state recorded in an attempt's files, or `None` if they are not conclusive."""
         if status_files.end is not None and status_files.is_final:
             return status_files.end
         if (
             status_files.verdict is not None and self._queue.poll_count
-        ):  # the answer says what is left to cancel or to avoid
+        ):  # Wait for the first job list, which shows the jobs to cancel and the nodes to avoid.
             return self._exclude_failed_node(
                 attempt,
                 status_files.verdict,
@@ -321,7 +328,7 @@ class BatchJobPoller:
     def _evaluate_external_stop(
         self, attempt: TrackedAttempt, status_files: AttemptStatusFiles, end: JobFinished
     ) -> JobStatus:
-        """Let the batch system say who has ended an attempt, if it does so soon."""
+        """Wait a limited time for the batch system to report who stopped an attempt."""
         now_s = asyncio.get_running_loop().time()
         since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
         rows = self._get_job_statuses(status_files, ())
@@ -337,20 +344,20 @@ class BatchJobPoller:
         if not members and not status_files.has_started and attempt.stop_requested_s is None:
             return _NOT_SUBMITTED
         rows = self._get_job_statuses(status_files, members)
-        # A job that has begun and waits was put back into the queue; nothing runs twice, so it is gone.
+        # A job that has started but is pending again was requeued. An attempt never runs twice, so it is lost.
         could_begin = [row for row in filter_pending(rows) if not row.termination_cause]
         if active := [row for row in rows if row.phase == "running"] or (
             could_begin if not status_files.has_started else []
         ):
             attempt.missing_since_s = None
-            # Files are newer than the answers of the batch system.
+            # The files are more recent than the batch system's job list.
             return (
                 JobActive("running") if status_files.has_started else await self._evaluate_pending(attempt, active[0])
             )
         return await self._evaluate_missing(attempt, status_files, rows, members)
 
     async def _evaluate_pending(self, attempt: TrackedAttempt, row: BatchJobStatus) -> JobStatus:
-        """Return what an attempt waits for. One that will never start is given up after some time."""
+        """Return the status of a pending attempt. If it stays unschedulable for too long, it ends as refused."""
         reason = self._system.describe_pending(row)
         if row.phase != "never" or self._queue.error:
             attempt.unschedulable_since_s = None if row.phase != "never" else attempt.unschedulable_since_s
@@ -365,7 +372,7 @@ class BatchJobPoller:
     def _get_job_statuses(
         self, status_files: AttemptStatusFiles, members: Collection[BatchMember]
     ) -> Sequence[BatchJobStatus]:
-        """Return the job that has an attempt, or all those that could still take it."""
+        """Return the status of the job that claimed an attempt, or else of all jobs that could still claim it."""
         if status_files.owner is not None:
             self._queue.add_id(status_files.owner.member.batch, status_files.owner.batch_id)
             return [
@@ -382,7 +389,7 @@ class BatchJobPoller:
         rows: Sequence[BatchJobStatus],
         members: Collection[BatchMember],
     ) -> JobStatus:
-        """Judge an attempt that the batch system does not have at work, and that has told no end."""
+        """Evaluate an attempt that has no exit report and that the batch system does not list as active."""
         present = (
             JobActive("running")
             if status_files.has_started
@@ -396,8 +403,9 @@ class BatchJobPoller:
             and not status_files.has_started
             and polled_s > attempt.stop_requested_s
         ):
-            return NEVER_STARTED  # unless a job takes it before `_judge` has closed it
-        if attempt.heartbeat_mtime != status_files.heartbeat_mtime:  # the batch system has forgotten it, and it runs on
+            return NEVER_STARTED  # A job may still claim the attempt until `_evaluate` has blocked its start.
+        # The batch system has forgotten the job, but it is still running.
+        if attempt.heartbeat_mtime != status_files.heartbeat_mtime:
             attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
         attempt.missing_since_s = polled_s if attempt.missing_since_s is None else attempt.missing_since_s
         if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
@@ -415,7 +423,7 @@ class BatchJobPoller:
     def _exclude_failed_node(
         self, attempt: TrackedAttempt, end: JobFinished | JobLost, rows: Sequence[BatchJobStatus]
     ) -> JobFinished | JobLost:
-        """Keep the next attempt off the node that has lost this one."""
+        """If the attempt was lost, exclude its node for the task's later attempts. Returns `end` unchanged."""
         owner = attempt.status_files.owner if attempt.status_files is not None else None
         if isinstance(end, JobLost) and (node := find_failed_node(rows, owner.node if owner is not None else "")):
             self._starter.exclude_node(node, attempt.ref.task)
@@ -423,7 +431,7 @@ class BatchJobPoller:
 
 
 def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> JobStatus:
-    """Return the end of an attempt that has not begun, once no job can take it any more."""
+    """Block an attempt from starting and return `end`, or report it as running if a job has just claimed it."""
     try:
         return end if try_block_start(attempt.directory) else JobActive("running")
     except OSError as error:

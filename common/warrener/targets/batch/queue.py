@@ -1,7 +1,7 @@
-"""The jobs of this user at a batch system, as its last good answer has them.
+"""A cache of this user's jobs in the batch system, as of the last successful query.
 
-Any job of the account can give itself the name of one of our batches. So a row is believed, and its job is cancelled,
-only if its id is one that we got when submitting, or from the `owner` file of an attempt.
+Any job of the same account can use the name of one of our batches. A row is therefore trusted, and its job may be
+cancelled, only if its ID was returned by a submission or found in an attempt's `owner` file.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ _MAX_CANCEL_TRIES = 5
 
 
 class BatchQueueCache:
-    """Asks about all jobs at once. `heard` is called after each good answer, with the time of its question."""
+    """Queries the status of all jobs with one command, caches the result, and cancels jobs.
+
+    `on_refresh` is called after each successful query, with the time at which the query started.
+    """
 
     def __init__(
         self,
@@ -36,23 +39,23 @@ class BatchQueueCache:
     ) -> None:
         self._system, self._runner, self._timeouts, self._on_refresh = system, runner, timeouts, on_refresh
         self._batches: Mapping[str, Mapping[int, Sequence[BatchJobStatus]]] = {}
-        """The jobs of each member: more than one if its batch was submitted again."""
+        """The jobs of each member, by batch name and index. A resubmitted batch has several jobs per member."""
         self._ids: dict[str, set[str]] = {}
-        """The ids that are known to be ours, by the name of their batch; the oldest first."""
+        """The job IDs that are known to be ours, by batch name, oldest first."""
         self.polled_s = float("-inf")
-        """When the question began whose answer these rows are."""
+        """When the last successful query started."""
         self.error = ""
-        """Why the batch system does not answer; empty if it does."""
+        """Why the last query failed, or an empty string if it succeeded."""
         self.poll_count = 0
-        """How often it has answered, or not."""
+        """The number of queries so far, including failed ones."""
         self._history: dict[str, Sequence[BatchJobStatus]] = {}
-        """The rows of each batch in the history, until the next answer."""
+        """Accounting history by batch name. It is cleared by the next successful query."""
         self._refresh_at_s = 0.0
         self._debounce_until_s = float("inf")
         self._refresh_task: asyncio.Task[None] | None = None
 
     def add_id(self, batch: str, batch_id: str) -> None:
-        """Record that the batch system has the batch with this name under this id."""
+        """Record a job ID of the named batch."""
         self._ids.setdefault(batch, set()).add(batch_id)
 
     def prune_ids(self, is_open: Callable[[str], bool]) -> None:
@@ -81,7 +84,10 @@ class BatchQueueCache:
         )
 
     def refresh_debounced(self) -> None:
-        """Ask once these calls pause, or soon: a flood of cancels must not use up the questions of a whole minute."""
+        """Schedule a refresh for when these calls pause, but no later than `refresh_soon` would.
+
+        This keeps a burst of cancellations from using up a whole minute's query allowance.
+        """
         self._debounce_until_s = asyncio.get_running_loop().time() + self._timeouts.file_poll_s
         self.refresh_soon()
 
@@ -91,7 +97,7 @@ class BatchQueueCache:
             self._refresh_task = asyncio.create_task(self._refresh())
 
     async def get_history(self, batches: Collection[str]) -> Sequence[BatchJobStatus]:
-        """Return what the history has of the members of some batches."""
+        """Return the accounting history of the members of the named batches."""
         if unknown := [batch for batch in batches if batch not in self._history]:
             history = await self._runner.run(self._system.build_history_command(unknown))
             found: dict[str, list[BatchJobStatus]] = {batch: [] for batch in unknown}
@@ -101,7 +107,7 @@ class BatchQueueCache:
         return [row for batch in batches for row in self._filter_own(batch, self._history.get(batch, ()))]
 
     async def cancel(self, rows: Collection[BatchJobStatus]) -> None:
-        """Cancel jobs: whole batches first, and one request for all of a batch."""
+        """Cancel jobs with one request per batch, starting with the batches that have the most jobs to cancel."""
         indexes: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
         for row in rows:
             indexes[row.member.batch, row.batch_id].add(row.member.index_in_batch)
@@ -111,7 +117,7 @@ class BatchQueueCache:
             await self._cancel(batch_id, None if unfinished <= requested else requested)
 
     async def cancel_batch(self, batch: str) -> None:
-        """Cancel all jobs of a batch, if some wait to begin in vain: copies, and what was put back."""
+        """Cancel a finished batch if it still has pending jobs, which can only be duplicates or requeued jobs."""
         for batch_id in {row.batch_id for row in filter_pending(self.get_batch_statuses(batch))}:
             await self._cancel(batch_id)
 
@@ -122,7 +128,7 @@ class BatchQueueCache:
             await asyncio.sleep(self._timeouts.fast_queue_poll_s)
 
     async def _refresh(self) -> None:
-        """Ask for all members at once. If nothing answers, what was known still counts."""
+        """Query the status of all members. If the query fails, the previous result stays in effect."""
         started_s = asyncio.get_running_loop().time()
         self._refresh_at_s, self._debounce_until_s = started_s + self._timeouts.queue_poll_s, float("inf")
         rows = await self._runner.run(self._system.build_status_command())
@@ -140,5 +146,5 @@ class BatchQueueCache:
 
 
 def filter_pending(rows: Iterable[BatchJobStatus]) -> list[BatchJobStatus]:
-    """Return those that have not begun."""
+    """Return the rows of the jobs that have not started."""
     return [row for row in rows if row.phase in PENDING_PHASES]

@@ -1,4 +1,4 @@
-"""The dialects of batch systems, behind `warrener.targets.batch.base`."""
+"""The supported batch systems."""
 
 from __future__ import annotations
 
@@ -8,4 +8,4 @@ from warrener.targets.batch.base import BatchSystem
 from warrener.targets.batch.slurm import SlurmBatchSystem
 
 BATCH_SYSTEMS: Mapping[str, Callable[[Sequence[str]], BatchSystem]] = {"slurm": SlurmBatchSystem}
-"""Each dialect by its name in `WARRENER_BATCH_SYSTEM`. It is given the admin's further options for every batch."""
+"""Factories by their name in `WARRENER_BATCH_SYSTEM`. Each takes the administrator's extra options for every batch."""

@@ -1,11 +1,10 @@
-"""Slurm's dialect: arrays of jobs, by `sbatch`, `squeue`, `sacct` and `scancel`.
+"""Slurm support: job arrays, managed with `sbatch`, `squeue`, `sacct` and `scancel`.
 
-The same text on Slurm 22.05, 24.11 and 26.05. An array costs the controller one request to submit, however many members
-it has, and `squeue` costs three.
+The same commands work on Slurm 22.05, 24.11 and 26.05. Submitting an array costs the controller one request regardless
+of its size, and `squeue` costs three.
 
-Slurm's words: the states of a job, the reasons for which it waits, and the refusals of `sbatch`.
-
-Sources: the manual pages of squeue, sacct and sbatch, and the answers of Slurm 22.05, 24.11 and 26.05.
+The tables of job states, pending reasons and `sbatch` errors are based on the manual pages of squeue, sacct and sbatch,
+and on the actual output of those three versions.
 """
 
 from __future__ import annotations
@@ -51,14 +50,14 @@ PHASE_BY_STATE: Final[dict[str, BatchJobPhase]] = {
         "ended",
     ),
 }  # fmt: skip
-"""The phase of each state. A word that is not here, from a later Slurm, never means an end."""
+"""The phase for each Slurm state. An unknown state from a newer Slurm version is never treated as finished."""
 
 TERMINATION_CAUSE_BY_STATE: Final[dict[str, TerminationCause]] = {
     "TIMEOUT": "time", "DEADLINE": "time", "OUT_OF_MEMORY": "memory", "CANCELLED": "a person",
     **dict.fromkeys(("PREEMPTED", "REVOKED", "RECONFIG_FAIL"), "the site"),
     **dict.fromkeys(("NODE_FAIL", "BOOT_FAIL", "LAUNCH_FAILED"), "its node"),
 }  # fmt: skip
-"""The cause of a job's end, by its state; the other ends are its own."""
+"""The termination cause for each Slurm state. In all other final states, the job ended on its own."""
 
 _UNSCHEDULABLE_REASONS: Final = (
     ("partitiontimelimit maxwalldurationperjob",
@@ -74,11 +73,11 @@ _UNSCHEDULABLE_REASONS: Final = (
      "its account or QOS is not valid there", "take another `--account` or `--qos`"),
     ("dependencyneversatisfied", "it depends on a job that has failed", "take the dependency away"),
 )  # fmt: skip
-"""Reasons that no waiting mends, without their beginnings and ends: what is wrong, and what to change."""
+"""Pending reasons that waiting cannot resolve: substring patterns, a description of the problem, and the fix."""
 
 
 def explain_unschedulable(reason: str) -> tuple[str, str] | None:
-    """Return what is wrong with a job that will never start for this reason, and what to change; None if it may."""
+    """Return the problem and the fix if a job with this pending reason can never start, or else `None`."""
     lowered = reason.lower()
     for reasons, problem, change in _UNSCHEDULABLE_REASONS:
         if any(all(part in lowered for part in pattern.split("*")) for pattern in reasons.split()):
@@ -87,15 +86,15 @@ def explain_unschedulable(reason: str) -> tuple[str, str] | None:
 
 
 HELD_REASON_PATTERN: Final = re.compile(r"JobHeldUser|JobHeldAdmin")
-"""Reasons that a person has to mend."""
+"""Pending reasons of jobs that must be released manually."""
 
 LAUNCH_FAILED_PATTERN: Final = re.compile(r".*requeued.?held")
-"""Reasons of jobs that a node could not start: Slurm keeps them, and does not try again."""
+"""Pending reasons of jobs that a node failed to launch. Slurm holds these jobs and does not retry them."""
 
 SUBMIT_LIMIT_PATTERN: Final = re.compile(
     r"Max\w*Submit\w*|Grp\w*Submit\w*|job submit limit|Invalid job array specification", re.IGNORECASE
 )
-"""Refusals of `sbatch` that a smaller array may not meet."""
+"""`sbatch` errors that a smaller array might avoid."""
 
 TEMPORARY_FAILURE_PATTERN: Final = re.compile(
     r"unable to accept job|MaxJobCount|Rate limit exceeded"
@@ -103,34 +102,36 @@ TEMPORARY_FAILURE_PATTERN: Final = re.compile(
     r"|authentication error|failed to fetch config|Unable to process configuration",
     re.IGNORECASE,
 )
-"""Refusals of `sbatch` that end by themselves, or by the hand of an admin: the job is not to blame."""
+"""`sbatch` errors that are not the job's fault, and that clear up with time or after an administrator acts."""
 
 CONNECTION_FAILURE_PATTERN: Final = re.compile(
     r"Socket timed out|Connection (?:reset|timed out)|Zero Bytes were transmitted|Unexpected (?:message|missing socket)"
     r"|Transport endpoint|Broken pipe|(?:send|receive|shutdown|Communication connection) failure|Insane message"
 )
-"""Complaints of `sbatch` after which the job may run all the same: its connection has broken."""
+"""`sbatch` errors that indicate a broken connection. The job may have been submitted nevertheless."""
 
 RATE_LIMIT_PATTERN: Final = re.compile(r"rate.?limit", re.IGNORECASE)
-"""Words of a controller that gets too many requests: in an error, or in the notes of a command that has waited."""
+"""Matches the controller's rate limit message, in an error or in the warnings of a command that had to wait."""
 
 
 _SUBMIT_TIMEOUT_S = 150.0
-"""`sbatch` itself tries for 120 s while the controller takes no more jobs."""
+"""`sbatch` itself retries for 120 s while the controller is not accepting jobs."""
 _TIME_LIMIT_MARGIN_S = 60.0
-"""The time that Slurm allows beyond the job's own: the runner ends the job in time, and tells how."""
+"""Added to Slurm's time limit, so that the runner enforces the job's timeout first and can report the result."""
 _MIB = 1024 * 1024
 _JOB_ID_PATTERN = re.compile(r"(\d+)(;\S+)?")
 _ARRAY_TASK_PATTERN = re.compile(r"(\d+)_(\d+)")
 _STATUS_HEADER = "jobid|state|reason|nodelist|"
-"""A good answer begins with it: some sites' own `squeue` says nothing, and no error, when Slurm does not answer."""
+"""The header of valid output. Some sites' `squeue` wrappers print nothing and succeed when Slurm is down."""
 _MAX_ERROR_CHARS = 300
 
 
 class SlurmBatchSystem:
-    """Jobs by Slurm's commands, as the present user. `options`: further options of `sbatch`, such as a partition.
+    """The `BatchSystem` for Slurm. Jobs are submitted as the current user.
 
-    `uid`: that user's number, if the commands run on another host.
+    Args:
+        options: Extra `sbatch` options, such as a partition.
+        uid: The user's numeric ID, if the commands run on another host.
     """
 
     def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
@@ -142,7 +143,8 @@ class SlurmBatchSystem:
         lines = [f"--{name}={value}" for name, value in sorted(options.items())]
         if (
             resources.nodes or resources.tasks
-        ):  # Slurm would spread tasks over any number of nodes, each with all the memory
+            # Without --nodes, Slurm could spread the tasks over any number of nodes and allocate the full memory on each.
+        ):
             lines += [f"--nodes={resources.nodes or 1}", f"--ntasks={resources.tasks or resources.nodes}"]
         if resources.cpus is not None:
             lines.append(f"--cpus-per-task={math.ceil(resources.cpus)}")
@@ -163,7 +165,8 @@ class SlurmBatchSystem:
             f"--chdir={batch.directory}", "--requeue", *self._options, *batch.resource_options,
         ]  # fmt: skip
         member = '"$SLURM_ARRAY_TASK_ID" "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"'
-        log = shlex.quote(f"{batch.directory}/log")  # Slurm itself would put other text in place of each `%`
+        # The shell does the redirection, because Slurm would expand any `%` in an --output path.
+        log = shlex.quote(f"{batch.directory}/log")
         script = f"#!/bin/sh\nexec {batch.command} {member} >>{log} 2>&1\n"
         return BatchCommand(
             ("sbatch", "--parsable", *options),
@@ -174,8 +177,8 @@ class SlurmBatchSystem:
         )
 
     def build_status_command(self) -> BatchCommand[JobStatusResult]:
-        # The name of another job can contain anything, even a line break. It is the only free text that is requested,
-        # and is cut to one character more than our own names have: too short to hold a forged line.
+        # Another job's name can contain anything, even a newline. It is the only free-text column requested, and it is
+        # truncated to one character more than our own names, which is too short to hold a forged line.
         argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%15j")
         return BatchCommand(argv, _parse_status_result, rate_class="look")
 
@@ -207,7 +210,7 @@ class SlurmBatchSystem:
 
 
 def _format_ranges(indexes: Sequence[int]) -> str:
-    """Write numbers as Slurm does: `0-3,7`."""
+    """Format sorted indexes in Slurm's range syntax, for example `0-3,7`."""
     ranges: list[list[int]] = []
     for index in indexes:
         if ranges and index == ranges[-1][1] + 1:
@@ -218,7 +221,7 @@ def _format_ranges(indexes: Sequence[int]) -> str:
 
 
 def _compute_time_limit_s(job: Job, timeout_s: float) -> float:
-    """Return how long a job may take with all of its parts, until its runner has told its end."""
+    """Return the maximum time for all steps of a job, including the time that its runner needs to report."""
     after_s = 0.0 if job.after is None else job.after.timeout_s or DEFAULT_AFTER_TIMEOUT_S
     checkpoint_s = 0.0 if job.checkpoint is None else job.checkpoint.grace_s
     return timeout_s + checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S
@@ -229,7 +232,7 @@ def _parse_submit_result(result: CommandResult) -> SubmitResult:
     if result.code is None:
         return SubmitUnconfirmed("sbatch did not answer in time")
     if result.code == 0:
-        last = result.stdout.strip().rpartition("\n")[2]  # a site's own words may come first
+        last = result.stdout.strip().rpartition("\n")[2]  # A site's wrapper may print its own messages first.
         found = _JOB_ID_PATTERN.fullmatch(last.strip())
         return SubmitAccepted(found[1]) if found else SubmitUnconfirmed(f"sbatch named no job: {message}")
     if result.code == NOT_STARTED_EXIT_CODE:
@@ -261,15 +264,15 @@ def _parse_status_result(result: CommandResult) -> JobStatusResult:
         return JobStatusUnknown(
             f"this is no answer of Slurm: {_summarize_error(result.stdout + result.stderr) or 'nothing'}"
         )
-    intern_text = cache(str)  # the members of an array say much the same
+    intern_text = cache(str)  # Share equal strings, because the members of an array have mostly identical fields.
     return [row for line in result.stdout.splitlines() if (row := _parse_status_line(line, intern_text)) is not None]
 
 
 def _parse_status_line(line: str, intern_text: Callable[[str], str]) -> BatchJobStatus | None:
-    """Read a line of `squeue` or `sacct`; None for a job that is no member of an array."""
+    """Parse one line of `squeue` or `sacct` output. Returns `None` if it does not describe an array member."""
     fields = line.split("|", 4)
     match = _ARRAY_TASK_PATTERN.fullmatch(fields[0])
-    if match is None or len(fields) < 5:  # noqa: PLR2004 - as asked for
+    if match is None or len(fields) < 5:  # noqa: PLR2004 - the number of requested columns
         return None
     _, state_text, reason, node, name = fields
     state, _, by = state_text.partition(" by ")
@@ -294,6 +297,6 @@ def _get_phase(state: str, reason: str) -> BatchJobPhase:
 
 
 def _summarize_error(text: str) -> str:
-    """Return the first lines of a complaint as one, with no more characters than a sentence bears."""
+    """Join the first lines of an error output into one short, printable line."""
     summary = " ".join(line.strip().removeprefix("sbatch: error: ") for line in text.strip().splitlines()[:3])
     return "".join(character for character in summary if character.isprintable())[:_MAX_ERROR_CHARS]

@@ -1,6 +1,6 @@
-"""From an attempt to a member of a batch, also of one that an earlier life has submitted.
+"""Starts attempts as members of batches, and recovers the batches that an earlier worker process submitted.
 
-The nodes that have lost attempts. The next attempt of such a task goes to another node.
+If a node has lost an attempt, the task's next attempts are kept off that node.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _EXCLUSION_TTL_S: Final = 6 * 3600.0
 
 
 class NodeExclusionList:
-    """Remembers the newest ones, for some hours."""
+    """The nodes that each task should avoid. Only the most recent entries are kept, and they expire after six hours."""
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
@@ -53,12 +53,12 @@ class NodeExclusionList:
         ]
 
     def clear(self, task: TaskRef) -> None:
-        """Let a task go anywhere again."""
+        """Allow a task to run on any node again."""
         self._nodes_by_task.pop(task, None)
 
 
 class BatchAttemptStarter:
-    """Starts attempts, and knows in which batches they are. `attempts` is the folder of their folders."""
+    """Starts attempts and tracks which batches they belong to. `attempts` is the parent of the attempt directories."""
 
     def __init__(
         self,
@@ -81,14 +81,18 @@ class BatchAttemptStarter:
         self._excluded_nodes = NodeExclusionList()
         self._is_recovered = False
         self._members: dict[str, tuple[BatchMember, ...]] = {}
-        """The places of attempts in batches, by the names of their folders."""
+        """The batch members of each attempt, keyed by the attempt's directory name."""
         self._attempts_by_batch: defaultdict[str, set[str]] = defaultdict(set)
-        """The attempts of each batch that are not forgotten."""
+        """The attempts of each batch that have not been cleaned up yet."""
         self._unconfirmed: dict[str, StoredBatch] = {}
         self._confirming: dict[str, asyncio.Task[StoredBatch | SubmitDeferred | SubmitRejected]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
-        """Start an attempt as its target does; raises Fenced if another worker keeps the jobs by now."""
+        """Start an attempt as described in `Target.start`.
+
+        Raises:
+            FencedError: If another worker has become the active one.
+        """
         await self.recover()
         members, directory = self.get_members(ref), self._attempts / ref.file_name
         try:
@@ -109,7 +113,8 @@ class BatchAttemptStarter:
             ) from error
         if isinstance(result, StoredBatch):
             self._register_batch(result, [directory.name])
-        if isinstance(result, StoredBatch) or has_started:  # it was in a batch of an earlier life
+        # A job from an earlier worker process's batch may have claimed the attempt.
+        if isinstance(result, StoredBatch) or has_started:
             return JobHandle(ref, note)
         await asyncio.to_thread(disk.remove_attempt_dir, directory)
         if isinstance(result, SubmitRejected):
@@ -117,7 +122,7 @@ class BatchAttemptStarter:
         return JobPostponed(result.reason, self._submitter.get_retry_delay_s())
 
     async def _submit(self, ref: AttemptRef, job: Job, note: str) -> StoredBatch | SubmitDeferred | SubmitRejected:
-        """Submit an attempt; not to the nodes that have lost earlier ones of its task, unless only those can run it."""
+        """Submit an attempt, excluding the nodes that lost earlier attempts of its task unless no other node fits."""
         directory, avoided = self._attempts / ref.file_name, self._excluded_nodes.get_nodes(ref.task)
         await asyncio.to_thread(self.create_attempt_dir, directory, job, note)
         resource_options = tuple(self._system.build_resource_options(job))
@@ -132,15 +137,15 @@ class BatchAttemptStarter:
         return result
 
     async def is_fenced(self) -> bool:
-        """Tell whether another worker keeps the jobs by now; then this one may change nothing."""
+        """Return whether another worker has become the active one, in which case this one must not change anything."""
         return self._lease_dir is not None and await self._lease_dir.is_fenced_now()
 
     def exclude_node(self, node: str, task: TaskRef) -> None:
-        """Keep the next attempts of a task off a node."""
+        """Keep a task's later attempts off a node."""
         self._excluded_nodes.add(task, node)
 
     def create_attempt_dir(self, directory: Path, job: Job, note: str) -> None:
-        """Write the attempt down. The batch system holds the job to its resources."""
+        """Create the attempt directory, without a lease or resource limits. The batch system enforces the limits."""
         plain = replace(job, lease_until_s=float("inf"), resources=DEFAULT_RESOURCES)
         event_file = prepare_end_event_path(directory)
         disk.create_attempt_dir(
@@ -154,7 +159,7 @@ class BatchAttemptStarter:
         )
 
     async def recover(self) -> None:
-        """Read which batches earlier lives have left, once."""
+        """Load the batches that earlier worker processes left behind. Only the first call has an effect."""
         if not self._is_recovered:
             existing = await asyncio.to_thread(self._load_existing_batches)
             recent = await asyncio.to_thread(self._store.list_recent_ids)
@@ -168,15 +173,15 @@ class BatchAttemptStarter:
                         self._unconfirmed[stored.batch.name] = stored
 
     def get_members(self, ref: AttemptRef) -> Collection[BatchMember]:
-        """Return the places of an attempt in batches, those of earlier lives included."""
+        """Return an attempt's batch members, including those that earlier worker processes submitted."""
         return self._members.get(ref.file_name, ())
 
     def is_open(self, batch: str) -> bool:
-        """Tell whether a batch has an attempt that is not forgotten."""
+        """Return whether a batch still has an attempt that has not been cleaned up."""
         return bool(self._attempts_by_batch.get(batch))
 
     async def forget(self, ref: AttemptRef) -> Sequence[str]:
-        """Forget an attempt, whose files are gone; return the batches of which nothing is left."""
+        """Stop tracking an attempt whose files have been removed, and return the batches that are now empty."""
         emptied = []
         await self.recover()
         for batch in {member.batch for member in self._members.pop(ref.file_name, ())}:
@@ -187,7 +192,7 @@ class BatchAttemptStarter:
         return emptied
 
     def _get_confirmation_task(self, name: str) -> asyncio.Task[StoredBatch | SubmitDeferred | SubmitRejected]:
-        """Return the search for a batch that an earlier life left in doubt: one for all of its attempts."""
+        """Return the task that confirms a batch left unconfirmed by an earlier worker process. Its attempts share it."""
         if name not in self._confirming:
             self._confirming[name] = asyncio.create_task(self._confirm(self._unconfirmed[name]))
         return self._confirming[name]
@@ -199,7 +204,7 @@ class BatchAttemptStarter:
         finally:
             del self._confirming[name]
         del self._unconfirmed[name]
-        if not isinstance(result, StoredBatch):  # its attempts are in no batch now
+        if not isinstance(result, StoredBatch):  # The batch was not submitted, so its attempts no longer belong to it.
             for index, attempt in enumerate(stored.members):
                 if attempt in self._members:
                     own_member = BatchMember(name, index)
@@ -207,7 +212,7 @@ class BatchAttemptStarter:
         return result
 
     def _load_existing_batches(self) -> Sequence[tuple[StoredBatch, Collection[str]]]:
-        """Return the batches of earlier lives, with those of their attempts that were not forgotten."""
+        """Return the stored batches with their remaining attempts, and remove the batches that have none."""
         existing = []
         for stored in self._store.iter_batches():
             attempts = {name for name in stored.members if (self._attempts / name).exists()}

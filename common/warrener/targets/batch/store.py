@@ -1,12 +1,12 @@
-"""The files of batches, in a folder that the nodes can reach.
+"""Stores the files of batches in a directory that the compute nodes can read.
 
-    <batch>/batch.json    its members in their order, and all that is needed to submit it again
-    <batch>/submitted     the number that the batch system has given it; missing while that is in doubt
-    <batch>/log           what members say that could not run
-    job-ids               the names and numbers of recent batches: a restarted controller may queue finished jobs again
-    bin/                  the programs of the nodes, each under the digest of its text: none is ever changed
+    <batch>/batch.json    the members in order, and everything needed to resubmit the batch
+    <batch>/submitted     the job ID from the batch system; missing while the submission is unconfirmed
+    <batch>/log           error output of members that could not run
+    job-ids               names and IDs of recent batches, because a restarted controller may requeue finished jobs
+    bin/                  the scripts for the nodes, named after the digest of their content and never modified
 
-A batch appears whole, by a rename, before it is submitted.
+A batch directory is created atomically, by a rename, before the batch is submitted.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _CORRUPTION_ERRORS = (OSError, ValueError, KeyError, TypeError, RecursionError)
 
 @dataclass(frozen=True, slots=True)
 class AttemptSubmission:
-    """An attempt that is to be submitted. `asks`: the lines that ask for its resources."""
+    """An attempt that is waiting to be submitted, with the options that request its resources."""
 
     directory: Path
     resource_options: tuple[str, ...]
@@ -57,7 +57,10 @@ class AttemptSubmission:
 
 @dataclass(frozen=True, slots=True)
 class StoredBatch:
-    """A batch as its files have it. `members`: the names of the attempts' folders; `id`: None while in doubt."""
+    """A batch as it is stored on disk.
+
+    `members` holds the names of the attempt directories. `id` is `None` while the submission is unconfirmed.
+    """
 
     batch: JobArray
     members: Sequence[str]
@@ -65,15 +68,16 @@ class StoredBatch:
 
 
 class BatchStore:
-    """The batches below a folder. Every method reads or writes a disk: call it in a thread."""
+    """Stores batches in a directory. Every method blocks on disk I/O, so call it in a thread."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def create(self, attempts: Sequence[AttemptSubmission]) -> StoredBatch:
-        """Write a new batch down, and bring its attempts to the disk; raises OSError."""
+        """Flush the attempts to disk and store a new batch for them. Raises `OSError` on failure."""
         sync_attempt_dirs([attempt.directory for attempt in attempts])
-        name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))  # a letter first, and short: for any system
+        # The name is short and starts with a letter, so that every batch system accepts it.
+        name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
         description = {
             "runner": str(self._install_script(Path(str(runner.__file__)))),
             "member": str(self._install_script(Path(str(member.__file__)))),
@@ -92,7 +96,7 @@ class BatchStore:
         return self._read(name)
 
     def iter_batches(self) -> Iterator[StoredBatch]:
-        """Yield the batches that are there, without damaged ones."""
+        """Yield the stored batches, skipping damaged ones."""
         if self._directory.is_dir():
             for name in sorted(path.name for path in self._directory.iterdir()):
                 if _NAME.fullmatch(name):
@@ -100,14 +104,14 @@ class BatchStore:
                         yield self._read(name)
 
     def find_removed(self, names: Collection[str]) -> Collection[str]:
-        """Return those of the named batches whose directories are gone; none if that cannot be determined."""
+        """Return the named batches whose directories no longer exist, or none if that cannot be determined."""
         try:
-            return set(names).difference(os.listdir(self._directory))  # noqa: PTH208 - names only
+            return set(names).difference(os.listdir(self._directory))  # noqa: PTH208 - only the names are needed
         except OSError:
             return ()
 
     def find_started_id(self, name: str) -> str | None:
-        """Return the number of a batch if one of its jobs has taken an attempt; None proves nothing."""
+        """Return a batch's job ID if one of its jobs has claimed an attempt. `None` does not mean it was not submitted."""
         with contextlib.suppress(*_CORRUPTION_ERRORS), open_directory(self._directory / name) as dir_fd:
             for attempt, _ in _read_description(dir_fd)["members"][:MAX_BATCH_SIZE]:
                 owner = read_owning_job(Path(attempt))
@@ -116,7 +120,7 @@ class BatchStore:
         return None
 
     def record_submitted(self, name: str, number: str) -> None:
-        """Keep the number of a batch; without it, the next life of the worker looks for the batch once more."""
+        """Save a batch's job ID. If that fails, the next worker process searches for the batch again."""
         try:
             with open_directory(self._directory / name) as dir_fd:
                 write_atomically(dir_fd, "submitted", number.encode(), sync=True)
@@ -138,16 +142,16 @@ class BatchStore:
         return [(name, number) for name, _, number in pairs]
 
     def remove(self, name: str) -> None:
-        """Remove a batch, and what earlier removals have left: NFS keeps a file while a node has it open."""
+        """Remove a batch, and also leftovers of earlier removals, because NFS keeps a file while a node has it open."""
         try:
             move_to_trash(self._directory, name)
             empty_trash(self._directory, lambda: None)
-        except OSError:  # a full disk may have no room for another name
+        except OSError:  # On a full disk, even a rename can fail.
             with contextlib.suppress(RecursionError):
                 shutil.rmtree(self._directory / name, ignore_errors=True)
 
     def read_log_tail(self, name: str) -> str:
-        """Return the last lines of a batch's log."""
+        """Return the end of a batch's log."""
         with contextlib.suppress(OSError), open_directory(self._directory / name) as dir_fd:
             return read_regular_file("log", _MAX_FILE_BYTES, dir_fd=dir_fd)[-500:].decode(errors="replace").strip()
         return ""
@@ -166,7 +170,7 @@ class BatchStore:
         )
 
     def _install_script(self, source: Path) -> Path:
-        """Return where nodes find a program; it is put there if it is missing."""
+        """Copy a script to the shared `bin` directory if it is not there yet, and return its path."""
         text = source.read_bytes()
         path = self._directory / "bin" / f"{source.stem}-{sha256(text).hexdigest()[:16]}.py"
         if not path.exists():

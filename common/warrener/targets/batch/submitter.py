@@ -1,11 +1,12 @@
-"""Attempts that come together are submitted together, one batch after another.
+"""Groups attempts that arrive at about the same time into batches, and submits the batches one at a time.
 
-Where many of ours wait already, a new one loses nothing by waiting here for others: the more there are, the larger the
-batches. A site that takes no more is left alone until a tenth of ours has left it, or for some minutes.
+If many of our jobs are already pending, a new attempt loses nothing by waiting here for others. The batching window
+therefore grows with the number of pending jobs. When the cluster stops accepting jobs, submission pauses until a tenth
+of our jobs have left it, or for up to five minutes.
 
-A submission that was not confirmed may have been taken. A job of it that has begun proves so. Else the batch is looked
-for by its name, and submitted again only if two good answers in a row do not have it. Should it be there all the same,
-each attempt still runs once: its members take it by a link.
+An unconfirmed submission may still have been accepted. A job of that batch that has started proves it. Otherwise the
+batch is searched for by name, and is resubmitted only if two consecutive successful queries do not list it. If that
+still produces a duplicate, each attempt runs only once, because members claim attempts with an atomic hard link.
 """
 
 from __future__ import annotations
@@ -37,13 +38,21 @@ _MAX_BACKOFF_S = 300.0
 
 
 class BatchTimeouts(NamedTuple):
-    """How long a target waits, in seconds, and how often it asks.
+    """Timeouts, polling intervals and rate limits of a batch target.
 
-    `gather`: for attempts that come together, and `max_batch_window_s` where many wait already; `look`: between two looks at
-    files; `ask`: between two questions to the batch system, and `ask_soon`: the first time after a change; `settle`:
-    for the report of a member that is gone; `doubt`: between two looks for a batch in doubt; `again`: until a refused
-    submission is tried again; `end`: until a job that was told to end is cancelled, if its runner does not heed that;
-    `never`: until a job is given up that will not start as it is.
+    Attributes:
+        batch_window_s: How long to wait for more attempts before submitting a batch.
+        file_poll_s: The interval between checks of the status files.
+        queue_poll_s: The interval between queries of the batch system.
+        fast_queue_poll_s: The delay before the first query after a change.
+        report_wait_s: How long to wait for the exit report of a member that is no longer listed.
+        confirm_poll_s: The interval between searches for an unconfirmed batch.
+        resubmit_delay_s: The initial delay before a deferred submission is retried.
+        stop_grace_s: How long a runner has to obey a stop request before its job is cancelled.
+        unschedulable_s: How long a job may stay unschedulable before it is given up.
+        max_batch_window_s: The batching window when many jobs are already pending.
+        queries_per_minute: The rate limit for status queries.
+        updates_per_second: The rate limit for submissions and cancellations.
     """
 
     batch_window_s: float = 0.2
@@ -64,7 +73,7 @@ DEFAULT_BATCH_TIMEOUTS = BatchTimeouts()
 
 
 class JobCounts(NamedTuple):
-    """How many attempts are at the batch system, and how many of them have not begun."""
+    """The number of attempts in the batch system, and how many of them have not started."""
 
     total: int
     waiting: int
@@ -72,7 +81,7 @@ class JobCounts(NamedTuple):
 
 @dataclass(slots=True)
 class _PendingBatch:
-    """Attempts that ask for the same, since the first of them came."""
+    """Attempts with the same resource options that are waiting to be submitted, and when the wait began."""
 
     since_s: float
     attempts: list[tuple[AttemptSubmission, asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected]]] = field(
@@ -81,7 +90,7 @@ class _PendingBatch:
 
 
 class BatchSubmitter:
-    """Submits attempts. A batch that an earlier life left in doubt is settled by `confirm`."""
+    """Submits attempts in batches. `confirm` resolves batches that an earlier worker process left unconfirmed."""
 
     def __init__(
         self,
@@ -98,25 +107,30 @@ class BatchSubmitter:
         self._batch_full = asyncio.Event()
         self._lock = asyncio.Lock()
         self._max_batch_size = MAX_BATCH_SIZE
-        """How many members the next batch may have: sites have limits of their own, and the rest of them changes."""
+        """The size limit for the next batch. It adapts, because clusters have limits whose remaining headroom varies.
+        """
         self._deferral = SubmitDeferred("")
-        """Why the site takes no more."""
+        """The reason why the cluster last deferred a submission."""
         self._backoff_until_s = float("-inf")
         self._resume_below = 0
         self._backoff_s = 0.0
 
     def get_deferral(self) -> SubmitDeferred | None:
-        """Return why nothing is submitted now; None if something may be."""
+        """Return the reason why submissions are paused, or `None` if they are not."""
         return self._deferral if self.get_retry_delay_s() > 0 else None
 
     def get_retry_delay_s(self) -> float:
-        """Return after how long the site is asked again to take jobs."""
+        """Return the time until submissions resume."""
         if self._get_job_counts().total < self._resume_below:
             return 0.0
         return max(0.0, self._backoff_until_s - asyncio.get_running_loop().time())
 
     async def submit(self, attempt: AttemptSubmission) -> StoredBatch | SubmitDeferred | SubmitRejected:
-        """Submit an attempt with others; return its batch, or why it has none. Raises OSError."""
+        """Submit an attempt as part of a batch, and return that batch or the reason why it was not submitted.
+
+        Raises:
+            OSError: If the batch cannot be stored.
+        """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected] = loop.create_future()
         pending = self._pending.setdefault(attempt.resource_options, _PendingBatch(loop.time()))
@@ -128,12 +142,12 @@ class BatchSubmitter:
         return await future
 
     async def confirm(self, stored: StoredBatch) -> StoredBatch | SubmitDeferred | SubmitRejected:
-        """Find out whether a batch was submitted, and submit it if it was not."""
+        """Determine whether an unconfirmed batch was submitted, and submit it if it was not."""
         while (accepted := await self._find_started(stored.batch.name)) is None:
             try:
                 async with asyncio.timeout(self._timeouts.confirm_poll_s):
                     await self._lock.acquire()
-            except TimeoutError:  # another doubt has the turn, and a job of this batch may have begun meanwhile
+            except TimeoutError:  # Another batch holds the lock. A job of this batch may have started in the meantime.
                 continue
             try:
                 result = await self._submit_until_resolved(stored, unconfirmed=True)
@@ -143,7 +157,7 @@ class BatchSubmitter:
         return await self._record_accepted(stored, accepted)
 
     async def _submit_all(self) -> None:
-        """Submit what is gathered, each kind when it is due or when there is enough of it for a batch."""
+        """Submit each group of pending attempts when its window ends or it fills a batch."""
         while self._pending:
             resource_options, pending = min(self._pending.items(), key=lambda item: self._get_due_time_s(item[1]))
             remaining_s = self._get_due_time_s(pending) - asyncio.get_running_loop().time()
@@ -158,7 +172,7 @@ class BatchSubmitter:
                 pass
 
     def _get_due_time_s(self, pending: _PendingBatch) -> float:
-        """Return when a batch of these is to be submitted."""
+        """Return the time at which a group of pending attempts should be submitted."""
         if len(pending.attempts) >= self._max_batch_size:
             return float("-inf")
         share = min(1.0, self._get_job_counts().waiting / MAX_BATCH_SIZE)
@@ -173,7 +187,7 @@ class BatchSubmitter:
         result: StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected
         try:
             result = self.get_deferral() or await self._submit_batch([attempt for attempt, _ in entries])
-        except Exception as error:  # noqa: BLE001 - whoever waits shall hear of it
+        except Exception as error:  # noqa: BLE001 - the error is passed on to every waiting caller
             for _, future in entries:
                 future.set_exception(error)
             return
@@ -193,7 +207,7 @@ class BatchSubmitter:
             future.set_result(result)
 
     def _start_backoff(self, result: SubmitDeferred) -> None:
-        """Submit nothing until a tenth of ours has left, or for a while, which grows with each refusal."""
+        """Pause submissions until a tenth of our jobs have left, or for a delay that doubles with each deferral."""
         if result is self._deferral:
             return
         self._backoff_s = min(_MAX_BACKOFF_S, max(self._timeouts.resubmit_delay_s, 2 * self._backoff_s))
@@ -211,7 +225,7 @@ class BatchSubmitter:
     async def _submit_until_resolved(
         self, stored: StoredBatch, *, unconfirmed: bool
     ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
-        """Submit until the answer is clear."""
+        """Submit a batch, searching for it and resubmitting it until the outcome is certain."""
         name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
         result: SubmitResult = SubmitUnconfirmed("its worker has ended")
         if not unconfirmed:
@@ -234,7 +248,7 @@ class BatchSubmitter:
         return None if number is None else SubmitAccepted(number)
 
     async def _find_submitted(self, name: str) -> SubmitAccepted | None:
-        """Look for a batch, by its jobs and by its name, until two good answers agree that it is not there."""
+        """Search for a batch by its started jobs and by name, until two successful queries in a row do not list it."""
         clean_polls = 0
         while clean_polls < _REQUIRED_CLEAN_POLLS:
             await asyncio.sleep(self._timeouts.confirm_poll_s)
@@ -249,6 +263,6 @@ class BatchSubmitter:
             if ids := {row.batch_id for row in known if row.member.batch == name}:
                 return SubmitAccepted(
                     min(ids, key=int)
-                )  # another job can only have copied the name from an earlier one
+                )  # The lowest ID is ours, because any other job must have copied the name later.
             clean_polls += 1
         return None

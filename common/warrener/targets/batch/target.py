@@ -1,15 +1,16 @@
-"""A batch system as a target: each attempt is a job there, and its runner holds it on its node.
+"""The batch target. Each attempt is a job in a batch system, supervised by a runner on its compute node.
 
-The worker is on the login node, and shares the folder of the attempts with the nodes. An attempt has the files that it
-has on a worker's own host, and `owner`: the member that has it. These decide its state:
+The worker runs on the login node and shares the attempt directories with the compute nodes. An attempt has the same
+files as on the local target, plus `owner`, which names the member that claimed it. The files determine the attempt's
+state:
 
-    end.json                    it ended
-    verdict                     it ended, and only the batch system could say how
-    owner                       it has begun; the batch system says if that job is gone
-    no owner, in a batch        it waits there; the batch system says for what
-    no owner, in no batch       intent only: submitting it is safe
+    end.json                    it has finished
+    verdict                     it has finished, and the result was inferred from the batch system
+    owner                       it has started; the batch system shows whether that job still exists
+    no owner, in a batch        it is pending; the batch system gives the reason
+    no owner, in no batch       it has only been prepared, so it is safe to submit
 
-An attempt that is lost before it began is taken by nobody, so that no late job runs it.
+If an attempt is lost before it starts, it gets an empty `owner` file, so that a late job cannot run it.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.output_reader import LocalOutputReader
 
 STOP_POLL_INTERVAL_S = 5.0
-"""How often a runner on a node looks whether its job is to end."""
+"""How often a runner on a compute node checks for a stop request."""
 
 
 class BatchTarget:
-    """Runs jobs by a batch system.
+    """Runs jobs through a batch system.
 
-    `attempts` is the folder of the attempts' folders, on a file system that the nodes share with this host; those of
-    the batches and of the news are beside it.
+    `attempts` is the parent of the attempt directories. It must be on a file system that the compute nodes share with
+    this host. The directories for batches and events are created next to it.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ class BatchTarget:
         *,
         lease_dir: FailoverLeaseDirectory | None = None,
     ) -> None:
-        """`heeds_s`: how often a runner looks whether its job is to end; less costs the file server more."""
+        """Create the target. A shorter `stop_poll_interval_s` stops jobs sooner but adds load on the file server."""
         self._attempts, self._timeouts = attempts.absolute(), timeouts
         self._store = BatchStore(self._attempts.with_name("batches"))
         runner = RateLimitedRunner(
@@ -130,7 +131,7 @@ class BatchTarget:
         self._poller.mark_dirty(attempt)
         if attempt.stop_requested_s is None:
             attempt.stop_requested_s = asyncio.get_running_loop().time()
-        self._queue.refresh_debounced()  # one that waits is cancelled with the next answer
+        self._queue.refresh_debounced()  # A pending job is cancelled after the next query.
 
     async def list_jobs(self) -> Sequence[JobHandle]:
         found = await asyncio.to_thread(lambda: list(disk.iter_attempts(self._attempts)))
@@ -146,7 +147,7 @@ class BatchTarget:
             await asyncio.to_thread(self._store.remove, batch)
 
     def get_attempt_dir(self, ref: AttemptRef) -> Path:
-        """Return the folder with an attempt's files."""
+        """Return the directory that holds an attempt's files."""
         return self._attempts / ref.file_name
 
     def _remove(self, ref: AttemptRef) -> None:
@@ -159,9 +160,9 @@ class BatchTarget:
         self._queue.prune_ids(self._starter.is_open)
 
     async def _cancel_removed(self) -> None:
-        """Cancel what waits of batches that are over: jobs whose ends a controller forgot.
+        """Cancel the pending jobs of removed batches. They reappear when a controller forgets that they had finished.
 
-        Somebody else may have removed the folder, so a member that runs is left alone.
+        Running members are left alone, because someone else may have removed the batch directory.
         """
         waiting = [batch for batch in self._queue.list_pending_batches() if not self._starter.is_open(batch)]
         removed = await asyncio.to_thread(self._store.find_removed, waiting) if waiting else ()
@@ -171,13 +172,13 @@ class BatchTarget:
             )
 
     async def _cancel_stopped(self, now_s: float) -> None:
-        """Cancel the jobs of attempts that are to end: those that wait, and those whose runners do not heed it."""
+        """Cancel the jobs of stopped attempts if they are still pending, or if their runners have not stopped in time."""
         if rows := [
             row for attempt in self._poller.list_tracked() for row in self._find_jobs_to_cancel(attempt, now_s)
         ]:
             await self._queue.cancel(rows)
             self._queue.refresh_soon()
-            if filter_pending(rows):  # they are gone at once, and no runner tells of it
+            if filter_pending(rows):  # Pending jobs disappear immediately, and no runner reports that.
                 self._queue.refresh_debounced()
 
     def _find_jobs_to_cancel(self, attempt: TrackedAttempt, now_s: float) -> Sequence[BatchJobStatus]:

@@ -1,9 +1,10 @@
-"""A target on another host: the targets of this library work there, and answer over one channel.
+"""A target on another host. A helper process there runs a local or batch target, and the worker calls it by RPC.
 
-target.py        `RemoteTarget`, on the worker's side
-channel.py       questions and answers; packing.py makes the program for the other side, and by_ssh.py starts it
-serve.py         the program there that runs jobs; cached_files.py has their files
-survey.py        the program there that looks at the host for an admin
-answering.py     the loop of such programs
-wire.py          jobs and their states as JSON
+target.py          `RemoteTarget`, the worker's side
+channel.py         the RPC client; codec.py encodes jobs and their states as JSON
+bootstrap.py       packages the helper's code and installs it on the host; ssh.py starts it over SSH
+rpc_server.py      the request loop that all helpers share
+target_server.py   the helper that runs jobs; file_cache.py stores their files
+run_dir_server.py  the helper that manages run directories on the host
+diagnostics.py     the helper that inspects the host for an administrator
 """

@@ -1,7 +1,8 @@
-"""The program for the other host, with all modules that it needs, and its start there.
+"""Packages the remote helper with all the modules that it needs, and starts it on the remote host.
 
-It is sent once for each of its versions, and kept in the folder of the target under its digest. The host only has to
-have Python 3.11 or newer. Each module is checked at each start: clusters purge old files from their scratch disks.
+Each version of the helper is uploaded once, and is stored in the target's directory under its digest. The host needs
+only Python 3.11 or newer. Every module is verified at every start, because clusters purge old files from their scratch
+disks.
 """
 
 from __future__ import annotations
@@ -75,14 +76,15 @@ say(b"ready")
 sys.path.insert(0, str(place))
 importlib.import_module(said.get("program", "warrener.targets.remote.target_server")).main(said)
 """
-"""The code that the other Python runs: it takes the program in, if it is new, and becomes it.
+"""The script that the remote Python runs. It installs any missing or damaged modules, and then runs the helper.
 
-It reads all that is sent before it gives up, or the sender would see a broken pipe in place of the reason.
+It reads everything that was sent before it fails, because otherwise the sender would see a broken pipe instead of the
+error message.
 """
 
 
 class HelperArchive(NamedTuple):
-    """The program as a tar, with its digest, and those of its modules by their paths."""
+    """The helper as a tar archive, with the archive's digest and the digest of each module by path."""
 
     tar: bytes
     digest: str
@@ -91,7 +93,7 @@ class HelperArchive(NamedTuple):
 
 @cache
 def build_helper_archive() -> HelperArchive:
-    """Pack the program."""
+    """Build the archive of the helper's modules."""
     buffer, modules = io.BytesIO(), {}
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         warrener_dir, structlog_dir = _find_package_dir("warrener"), _find_package_dir("structlog")

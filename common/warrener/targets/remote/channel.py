@@ -1,4 +1,4 @@
-"""Questions and answers with the program on another host, many at a time, over one pair of streams."""
+"""An RPC client that multiplexes concurrent requests to a remote helper over one pair of streams."""
 
 from __future__ import annotations
 
@@ -22,34 +22,34 @@ _HANDSHAKE_TIMEOUT_S = 60.0
 
 
 class ChannelClosedError(UnavailableError):
-    """The channel was cut, and the question may have been heard or not."""
+    """The channel has closed. The helper may or may not have received the request."""
 
 
 class StreamReaderLike(Protocol):
-    """The stream of answers."""
+    """The stream from which responses are read."""
 
     async def readexactly(self, n: int, /) -> bytes: ...
     async def readuntil(self, separator: bytes, /) -> bytes: ...
 
 
 class StreamWriterLike(Protocol):
-    """The stream of questions."""
+    """The stream to which requests are written."""
 
     def write(self, data: bytes, /) -> object: ...
     async def drain(self) -> None: ...
 
 
 ChannelFactory = Callable[[], Awaitable["RpcChannel"]]
-"""Makes a channel that has begun, or raises Unavailable with the reason."""
+"""Opens a channel and completes its handshake, or raises `UnavailableError` with the reason."""
 
 
 class ProtocolError(OSError):
-    """The host has answered what nobody understands."""
+    """The remote host sent a malformed response."""
 
 
 @contextmanager
 def translate_protocol_errors() -> Iterator[None]:
-    """Read an answer; raises Nonsense if it is none."""
+    """Convert errors from parsing a response into `ProtocolError`."""
     try:
         yield
     except (ValueError, TypeError, KeyError, OverflowError) as error:
@@ -57,7 +57,7 @@ def translate_protocol_errors() -> Iterator[None]:
 
 
 class RpcChannel:
-    """A program that answers. `begin` makes it; `close` of the caller ends the streams."""
+    """A connection to a remote helper. Call `handshake` first. The `close` callback must close the streams."""
 
     def __init__(self, reader: StreamReaderLike, writer: StreamWriterLike, close: Callable[[], object]) -> None:
         self._reader, self._writer, self._close = reader, writer, close
@@ -66,10 +66,10 @@ class RpcChannel:
         self._read_task: asyncio.Task[None] | None = None
         self.is_closed = False
         self.banner_bytes = 0
-        """How much the host has printed before its program began."""
+        """The number of bytes that the host printed before the helper started."""
 
     async def handshake(self, options: Mapping[str, Any]) -> None:
-        """Let the other side become the program; raises Unavailable with the reason if it cannot."""
+        """Start the helper, uploading it if necessary. Raises `UnavailableError` with the reason on failure."""
         archive, digest, modules = build_helper_archive()
         try:
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT_S):
@@ -92,7 +92,14 @@ class RpcChannel:
         self._read_task = asyncio.create_task(self._read_responses())
 
     async def call(self, method: str, **params: Any) -> Any:
-        """Ask, and return the answer; raises what the target there raised, or Cut."""
+        """Call a method of the helper and return its result.
+
+        Errors from the helper are re-raised as `TaskFailedError`, `FencedError`, `DiskFullError`, `OSError` or
+        `RuntimeError`.
+
+        Raises:
+            ChannelClosedError: If the channel closes before the response arrives.
+        """
         if self.is_closed:
             raise ChannelClosedError("the channel is cut")
         request_id = next(self._request_ids)
@@ -122,7 +129,7 @@ class RpcChannel:
         return response["is"]
 
     def close(self) -> None:
-        """End the channel; jobs there go on."""
+        """Close the channel. The remote jobs keep running."""
         self.is_closed = True
         if self._read_task is not None:
             self._read_task.cancel()
@@ -130,19 +137,19 @@ class RpcChannel:
         self._close()
 
     async def _read_status(self) -> str:
-        """Return the next word of the other side, behind whatever its host says to everybody."""
+        """Return the next handshake status, skipping any login banner before it."""
         self.banner_bytes += len(await self._reader.readuntil(codec.HANDSHAKE_MARKER)) - len(codec.HANDSHAKE_MARKER)
         return (await self._reader.readuntil(b"\n")).decode(errors="replace").strip()
 
     async def _read_responses(self) -> None:
-        """Take the answers until the channel is cut, in whatever way that shows."""
+        """Read and dispatch responses until the channel closes or fails."""
         try:
             while True:
                 (length,) = codec.FRAME_LENGTH.unpack(await self._reader.readexactly(codec.FRAME_LENGTH.size))
                 if length > codec.MAX_FRAME_BYTES:
                     break
                 self._resolve_response(json.loads(await self._reader.readexactly(length)))
-        except Exception as error:  # noqa: BLE001 - each way to a host has errors of its own
+        except Exception as error:  # noqa: BLE001 - every transport has its own exception types
             log.info("the channel to another host was cut", reason=describe_error(error))
         finally:
             self.is_closed = True

@@ -1,4 +1,4 @@
-"""Jobs and their states as JSON, and frames of JSON. Both sides have the same version of this."""
+"""Encodes jobs and their states as JSON, and JSON messages as frames. Both sides run the same version of this code."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ from warrener.targets.base import (
 FRAME_LENGTH = struct.Struct("!I")
 MAX_FRAME_BYTES = 64 * 1024 * 1024
 HANDSHAKE_MARKER = b"\x1ewarrener: "
-"""Everything before it is what the host says to anybody who logs in."""
+"""Starts each handshake line. Anything before it is the host's login banner."""
 
 _PARTS = {"before": BeforeCommand, "after": AfterCommand, "checkpoint": CheckpointConfig, "resources": JobResources}
 
 
 def encode_frame(payload: object) -> bytes:
-    """Write a message behind its length."""
+    """Encode a message as JSON with a length prefix."""
     data = json.dumps(payload).encode()
     return FRAME_LENGTH.pack(len(data)) + data
 
 
 def encode_job(job: Job) -> dict[str, Any]:
-    """Write a job. It has no lease there."""
+    """Convert a job to JSON-compatible data. The lease is omitted, because remote jobs have none."""
     payload = {field.name: getattr(job, field.name) for field in fields(Job) if field.name != "lease_until_s"}
     return (
         payload
@@ -45,23 +45,23 @@ def encode_job(job: Job) -> dict[str, Any]:
 
 
 def decode_job(payload: dict[str, Any]) -> Job:
-    """Read a job as `encode_job` writes it."""
+    """Restore a job from the output of `encode_job`."""
     parts = {name: None if payload[name] is None else kind(*payload[name]) for name, kind in _PARTS.items()}
     return Job(**{**payload, **parts, "directory": Path(payload["directory"])})
 
 
 def encode_state(state: JobStatus) -> list[Any]:
-    """Write the name of a state's class, and its fields."""
+    """Convert a job status to its class name and its fields."""
     payload = state if isinstance(state, tuple) else {field.name: getattr(state, field.name) for field in fields(state)}
     return [type(state).__name__, payload]
 
 
 def encode_chunks(chunks: list[OutputChunk]) -> list[Any]:
-    """Write pieces of output; their bytes need not be text."""
+    """Convert output chunks to JSON-compatible data, using base64 because they may be binary."""
     return [(chunk.stream, b64encode(chunk.data).decode(), chunk.missing_bytes) for chunk in chunks]
 
 
 def decode_ref(payload: list[Any]) -> AttemptRef:
-    """Read the name of an attempt."""
+    """Restore an attempt reference from its JSON form."""
     run, n, attempt = payload
     return AttemptRef(RunId(run), n, attempt)

@@ -1,4 +1,4 @@
-"""A look at the host of the jobs, for an admin. Behind SSH it is a program of its own; it leaves nothing behind."""
+"""Inspects a job host for an administrator. Over SSH this runs as a separate helper, and it leaves no files behind."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from warrener.targets.remote.rpc_server import serve_rpc
 
 
 class HostDiagnostics(NamedTuple):
-    """The account at the host of the jobs, and their folder. `free_files`: None where files are not counted."""
+    """Facts about the account and the job directory on a host. `free_files` is `None` if inodes are not counted."""
 
     user: str
     uid: int
@@ -31,12 +31,12 @@ class HostDiagnostics(NamedTuple):
 
 
 def main(options: dict[str, Any]) -> None:
-    """Serve on the standard streams. `said` tells the folder."""
+    """Serve requests on the standard streams. `options["root"]` is the job directory."""
     serve_rpc(HostInspector(Path(options["root"])))
 
 
 class HostInspector:
-    """The questions about a host whose jobs have this folder. All may raise OSError."""
+    """Answers diagnostic requests about a host whose jobs use the directory `root`. All methods may raise `OSError`."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -47,11 +47,11 @@ class HostInspector:
         )
 
     async def run(self, argv: Sequence[str], within_s: float) -> CommandResult:
-        """Run a command as those of the batch system are run."""
+        """Run a command in the same way as the batch system's commands are run."""
         return await LocalCommandRunner().run(BatchCommand(argv, lambda result: result, timeout_s=within_s))
 
     async def read_active_record(self, worker: str) -> Any:
-        """Return the last words of a keeper."""
+        """Return the failover record of the active worker with this name."""
         return await FailoverLeaseDirectory(self._root / "keepers" / worker).read_active_record("")
 
 
@@ -65,7 +65,7 @@ def _inspect_directory(directory: Path) -> HostDiagnostics:
 
 
 def _supports_hard_links(directory: Path) -> bool:
-    """Tell whether hard links can be made in a folder; raises OSError if nothing can be written there."""
+    """Return whether a directory supports hard links. Raises `OSError` if it is not writable."""
     with tempfile.TemporaryDirectory(dir=directory) as temp_dir:
         Path(temp_dir, "one").write_bytes(b"\n")
         try:

@@ -1,13 +1,13 @@
-"""The files of jobs on the other host, for a worker that is far away.
+"""Stores the files of jobs on a remote host, on behalf of a worker that does not share its file system.
 
-    inputs/<sha256>               the cache: a file travels once, whatever runs need it, and whatever they call it
-    inputs/.<name>.part           a file that is arriving
-    work/<attempt>/held/<sha256>  a hard link, which keeps the file in the cache while the attempt is there
-    work/<attempt>/lock           taken while files are copied
-    work/<attempt>/files/         the job works here, on copies of its own
+    inputs/<sha256>               the cache; a file is transferred once, regardless of its name and of the run
+    inputs/.<name>.part           a file that is being uploaded
+    work/<attempt>/held/<sha256>  a hard link that pins a cached file while the attempt exists
+    work/<attempt>/lock           held while files are being copied
+    work/<attempt>/files/         the job's working directory, with private copies of its inputs
 
-Each copy is checked, as jobs there may have changed the cache. The worker has every original, so the loss of a cached
-file costs only time.
+Every copy is verified, because jobs on the host may have modified the cache. The worker has the original of every file,
+so losing a cached file only costs time.
 """
 
 from __future__ import annotations
@@ -38,26 +38,27 @@ from warrener.fs.safe_io import open_directory, open_for_append, open_regular_fi
 from warrener.targets.base import DiskFullError
 
 DEFAULT_CACHE_BYTES: Final = 10 * 10**9
-"""The high mark of the cache, unless WARRENER_KEEP_INPUTS says another."""
+"""The maximum cache size, unless `WARRENER_KEEP_INPUTS` overrides it."""
 _WRITE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class JobFileCache:
-    """The cache in a folder, as one worker uses it. All methods wait for the disk, and raise as `Elsewhere` does."""
+    """One worker's access to the file cache. All methods block on disk I/O, and raise errors like `RemoteFileStore`."""
 
     def __init__(self, cache: Path, worker: str, max_bytes: int) -> None:
         self._cache, self._worker, self._max_bytes = cache, worker, max_bytes
         self._used_bytes = max_bytes
-        """An estimate, so that the cache is listed only when it may be full."""
+        """An estimate of the cache size, so that the directory is scanned only when it may be full."""
         self._reserved: dict[Path, int] = {}
-        """The room of the attempts whose files are still to come."""
+        """The disk space reserved for each attempt whose files have not all arrived."""
         self._reserve_lock = threading.Lock()
 
     def fill_from_cache(self, directory: Path, files: Sequence[JobFile]) -> list[str]:
-        """Put files from the cache into a folder; return the digests of those that are missing, or damaged."""
+        """Copy files from the cache into a directory, and return the digests of those that are missing or damaged."""
         with self._release_on_disk_full(directory), _lock_attempt_dir(directory.parent):
             if self._cache.with_name("attempts").joinpath(directory.parent.name).exists():
-                return []  # a question from before a cut: the job works here by now
+                # This is a stale request from before a disconnect. The job has already started in this directory.
+                return []
             regular_files = [file for file in files if file.kind == "file"]
             sizes = {file.sha256: file.size_bytes for file in regular_files}
             received = {digest: self.get_received_bytes(directory, digest) for digest in sizes}
@@ -80,7 +81,10 @@ class JobFileCache:
         return sorted(missing)
 
     def get_received_bytes(self, directory: Path, sha256: str) -> int | None:
-        """Return how many bytes of a file have arrived; None if the cache has it, and now holds it for a folder."""
+        """Return how many bytes of a file have arrived, or `None` if it is fully cached.
+
+        A cached file is also pinned for the attempt that owns `directory`.
+        """
         self._pin(directory, sha256, sha256)
         if os.path.lexists(self._cache / sha256):
             return None
@@ -92,7 +96,7 @@ class JobFileCache:
             return 0
 
     def write(self, directory: Path, sha256: str, at: int, data: bytes) -> None:
-        """Write a piece of a file that is arriving."""
+        """Write a chunk of an incoming file at the offset `at`."""
         with self._release_on_disk_full(directory), self._open_cache_dir() as cache:
             opened = os.open(self._get_partial_name(sha256), _WRITE_FLAGS, 0o600, dir_fd=cache)
             try:
@@ -102,13 +106,14 @@ class JobFileCache:
             except OSError:
                 os.unlink(
                     self._get_partial_name(sha256), dir_fd=cache
-                )  # two halves could fill the disk, and wait for each other
+                )  # Otherwise two partial files could fill the disk and wait for each other forever.
                 raise
 
     def finish(self, directory: Path, sha256: str) -> bool:
-        """Take a file that has arrived into the cache if it is whole, else remove it; return whether it is there."""
+        """Add an uploaded file to the cache if its digest matches, or else delete it; return whether it is cached."""
         part = self._get_partial_name(sha256)
-        with suppress(FileNotFoundError), self._open_cache_dir() as cache:  # the question may be a repeated one
+        # The request may be a retry of one that already succeeded.
+        with suppress(FileNotFoundError), self._open_cache_dir() as cache:
             if hash_file(self._cache, JobFile(part, "file")).sha256 == sha256:
                 self._pin(directory, part, sha256)
                 os.rename(part, sha256, src_dir_fd=cache, dst_dir_fd=cache)
@@ -117,10 +122,11 @@ class JobFileCache:
         return os.path.lexists(self._cache / sha256)
 
     def cache_outputs(self, directory: Path, names: Sequence[str]) -> list[JobFile]:
-        """Describe what has these names in a folder, and keep it for other jobs."""
+        """Return the entries in a directory that match the names, and add the files to the cache for other jobs."""
         files = [hash_file(directory, file) for file in collect_files(directory, names).values()]
         regular_files = [file for file in files if file.kind == "file"]
-        with suppress(OSError), self._open_cache_dir() as cache:  # what is not kept travels once more
+        # A file that cannot be cached is just uploaded again when it is needed.
+        with suppress(OSError), self._open_cache_dir() as cache:
             self._account_incoming([file.size_bytes for file in regular_files])
             for file in regular_files:
                 with suppress(FileExistsError):
@@ -128,20 +134,20 @@ class JobFileCache:
         return files
 
     def release(self, attempt: Path) -> None:
-        """Take back the room that was promised to an attempt, whose files do not come for now."""
+        """Release the disk space reserved for an attempt whose files are not coming for now."""
         self._reserved.pop(attempt, None)
 
     def remove(self, attempt: Path) -> None:
-        """Remove the own folder of an attempt, with its references."""
+        """Remove an attempt's private directory, which also unpins its cached files."""
         if attempt in self._reserved:
             with suppress(OSError), _lock_attempt_dir(attempt):
                 pass
         self._reserved.pop(attempt, None)
-        with suppress(OSError):  # the site is cleaned now and then
+        with suppress(OSError):  # The periodic site cleanup removes anything that is left.
             _discard(attempt)
 
     def _account_incoming(self, sizes: Sequence[int]) -> None:
-        """Note that files of these sizes are to come, and keep the cache below its high mark."""
+        """Add incoming files to the size estimate, and evict files if the cache would exceed its maximum."""
         incoming_bytes = sum(get_accounted_bytes(size, self._max_bytes) for size in sizes)
         self._used_bytes += incoming_bytes
         if sizes and self._used_bytes > self._max_bytes:
@@ -149,9 +155,14 @@ class JobFileCache:
                 self._used_bytes = evict_files(self._cache, incoming_bytes, self._max_bytes)
 
     def _reserve_space(self, attempt: Path, incoming_bytes: int) -> None:
-        """Promise an attempt room; raises NoRoom if there is none now, and another OSError if there never will be."""
+        """Reserve disk space for an attempt.
+
+        Raises:
+            DiskFullError: If there is not enough free space right now.
+            OSError: If the files are larger than the whole disk.
+        """
         disk, incoming_text = shutil.disk_usage(self._cache.parent), format_binary_size(incoming_bytes)
-        if 0 < disk.total < incoming_bytes:  # some file systems tell no size
+        if 0 < disk.total < incoming_bytes:  # Some file systems report a size of 0.
             raise OSError(
                 f"they need {incoming_text} with their copies, and the disk has {format_binary_size(disk.total)}"
             )
@@ -166,15 +177,15 @@ class JobFileCache:
             self._reserved[attempt] = incoming_bytes
 
     def _pin(self, directory: Path, name: str, sha256: str) -> None:
-        """Spare a file of the cache while a folder is there. Not every file system has hard links."""
+        """Protect a cached file from eviction while the attempt exists, if the file system supports hard links."""
         with suppress(OSError), open_parent(directory.parent, f"held/{sha256}", create=True) as held:
             with suppress(FileNotFoundError):
                 if not os.path.samestat(os.lstat(sha256, dir_fd=held), (self._cache / name).lstat()):
-                    os.unlink(sha256, dir_fd=held)  # it was damaged, and has come anew
+                    os.unlink(sha256, dir_fd=held)  # The pinned file was damaged and has been uploaded again.
             os.link(self._cache / name, sha256, dst_dir_fd=held, follow_symlinks=False)
 
     def _get_partial_name(self, sha256: str) -> str:
-        """Return the name of a file while it arrives: the same for all lives of a worker, and for no other worker."""
+        """Return the temporary name of an incoming file. It is unique per worker and stable across restarts."""
         return f".{hashlib.sha256(f'{self._worker} {sha256}'.encode()).hexdigest()[:16]}.part"
 
     @contextmanager
@@ -185,7 +196,7 @@ class JobFileCache:
 
     @contextmanager
     def _release_on_disk_full(self, directory: Path) -> Iterator[None]:
-        """Remove a folder if there is no room: a job that waits must not hold any."""
+        """Remove the attempt's directory if the disk turns out to be full, because a waiting job must hold no space."""
         try:
             yield
         except DiskFullError:
@@ -201,7 +212,7 @@ class JobFileCache:
 
 
 def read_file_chunk(directory: Path, name: str, at: int, max_bytes: int) -> bytes:
-    """Read a piece of a file."""
+    """Read up to `max_bytes` of a file, starting at the offset `at`."""
     with (
         open_parent(directory, name) as parent_fd,
         open_regular_file(PurePosixPath(name).name, dir_fd=parent_fd) as file,
@@ -212,17 +223,17 @@ def read_file_chunk(directory: Path, name: str, at: int, max_bytes: int) -> byte
 
 @contextmanager
 def _lock_attempt_dir(attempt: Path) -> Iterator[None]:
-    """Wait until nothing else changes the folder of an attempt: a copy goes on after a cut, and after a cancel."""
+    """Lock an attempt's directory. This is needed because a copy continues after a disconnect or a cancellation."""
     with (
         open_parent(attempt, "lock", create=True) as directory,
         os.fdopen(open_for_append("lock", dir_fd=directory), "ab") as lock,
     ):
-        with suppress(OSError):  # some file systems have no locks
+        with suppress(OSError):  # Some file systems do not support locks.
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
 def _discard(path: Path) -> None:
-    """Remove a file, or whatever a job has put in its place."""
+    """Remove a file, or whatever a job has put at its path."""
     if move_to_trash(path.parent, path.name):
         empty_trash(path.parent, lambda: None)

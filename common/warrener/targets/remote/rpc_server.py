@@ -1,4 +1,4 @@
-"""The loop of a program on the other host: questions come on the standard input, and each method answers one."""
+"""The request loop of a remote helper. It reads requests from stdin and dispatches each one to a method."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ _MAX_BUFFER_BYTES = 1024 * 1024
 
 
 def serve_rpc(handler: object) -> None:
-    """Answer questions by the methods of their names, until the channel is cut."""
+    """Serve requests by calling the handler's method of the same name, until the channel closes."""
     response_fd = os.dup(1)
-    os.dup2(2, 1)  # the log of this program is no answer
+    os.dup2(2, 1)  # Redirect stdout to stderr, so that log output cannot corrupt the responses.
     asyncio.run(_serve(handler, response_fd))
 
 
 async def _serve(handler: object, response_fd: int) -> None:
-    """Answer all questions at a time. The number of a question, sent again by itself, takes it back."""
+    """Handle requests concurrently. A message that contains only a request ID cancels that request."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=_MAX_BUFFER_BYTES)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
@@ -59,7 +59,7 @@ async def _handle_request(
         response = {"fenced": str(error)}
     except DiskFullError as error:
         response = {"no_room": str(error)}
-    except Exception as error:  # noqa: BLE001 - told over there
+    except Exception as error:  # noqa: BLE001 - the error is sent to the client
         is_plain = isinstance(error, OSError)
         response = {"broke": str(error) if is_plain else f"{type(error).__name__}: {error}", "os_error": is_plain}
     writer.write(codec.encode_frame({"id": request["id"], **response}))

@@ -1,10 +1,11 @@
-"""The program at the site of a run, for its jobs that are guests at other sites.
+"""The helper that runs at a run's site and serves the run directory to its cross-site jobs.
 
-A guest has an own folder here, too, as if it worked here. So its outputs appear by the same steps as those of any job,
-and a later attempt fences it in the same way, wherever that one works. Each question may be repeated.
+A cross-site job also gets a private directory at the run's site, as if it ran there. Its outputs are therefore
+committed by the same steps as those of any other job, and a later attempt fences it in the same way, no matter where
+that attempt runs. Every request is idempotent.
 
-    work/<attempt>/lock         made by `begin` alone, so that it is missing once a later attempt has begun
-    work/<attempt>/.<name>.part an output that is arriving
+    work/<attempt>/lock          created only by `begin`, so it is missing once a later attempt has started
+    work/<attempt>/.<name>.part  an output that is being uploaded
 """
 
 from __future__ import annotations
@@ -47,25 +48,32 @@ _WRITE_FLAGS: Final = os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 def main(options: dict[str, Any]) -> None:
-    """Serve on the standard streams."""
+    """Serve requests on the standard streams."""
     serve_rpc(RunDirectoryHandler(SiteLayout(options["site"], Path(options["root"]))))
 
 
 class RunDirectoryHandler:
-    """The questions that are answered, by their names."""
+    """Handles the helper's requests. Each public method is one RPC method."""
 
     def __init__(self, site: SiteLayout) -> None:
         self._site = site
         self._digests: dict[StatSignature, str] = {}
         self._probe_pool = ThreadPoolExecutor(1)
-        """Its own thread: the common ones may all read large files, and the worker would take us for dead."""
+        """A dedicated thread.
+
+        The shared ones may all be reading large files, and the worker would consider the helper dead.
+        """
 
     async def get_site_dir_id(self) -> str:
-        """Return the id of the site's folder; empty without one. Raises TaskFailed if it is another user's."""
+        """Return the unique ID of the site directory, or an empty string if it has none.
+
+        Raises:
+            TaskFailedError: If the site belongs to a different user.
+        """
         return await asyncio.get_running_loop().run_in_executor(self._probe_pool, self._read_site_dir_id)
 
     async def step(self, name: str, ref: list[Any], project: str, given: list[Any]) -> Any:
-        """Do one of the steps of `_Steps` for an attempt."""
+        """Call the named method of `_AttemptFileOperations` for an attempt."""
         steps = _AttemptFileOperations(self._site, codec.decode_ref(ref), project, self._digests)
         try:
             return await asyncio.to_thread(getattr(steps, name), *given)
@@ -85,14 +93,14 @@ class RunDirectoryHandler:
 
 
 class _AttemptFileOperations:
-    """The steps of one attempt, in their order. All wait for the disk."""
+    """The file operations of one attempt, in the order in which they are called. All of them block on disk I/O."""
 
     def __init__(self, site: SiteLayout, ref: AttemptRef, project: str, digests: dict[StatSignature, str]) -> None:
         self._work_dir, self._run_dir = AttemptWorkDirectory(site.work_dir, ref), site.get_run_dir(ref.run, project)
         self._site, self._digests = site, digests
 
     def begin(self, names: list[str], iteration: int) -> list[JobFile]:
-        """Fence the attempts before this one; return its inputs."""
+        """Fence the task's earlier attempts, and return this attempt's inputs with their digests."""
         if not os.path.lexists(self._work_dir.directory / "lock"):
             self._work_dir.prepare(self._run_dir, iteration)
             (self._work_dir.directory / "lock").touch(0o600)
@@ -102,7 +110,7 @@ class _AttemptFileOperations:
         return b64encode(read_file_chunk(self._run_dir, name, at, max_bytes)).decode()
 
     def expect(self, raw_files: list[Any]) -> dict[str, int]:
-        """Return the outputs that have to come, each with the bytes that it has here."""
+        """Return the outputs that still have to be uploaded, each with the number of bytes received so far."""
         with self._lock_work_dir():
             files = [] if self._work_dir.is_committing else [JobFile(*file) for file in raw_files]
             missing = {file: at for file in files if (at := self._get_received_bytes(file)) is not None}
@@ -122,7 +130,7 @@ class _AttemptFileOperations:
         return {file.name: at for file, at in missing.items()}
 
     def write(self, raw_file: list[Any], at: int, data: str) -> None:
-        """Write a piece of an output. With the last one it gets its name, or goes if it is damaged."""
+        """Write a chunk of an output. After the last chunk, keep the file if its digest matches, or else delete it."""
         file, chunk = JobFile(*raw_file), b64decode(data)
         part = _get_partial_file(file)
         with self._lock_work_dir() as directory:
@@ -131,7 +139,8 @@ class _AttemptFileOperations:
                     opened.seek(at)
                     opened.write(chunk)
             except OSError:
-                self._delete_partial(part)  # two halves could fill the disk, and wait for each other
+                # Otherwise two partial files could fill the disk and wait for each other forever.
+                self._delete_partial(part)
                 raise
             if at + len(chunk) < file.size_bytes:
                 return
@@ -143,14 +152,17 @@ class _AttemptFileOperations:
         with self._lock_work_dir():
             self._work_dir.commit_outputs(names, self._run_dir, inputs=input_names, iteration=iteration)
 
-    def remove(self, with_outputs: bool) -> None:  # noqa: FBT001 - as it travels
+    def remove(self, with_outputs: bool) -> None:  # noqa: FBT001 - RPC arguments are positional
         with suppress(TaskFailedError), self._lock_work_dir():
             self._work_dir.roll_back_outputs(self._run_dir, include_complete=with_outputs)
             (self._work_dir.directory / "lock").unlink()
         self._work_dir.remove()
 
     def _get_received_bytes(self, file: JobFile) -> int | None:
-        """Return how many bytes of an output are here; None if it is whole, as one is that the run has already."""
+        """Return how many bytes of an output have arrived, or `None` if it is complete.
+
+        If the run directory already has an identical file, it is copied from there and counts as complete.
+        """
         if file.kind != "file":
             create_entry(self._work_dir.files_dir, file)
         if os.path.lexists(self._work_dir.files_dir / file.name):
@@ -178,13 +190,17 @@ class _AttemptFileOperations:
 
     @contextmanager
     def _lock_work_dir(self) -> Iterator[int]:
-        """Lend the own folder once no step from before a cut is at work in it; raises TaskFailed if it is fenced."""
+        """Lock the attempt's directory and yield its descriptor, waiting for any step from before a disconnect.
+
+        Raises:
+            TaskFailedError: If a later attempt has fenced this one.
+        """
         try:
             with (
                 open_directory(self._work_dir.directory) as directory,
                 os.fdopen(os.open("lock", _WRITE_FLAGS, dir_fd=directory), "wb") as lock,
             ):
-                with suppress(OSError):  # some file systems have no locks
+                with suppress(OSError):  # Some file systems do not support locks.
                     fcntl.flock(lock, fcntl.LOCK_EX)
                 os.lstat("lock", dir_fd=directory)
                 yield directory

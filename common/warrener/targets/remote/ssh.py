@@ -1,4 +1,4 @@
-"""Channels to SSH hosts, each a session of the one connection that a host has."""
+"""Opens RPC channels over SSH. Each channel is a session on the host's shared connection."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from warrener.targets.remote.bootstrap import BOOTSTRAP_SCRIPT
 from warrener.targets.remote.channel import ChannelFactory, RpcChannel
 
 _COMMAND = '-I -u -c "import sys; exec(sys.stdin.buffer.read(int(sys.stdin.buffer.readline())))"'
-"""Without any character that a login shell, whichever it is, takes for something else."""
+"""The Python arguments. They avoid every character that any login shell would interpret inside the quotes."""
 
 
 def build_url_connector(hosts: SshConnectionPool, url: str, python: str, **options: Any) -> ChannelFactory:
-    """Return what makes a channel to the host and folder of a URL (`ssh://host/folder`)."""
+    """Return a function that opens a channel to the host and directory of a URL (`ssh://host/directory`)."""
     parts = urlsplit(url)
     return build_ssh_connector(hosts, (parts.hostname or "", parts.port), python, {"root": parts.path, **options})
 
@@ -26,9 +26,10 @@ def build_url_connector(hosts: SshConnectionPool, url: str, python: str, **optio
 def build_ssh_connector(
     hosts: SshConnectionPool, host: SshHost, python: str, options: Mapping[str, Any]
 ) -> ChannelFactory:
-    """Return what makes a channel to a host.
+    """Return a function that starts a helper on a host and opens a channel to it.
 
-    `said` is for the `main` of the module that runs there: `serve`, unless `program` names another one.
+    `options` is passed to the helper's `main` function. The helper is `target_server`, unless `options["program"]`
+    names another module.
     """
 
     async def connect() -> RpcChannel:
@@ -40,7 +41,8 @@ def build_ssh_connector(
             raise UnavailableError(
                 f"{host[0]} runs no command for us: {explain_connection_error(describe_error(error))}"
             ) from error
-        with suppress(BrokenPipeError):  # without a Python the command may have ended by now; the channel says so
+        # If the host has no Python, the command may already have exited. The handshake reports that.
+        with suppress(BrokenPipeError):
             process.stdin.write(b"%d\n" % len(BOOTSTRAP_SCRIPT.encode()) + BOOTSTRAP_SCRIPT.encode())
         channel = RpcChannel(process.stdout, process.stdin, process.close)
         try:

@@ -1,7 +1,7 @@
-"""A target on another host, as its worker sees it.
+"""The worker's side of a target on another host.
 
-Whatever it is asked may be asked again, so a cut channel costs only time. Its jobs have no lease: they go on while
-nobody reaches their host.
+Every request is idempotent, so a broken channel only costs time. Remote jobs have no lease, and keep running while
+their host is unreachable.
 """
 
 from __future__ import annotations
@@ -50,29 +50,29 @@ _STATE_ADAPTERS = {
 _FILES_ADAPTER = TypeAdapter(list[JobFile])
 _CHUNK_BYTES = 1024 * 1024
 _MAX_CONCURRENT_CHUNKS = 2
-"""On a slow line, more of them would hold up all other questions, and their worker would seem to be silent."""
+"""On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
 _MAX_CONCURRENT_STOPS = 200
-"""So many jobs are ended at a time, and so many forgotten: each open question takes memory on both hosts."""
+"""The limit for concurrent kill requests, and separately for cleanups. Each open request uses memory on both hosts."""
 _RETRY_DELAY_S = 30.0
 _READ_TIMEOUT_S = 60.0
-"""How long a reader waits for an answer: it holds a thread meanwhile."""
+"""How long an output reader waits for a response. It occupies a thread while it waits."""
 _MAX_LISTING_CHARS = 256 * 1024 * 1024
-"""Characters of all notes, each with `_JOB_OVERHEAD_CHARS` more."""
+"""The maximum total size of a job listing: the metadata of all jobs, plus `_JOB_OVERHEAD_CHARS` for each."""
 _JOB_OVERHEAD_CHARS = 500
 _MAX_PROGRESS_CHARS = 4_000
 
 
 class RemoteTarget:
-    """Passes each question on to the target there."""
+    """A `Target`, `RemoteFileStore` and `FailoverStore` that forwards every call to a remote helper."""
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
         self._connect, self._rng = connect, rng
         self._channel: RpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
-        """The started jobs that have secrets, until they are forgotten: only a worker remembers those."""
+        """The start requests of jobs that have secrets, kept until cleanup because only the worker stores secrets."""
         self._stop_reasons: dict[AttemptRef, str] = {}
-        """The jobs that were told to end, with the reason, until they are forgotten."""
+        """The reasons of the jobs that were requested to stop, kept until cleanup."""
         self._token = 0
         self._chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
         self._stop_semaphore, self._cleanup_semaphore = (
@@ -124,7 +124,8 @@ class RemoteTarget:
         return RemoteOutputReader(self._call_once, job.ref, asyncio.get_running_loop())
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
-        self._stop_reasons[job.ref] = reason  # first: it may be forgotten before the answer comes
+        # Record this first, because the job may be cleaned up before the response arrives.
+        self._stop_reasons[job.ref] = reason
         async with self._stop_semaphore:
             await self._call_with_retry("kill", ref=job.ref, reason=reason)
 
@@ -158,7 +159,7 @@ class RemoteTarget:
     async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
         change = partial(self._call_fenced, directory=str(directory), sha256=file.sha256)
         async with self._upload_locks.setdefault(file.sha256, asyncio.Lock()):
-            for _ in range(2):  # the part that an earlier life has left may be damaged
+            for _ in range(2):  # Try twice, because a partial upload from an earlier worker process may be damaged.
                 if (arrived := await change("get_received_bytes")) is None:
                     return
                 with translate_protocol_errors():
@@ -180,24 +181,27 @@ class RemoteTarget:
                     "fetch", directory=str(directory), name=file.name, at=at, max_bytes=_CHUNK_BYTES
                 )
             if not (chunk := b64decode(payload)):
-                return  # it has become shorter, which is found out
+                return  # The file has shrunk. The caller's verification detects that.
             at += len(chunk)
             yield chunk
 
     def close(self) -> None:
-        """Close the channel; the jobs go on."""
+        """Close the channel. The remote jobs keep running."""
         if self._channel is not None:
             self._channel.close()
 
     async def _call_fenced(self, method: str, **payload: Any) -> Any:
-        """Ask for a change of files. If another worker keeps the jobs by now, this one hears of it soon, and ends."""
+        """Call a method that modifies files, and block forever if another worker has become the active one.
+
+        In that case this worker soon notices that it has been fenced, and shuts down.
+        """
         try:
             return await self._call_with_retry(method, **payload)
-        except FencedError:  # that is no failure of the job
+        except FencedError:  # Being fenced is not a failure of the job.
             return await asyncio.get_running_loop().create_future()
 
     async def _call_with_retry(self, method: str, **payload: Any) -> Any:
-        """Ask until there is an answer."""
+        """Call a method, retrying with backoff until the helper responds."""
         backoff, logged_errors = Backoff(self._rng), set[str]()
         while True:
             try:
@@ -217,17 +221,20 @@ class RemoteTarget:
                 self._channel = await self._connect()
                 if self._token:
                     await self._channel.call("set_lease_token", token=self._token)
-                for payload in list(self._with_secrets.values()):  # its program is new, and a job may ask for them
-                    with suppress(TaskFailedError, OSError):  # that job waits in vain, and says so
+                # The helper is a new process, so resend the secrets that jobs may still request.
+                for payload in list(self._with_secrets.values()):
+                    # That job then times out waiting for its secrets, and reports it.
+                    with suppress(TaskFailedError, OSError):
                         await self._channel.call("start", **payload)
-                for ref, reason in list(self._stop_reasons.items()):  # it would wait for one that never began
+                # Resend the stop requests too, or the helper would wait for a job that never started.
+                for ref, reason in list(self._stop_reasons.items()):
                     with suppress(OSError):
                         await self._channel.call("kill", ref=ref, reason=reason)
             return self._channel
 
 
 class RemoteOutputReader:
-    """Reads a job's output there; its methods are called in threads, and ask on the loop of the worker."""
+    """Reads a remote job's output. The methods are called in threads, and send their requests on the worker's loop."""
 
     def __init__(
         self, call: Callable[..., Coroutine[Any, Any, Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop

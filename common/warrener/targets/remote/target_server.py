@@ -1,6 +1,6 @@
-"""The program on the other host: it does what the worker asks of a target there, until the channel is cut.
+"""The remote helper that runs a local or batch target on behalf of a worker, until the channel closes.
 
-Its jobs go on then: runners and batch systems need neither this program nor the worker.
+The jobs keep running after that, because runners and batch systems need neither the helper nor the worker.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _PAGE_CHARACTERS = 4 * 1024 * 1024
 
 
 def main(options: dict[str, Any]) -> None:
-    """Serve on the standard streams. `said` tells the folder, and the batch system if there is one."""
+    """Serve requests on the standard streams. `options` specifies the directory and, optionally, the batch system."""
     root, timeouts = Path(options["root"]), BatchTimeouts(**options["timeouts"])
     lease_dir = FailoverLeaseDirectory(root / "keepers" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
@@ -51,7 +51,7 @@ def main(options: dict[str, Any]) -> None:
 
 
 class _TargetHandler:
-    """The questions that are answered, by their names."""
+    """Handles the helper's requests. Each public method is one RPC method."""
 
     def __init__(
         self, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
@@ -65,7 +65,7 @@ class _TargetHandler:
         return await self._lease_dir.acquire(token)
 
     async def set_lease_token(self, token: int) -> None:
-        """Act for the worker that has taken this number by an earlier channel."""
+        """Restore the fencing token that the worker acquired over an earlier channel."""
         self._lease_dir.token = token
 
     async def write_active_record(self, payload: str) -> Any:
@@ -86,9 +86,10 @@ class _TargetHandler:
         await self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason)
 
     async def list_jobs(self, after: str) -> Any:
-        """Return some of them, behind the folder of this name: their notes may be long.
+        """Return one page of the jobs whose directory names sort after `after`. Paging is needed for long metadata.
 
-        A number would not do: other workers remove their folders meanwhile, and a job that is passed over runs twice.
+        An offset would not be safe: other workers may remove their directories in the meantime, and a job that is
+        skipped would run twice.
         """
         page, size = [], 0
         remaining = (job for job in await self._target.list_jobs() if job.ref.file_name > after)
@@ -141,7 +142,7 @@ class _TargetHandler:
         return b64encode(await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)).decode()
 
     async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
-        """Change files, unless another worker keeps the jobs by now."""
+        """Run a file operation, unless another worker has become the active one."""
         await asyncio.to_thread(self._lease_dir.raise_if_fenced)
         return await asyncio.to_thread(change, Path(directory), *args)
 
@@ -153,6 +154,6 @@ class _TargetHandler:
 
 
 def _get_base_env() -> dict[str, str]:
-    """Return the variables of this host that a job sees."""
+    """Return the environment variables of this host that jobs inherit."""
     found = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "TMPDIR") if name in os.environ}
     return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found

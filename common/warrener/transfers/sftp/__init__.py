@@ -1,1 +1,1 @@
-"""Files on SSH hosts."""
+"""Transfers of files and directories over SFTP, including direct copies between SSH hosts."""

@@ -1,12 +1,14 @@
-"""Direct copies: one SSH host fetches a file from another one, with a throw-away key.
+"""Direct copies between SSH hosts: the destination fetches a file from the source, using a single-use key.
 
-1. The destination makes a key. Its secret half never leaves that host.
-2. The source admits the key by a line among its authorized keys. The line allows one command, which prints the file.
+1. The destination generates a key pair. The private key never leaves that host.
+2. The source adds the public key to its authorized keys, restricted to one command that prints the file.
 3. The destination logs in. It accepts only the host key that the worker has verified.
-4. Line and key are removed at once, for only the login needs them. Then the file travels, piece by piece.
+4. The authorization and the key are removed immediately, because only the login needs them. The file is then
+  transferred in chunks.
 
-The script that adds the line also removes it: when its input ends, or when the line expires. So the death of a worker
-leaves nothing. After a crash of the source itself the line expires, and the next copy from there removes it.
+The script that adds the authorization also removes it, when its input closes or when the authorization expires. Nothing
+is therefore left behind if the worker dies. If the source host itself crashes, the authorization expires, and the next
+copy from that host removes it.
 """
 
 from __future__ import annotations
@@ -26,15 +28,16 @@ from warrener.transfers.sftp.locations import SftpLocation
 
 _DEFAULT_AUTHORIZED_KEYS: Final = ".ssh/authorized_keys"
 _KEY_TTL_S: Final = 120
-"""How long a throw-away key is good for, by the clock of the source."""
+"""How long a single-use key is valid, by the source host's clock."""
 _LOGIN_COOLDOWN_S: Final = 600.0
-"""How long two hosts are left alone after a login between them has failed, for many hosts ban those who try."""
+"""How long to wait after a failed login between two hosts, because many hosts ban clients that keep retrying."""
 _MAX_CONCURRENT_COPIES: Final = 2
-"""So many files go to a host at a time: each takes one of the ten sessions of sshd."""
+"""The limit for concurrent copies to one host. Each uses one of sshd's ten sessions."""
 _CHUNK_BYTES: Final = 64 * 1024 * 1024
 
-# `rewrite` takes a lock, and replaces the file in one step: without our own line and expired ones, and with its
-# argument. That goes first, because the last line may lack its line break. `cmp` notices editors that take no lock.
+# `rewrite` takes a lock and atomically replaces the file. It removes this script's line and any expired lines, and adds
+# its argument. The new line goes first, because the last line may lack a newline. `cmp` detects concurrent changes by
+# editors that do not take the lock.
 _AUTHORIZE_SCRIPT: Final = r"""
     hear keys seconds options key;
     cd && keys=$(realpath -e "$keys") || exit; new=$keys.$mark; unset TZ;
@@ -76,7 +79,10 @@ _FETCH_SCRIPT: Final = """
 
 
 class DirectCopier:
-    """Copies between the hosts of WARRENER_STAGE_DIRECT: `host`, or `host/path` with its file of authorized keys."""
+    """Copies files directly between the hosts in `WARRENER_STAGE_DIRECT`.
+
+    Each entry of `allowed` is `host`, or `host/path` to give the path of the host's authorized keys file.
+    """
 
     def __init__(self, hosts: SshConnectionPool, allowed: Sequence[str]) -> None:
         self._hosts = hosts
@@ -86,13 +92,17 @@ class DirectCopier:
             lambda: asyncio.Semaphore(_MAX_CONCURRENT_COPIES)
         )
         self._failed: dict[tuple[SshHost, SshHost], tuple[float, str]] = {}
-        """Until when no login is tried from one host at another one, and why."""
+        """For each (destination, source) pair whose login failed: when its cooldown ends, and the error."""
 
     def can_copy(self, source: SftpLocation, to: SftpLocation) -> bool:
         return source.ssh_host != to.ssh_host and source.host_name in self._keys and to.host_name in self._keys
 
     async def copy(self, source: SftpLocation, to: SftpLocation, size_bytes: int, sha256: str) -> None:
-        """Let a host fetch a file and check it; raises Unavailable, and then a part of the file may be there."""
+        """Make the destination host fetch a file, and verify its checksum.
+
+        Raises:
+            UnavailableError: If the copy fails. A partial file may remain at the destination.
+        """
         async with self._semaphores[to.ssh_host]:
             until_s, reason = self._failed.get((to.ssh_host, source.ssh_host), (0.0, ""))
             if time.monotonic() < until_s:
@@ -111,7 +121,7 @@ class DirectCopier:
             raise UnavailableError(f"the file has arrived with the sha256 {arrived}, but {sha256} was expected")
 
     async def _get_login_details(self, host: SshHost) -> Sequence[object]:
-        """Return the user, name, port and host key of our own connection to a host."""
+        """Return the user, host name, port and host key of the worker's own connection to a host."""
         connection = await self._hosts.get_connection(host)
         key = connection.get_server_host_key()
         if key is None:
@@ -120,7 +130,7 @@ class DirectCopier:
         return *map(connection.get_extra_info, ("username", "host", "port")), host_key
 
     async def _log_in(self, destination_session: ScriptSession, source: SftpLocation, to: SshHost) -> None:
-        """Admit the key of the destination for as long as its login takes."""
+        """Authorize the destination's key on the source host, only for the duration of the login."""
         key = (await destination_session.expect_reply("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
         addresses = (await destination_session.expect_reply(".*"))[0].split()
         reached = (await self._hosts.get_connection(to)).get_extra_info("peername") or ("",)
@@ -135,18 +145,25 @@ class DirectCopier:
 
 
 def _build_from_option(addresses: Sequence[str], reached: str) -> str:
-    """Bind a key to the addresses of a host. If we reach it at another one, they are translated, and so unknown."""
+    """Return the `from=` option that restricts a key to a host's addresses.
+
+    The option is omitted if the worker reaches the host at another address. The host is then behind NAT, and its
+    outgoing address is unknown.
+    """
     plain = sorted({address for address in addresses if re.fullmatch("[0-9a-f.:]{2,45}", address)})
     return f'from="{",".join(plain)}",' if reached in plain else ""
 
 
 def _build_command_option(path: str, marker: str) -> str:
-    """Bind a key to printing one file. The mark ends the noise, and base64 keeps the name from the shell."""
+    """Return the `command=` option that restricts a key to printing one file.
+
+    The marker separates the file from any login output, and base64 keeps the shell from interpreting the path.
+    """
     return f'command="echo; echo {marker}; echo {b64encode(path.encode()).decode()} | base64 -d | xargs -0 cat"'
 
 
 async def _fetch_chunks(destination_session: ScriptSession, size_bytes: int) -> str:
-    """Ask for piece after piece, so that a copy ends with its worker; return the checksum at the destination."""
+    """Request the file in chunks, so that the copy stops if the worker dies, and return the copy's checksum."""
     for at in range(0, size_bytes, _CHUNK_BYTES):
         await destination_session.send_values(min(_CHUNK_BYTES, size_bytes - at))
         await destination_session.expect_reply("written")

@@ -1,11 +1,8 @@
-"""A file on its way to an SSH host, under a name that nobody looks for.
+"""Reads and writes files over SFTP, reconnecting and resuming if the connection drops.
 
-A file on an SSH host that is read or written to its end, though its connection is cut meanwhile.
-
-Programs that an SSH host runs for staging: checksums are computed there, so that no file has to travel for them.
-
-Not every host lets us run programs, or has these: then all works without them. Names go to a program by its input, so
-no shell reads them.
+Checksums are computed by commands on the SSH host, so that no file has to be transferred for them. Not every host
+allows commands or has them installed, and transfers also work without them. File names are passed on a command's
+standard input, so no shell interprets them.
 """
 
 from __future__ import annotations
@@ -40,7 +37,7 @@ _CHUNK_TIMEOUT_S = 600.0
 
 
 def get_disconnect_errors() -> tuple[type[Exception], ...]:
-    """Return the errors that say that a connection was cut."""
+    """Return the exception types that indicate a lost connection."""
     import asyncssh
 
     return (
@@ -50,9 +47,15 @@ def get_disconnect_errors() -> tuple[type[Exception], ...]:
 
 
 class ResumableSftpFile:
-    """A file by its host and path.
+    """A file on an SSH host that is reopened automatically after a lost connection.
 
-    `about`: what was known of it before; another one of its name is not read. `goes_on`: it is there, to be written on.
+    Args:
+        hosts: The connection pool.
+        host: The host that has the file.
+        path: The path on that host.
+        attributes: For reading, the file's known size and modification time. Reading fails if a reopened file differs.
+            Without them, the file is opened for writing.
+        resume: Whether to continue writing an existing file instead of truncating it.
     """
 
     def __init__(
@@ -69,7 +72,7 @@ class ResumableSftpFile:
         self._exists = resume
 
     async def close(self) -> None:
-        """Close it; after a cut there is nothing to close."""
+        """Close the file, if it is still open."""
         import asyncssh
 
         file, self._file = self._file, None
@@ -81,25 +84,25 @@ class ResumableSftpFile:
                 raise UnavailableError("its connection was cut at the last moment") from error
 
     async def iter_chunks(self, at: int) -> AsyncIterator[bytes]:
-        """Read it from a byte to its end, or to the end that it had when it was looked at."""
+        """Yield the content from the offset `at` to the end, or to the size in the known attributes."""
         end = None if self._attributes is None else self._attributes.size
         while (end is None or at < end) and (chunk := await self._run_with_reconnect(partial(_read_chunk, at, end))):
             at += len(chunk)
             yield chunk
 
     async def write(self, at: int, chunk: bytes) -> None:
-        """Write a piece at its place."""
+        """Write a chunk at the offset `at`."""
         await self._run_with_reconnect(lambda file: file.write(chunk, at))
 
     async def sync(self) -> None:
-        """Let the host write it to its disk, if it can."""
+        """Flush the file to the host's disk, if the server supports that."""
         import asyncssh
 
         with suppress(asyncssh.SFTPOpUnsupported):
             await self._run_with_reconnect(lambda file: file.fsync())
 
     async def _run_with_reconnect(self, operation: Callable[[Any], Awaitable[T]]) -> T:
-        """Act on the open file; after a cut, open it again and repeat that."""
+        """Run an operation on the open file. If the connection drops, reopen the file and retry."""
         retryable: tuple[type[Exception], ...] = (*get_disconnect_errors(), UnavailableError)
         for pause_s in (*RETRY_DELAYS_S, None):
             try:
@@ -125,12 +128,15 @@ class ResumableSftpFile:
                 )
             return await session.open(self._path, "rb", encoding=None)
         file = await session.open(self._path, "r+b" if self._exists else "wb", encoding=None)
-        self._exists = True  # not before: the connection may be cut while the file is made
+        self._exists = True  # Set this only now, because the connection may drop while the file is being created.
         return file
 
 
 async def _read_chunk(at: int, end: int | None, file: Any) -> bytes:
-    """Read a piece. All parts of it are asked for at once, and behind the end in vain; a part that is missing shows."""
+    """Read one chunk by requesting all of its blocks in parallel.
+
+    Blocks past the end would be wasted requests, so the size is capped. A missing block does not go unnoticed.
+    """
     size_bytes = CHUNK_BYTES if end is None else min(CHUNK_BYTES, end - at)
     parts = {start: part async for start, part in await file.read_parallel(size_bytes, at)}
     return b"".join(parts[start] for start in sorted(parts))
@@ -138,13 +144,13 @@ async def _read_chunk(at: int, end: int | None, file: Any) -> bytes:
 
 _CHECKSUM_LINE_PATTERN: Final = re.compile(rb"(\\?)([0-9a-f]{64}) [ *](.+)")
 _NAME_ESCAPE_FACTOR: Final = 2
-"""A character of a name has so many in the answer at most: backslashes are doubled."""
+"""The maximum growth of a name in the output of sha256sum, which doubles backslashes."""
 _CHECKSUM_LINE_BYTES: Final = 70
 _OUTPUT_CHUNK_BYTES: Final = 64 * 1024
 
 
 async def get_remote_checksums(hosts: SshConnectionPool, host: SshHost, paths: Sequence[str]) -> Mapping[str, str]:
-    """Return the SHA-256 of files by their whole paths, as the host tells them; missing files have none."""
+    """Compute SHA-256 digests on the host, and return them by absolute path. Missing files are omitted."""
     if not paths:
         return {}
     max_bytes = MAX_BANNER_BYTES + sum(
@@ -155,7 +161,7 @@ async def get_remote_checksums(hosts: SshConnectionPool, host: SshHost, paths: S
 
 
 async def sync_remote_disk(hosts: SshConnectionPool, host: SshHost, directory: str) -> bool:
-    """Let the host write to its disk all that waits for that; return whether it has."""
+    """Flush the file system that contains a remote directory, and return whether that succeeded."""
     status, _ = await _run_remote_command(hosts, host, "xargs -0 sync -f", [directory], MAX_BANNER_BYTES)
     return status == 0
 
@@ -163,7 +169,7 @@ async def sync_remote_disk(hosts: SshConnectionPool, host: SshHost, directory: s
 async def _run_remote_command(
     hosts: SshConnectionPool, host: SshHost, command: str, paths: Sequence[str], max_bytes: int
 ) -> tuple[int | None, bytes]:
-    """Run a command for these paths; return its status, if it has ended by itself, and what it has printed."""
+    """Run a command with the paths on its stdin. Returns its exit status, or `None` if it has none, and its output."""
     import asyncssh
 
     try:
@@ -171,7 +177,7 @@ async def _run_remote_command(
             process.stdin.write(b"".join(path.encode() + b"\0" for path in paths))
             process.stdin.write_eof()
             output = await _read_output(process, max_bytes)
-    except (UnavailableError, asyncssh.Error, OSError) as error:  # a time-out, too
+    except (UnavailableError, asyncssh.Error, OSError) as error:  # OSError includes timeouts.
         log.info(
             "an SSH host does not run a program for us", host=host[0], program=command, reason=describe_error(error)
         )
@@ -180,7 +186,7 @@ async def _run_remote_command(
 
 
 async def _read_output(process: asyncssh.SSHClientProcess[bytes], max_bytes: int) -> bytes:
-    """Return what a program prints until its end, or up to a bound."""
+    """Read a command's output until it ends or exceeds `max_bytes`."""
     output = bytearray()
     while len(output) <= max_bytes:
         async with asyncio.timeout(CHECKSUM_TIMEOUT_S):
@@ -203,20 +209,20 @@ def _parse_checksums(output: bytes, names: set[bytes]) -> dict[str, str]:
 
 
 _REMOTE_COPY_CHUNK_BYTES: Final = 64 * 1024 * 1024
-"""How much a host copies by itself at a time; meanwhile it does nothing else for us."""
+"""The size of one server-side copy request. The server handles no other request of ours during it."""
 _RESUME_OVERLAP_BYTES: Final = 8 * 1024 * 1024
-"""The end of what was cut off comes once more: its pieces did not arrive in order."""
+"""This much of the end of an interrupted upload is sent again, because its blocks may have arrived out of order."""
 
 
 def is_resumable(source: SourceFile) -> bool:
-    """Tell whether a file is so large that the next transfer goes on where this one ends."""
+    """Return whether a source is seekable and large enough for an interrupted upload to be resumed."""
     return source.seekable and (source.size_bytes or 0) >= MIN_RESUMABLE_BYTES
 
 
 class SftpUpload:
-    """One file, to be written at a path of a host. If it is cut off, a large file stays for the next transfer.
+    """Uploads one file to a path on an SSH host. If a large upload is interrupted, the partial file is kept.
 
-    `hidden`: its folder will be synced as a whole.
+    `hidden` means that the file is in a staging directory, which is synced as a whole later.
     """
 
     def __init__(
@@ -233,7 +239,7 @@ class SftpUpload:
         self._direct = direct
 
     async def run(self, location: str) -> TransferredFile:
-        """Write all of it, and check its size; `place` is for people."""
+        """Upload the file and verify its size. `location` is the name under which the file is reported."""
         import asyncssh
 
         source = self._source
@@ -252,7 +258,7 @@ class SftpUpload:
         return TransferredFile(location, size_bytes, digest)
 
     async def _upload_through_worker(self) -> tuple[int, str]:
-        """Copy it through this process; return its size and digest."""
+        """Stream the file through this process, and return its size and digest."""
         start = await self._get_resume_offset()
         checksum = await self._get_source_checksum() if start else None
         at = start if checksum else 0
@@ -274,7 +280,7 @@ class SftpUpload:
         return at, checksum or digest.hexdigest()
 
     async def _get_resume_offset(self) -> int:
-        """Return how much is there from an earlier transfer, if the host can tell later whether it was right."""
+        """Return the offset at which to resume an earlier upload, or 0 if the host cannot verify the result."""
         import asyncssh
 
         if not is_resumable(self._source):
@@ -290,14 +296,14 @@ class SftpUpload:
         return start if await get_remote_checksums(self._hosts, self._host, [self._path]) else 0
 
     async def _get_source_checksum(self) -> str | None:
-        """Return the checksum of the source, if its host tells it: then its beginning need not be read again."""
+        """Return the source's checksum if it is available. With it, the part already uploaded need not be read again."""
         if self._source.sha256 is not None or self._source.remote_location is None:
             return self._source.sha256
         host, path = self._source.remote_location
         return (await get_remote_checksums(self._hosts, host, [path])).get(path)
 
     async def _try_server_side_copy(self) -> tuple[int, str] | None:
-        """Let the host copy one of its own files; None if it is not one, or the host cannot."""
+        """Copy the file within the host. Returns `None` if the source is elsewhere or the host cannot copy it."""
         source = self._source
         if source.remote_location is None or source.remote_location[0] != self._host:
             return None
@@ -315,7 +321,7 @@ class SftpUpload:
         return size_bytes, checksum
 
     async def _try_direct_copy(self) -> tuple[int, str] | None:
-        """Let the host fetch a large file from another one; None if it may not, or cannot."""
+        """Copy a large file directly from its source host. Returns `None` if that is not allowed or fails."""
         source, size_bytes = self._source, self._source.size_bytes or 0
         if source.remote_location is None or not is_resumable(source):
             return None

@@ -1,4 +1,4 @@
-"""The places on SSH hosts that staging may use: `sftp://host/absolute/path`, below WARRENER_STAGE_SFTP."""
+"""Parses `sftp://host/absolute/path` URLs, and checks them against the directories in `WARRENER_STAGE_SFTP`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ READ_ONLY_PREFIX = "ro:"
 
 @dataclass(frozen=True, slots=True)
 class SftpLocation:
-    """A file on a host. `named`: the host as the settings name it, with its port if the URL has one."""
+    """A file on an SSH host. `host_name` is the host as written in the settings, including the URL's port if any."""
 
     host: str
     port: int | None
@@ -32,7 +32,7 @@ class SftpLocation:
 
 @dataclass(frozen=True, slots=True)
 class SftpRoot:
-    """A folder on a host that staging may use."""
+    """A directory on an SSH host that staging may use."""
 
     host: str
     directory: str
@@ -40,7 +40,7 @@ class SftpRoot:
 
     @classmethod
     def parse(cls, text: str) -> SftpRoot:
-        """Read `host/folder`, or `ro:host/folder` for one that is only read."""
+        """Parse `host/directory`, or `ro:host/directory` for a read-only root."""
         host, _, directory = text.removeprefix(READ_ONLY_PREFIX).partition("/")
         return cls(host.lower(), posixpath.normpath(f"/{directory}"), not text.startswith(READ_ONLY_PREFIX))
 
@@ -49,7 +49,11 @@ class SftpRoot:
 
 
 def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> tuple[SftpLocation, SftpRoot]:
-    """Find the root of a URL; raises TaskFailed(REFUSED) if staging may not go there."""
+    """Parse a URL, and return its location and the root that contains it.
+
+    Raises:
+        TaskFailedError: If the URL is invalid or no root allows the access. The cause is `REFUSED`.
+    """
     location = _parse_location(url)
     for root in roots:
         if root.contains(location) and (root.is_writable or not writing):
@@ -63,7 +67,7 @@ def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> t
 
 
 def is_within(path: str, directory: str) -> bool:
-    """Tell whether a path is a folder, or lies in it."""
+    """Return whether a path equals a directory or is inside it."""
     return path == directory or path.startswith(f"{directory.rstrip('/')}/")
 
 

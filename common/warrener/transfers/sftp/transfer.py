@@ -1,8 +1,8 @@
-"""`sftp:` transfers: between a run's folder and the folders on SSH hosts that the settings open to staging.
+"""Transfers files between a run directory and the directories on SSH hosts that the settings allow.
 
-    sftp://host/absolute/path        as the user, and by the port, that the worker's SSH files say
+    sftp://host/absolute/path        the user and the port come from the worker's SSH configuration
 
-The host may hold links: a file counts as being where its path leads to.
+Remote symlinks are resolved before a path is checked against the allowed directories.
 """
 
 from __future__ import annotations
@@ -55,16 +55,16 @@ if TYPE_CHECKING:
     import asyncssh
 
 _DOT_ENTRIES: Final = 2
-"""Each folder has itself and the one above it among its names."""
+"""Every directory listing includes `.` and `..`."""
 _PLACEHOLDER_NAME: Final = "_"
-"""Any name: a folder is found as that of a file in it."""
+"""Only file URLs can be resolved, so a directory is resolved as the parent of a file with this arbitrary name."""
 _LIST_TIMEOUT_S: Final = 600.0
-"""How long the list of one folder may take."""
+"""The timeout for listing one directory."""
 _KINDS: Final[Mapping[int, EntryKind]] = {0: "file", stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 
 
 class SftpTransfer(AsyncCloseable):
-    """Copies from and to SSH hosts, and between them."""
+    """Copies files and directories to, from and between SSH hosts."""
 
     schemes: tuple[str, ...] = ("sftp",)
     is_remote: bool = True
@@ -76,9 +76,9 @@ class SftpTransfer(AsyncCloseable):
         self._roots = [SftpRoot.parse(root) for root in roots]
         self._hosts, self._direct = hosts, DirectCopier(hosts, direct)
         self._real_roots: dict[SftpRoot, str] = {}
-        """Where the folders of the settings really are."""
+        """The path of each root after resolving symlinks."""
         self._created_dirs: set[tuple[str, str]] = set()
-        """Hidden folders that were made, by host and path."""
+        """The staging directories that have already been created, by host and path."""
 
     async def close(self) -> None:
         await self._hosts.close()
@@ -147,7 +147,7 @@ class SftpTransfer(AsyncCloseable):
             upload = SftpUpload(self._hosts, self._direct, remote.ssh_host, source, remote.path, hidden=True)
             return await upload.run(place)
         except BaseException:
-            self._created_dirs.discard(made)  # it may be gone
+            self._created_dirs.discard(made)  # The directory may no longer exist.
             raise
 
     async def build_manifest(self, location: str) -> Manifest:
@@ -195,7 +195,7 @@ class SftpTransfer(AsyncCloseable):
             await session.rmtree(staging_path, ignore_errors=True)
 
     async def _sync(self, remote: SftpLocation, directory: str, files: Sequence[TransferredFile]) -> None:
-        """Let the host write the files of a folder to its disk."""
+        """Flush the files of a remote directory to disk."""
         if await sync_remote_disk(self._hosts, remote.ssh_host, directory):
             return
         for written in files:
@@ -204,7 +204,7 @@ class SftpTransfer(AsyncCloseable):
             await file.close()
 
     async def _verify_checksums(self, remote: SftpLocation, sums: Mapping[str, str], place: str) -> None:
-        """Compare files with their checksums, if the host tells them; remove wrong ones, and raise TaskFailed."""
+        """Verify remote files, if the host can compute checksums. Remove any that differ and raise `TaskFailedError`."""
         found = await get_remote_checksums(self._hosts, remote.ssh_host, list(sums))
         mismatched = [path for path, sum_ in found.items() if sum_ != sums[path]]
         if mismatched:
@@ -218,7 +218,7 @@ class SftpTransfer(AsyncCloseable):
             )
 
     async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SftpRoot, url: str) -> str:
-        """Return where a path leads; raises TaskFailed(REFUSED) if that is outside its root."""
+        """Resolve the symlinks in a remote path. Raises `TaskFailedError` if the result is outside the root."""
         if root not in self._real_roots:
             self._real_roots[root] = str(await session.realpath(root.directory))
         found = str(await session.realpath(path))
@@ -229,7 +229,7 @@ class SftpTransfer(AsyncCloseable):
         return found
 
     async def _make_directory(self, session: asyncssh.SFTPClient, directory: str, root: SftpRoot, url: str) -> None:
-        """Make a folder with those above it, unless a link leads out of the root."""
+        """Create a remote directory and its parents, after checking that no symlink leads outside the root."""
         remote = await _find_existing_ancestor(session, directory, root)
         await self._resolve_path(session, remote, root, url)
         if remote != directory:
@@ -237,7 +237,7 @@ class SftpTransfer(AsyncCloseable):
 
     @asynccontextmanager
     async def _open_session(self, place: SftpLocation, error_prefix: str) -> AsyncIterator[asyncssh.SFTPClient]:
-        """Lend the session with a host, and tell its errors in a sentence."""
+        """Yield the SFTP session for a host, and convert its errors to user-facing `TaskFailedError`s."""
         import asyncssh
 
         try:
@@ -264,7 +264,7 @@ class SftpTransfer(AsyncCloseable):
 
 
 def _build_partial_name(source: SourceFile, path: str) -> str:
-    """Return the name of a file that is under way; a large one finds what an earlier transfer has left."""
+    """Return the temporary name of an upload. It is deterministic for large files, so that they can be resumed."""
     identity = (source.name, path, source.size_bytes, source.mtime_s, source.sha256)
     seed = repr(identity) if is_resumable(source) else secrets.token_hex(8)
     return f".{hashlib.sha256(seed.encode()).hexdigest()[:16]}.part"
@@ -278,7 +278,7 @@ async def _list_with_timeout(
 
 
 async def _list_directory(session: asyncssh.SFTPClient, top: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
-    """List a folder; bytes are asked for, because names may be no text."""
+    """List a remote directory. Names are requested as bytes, because they may not be valid UTF-8."""
     found: list[DirectoryEntry] = []
     entries = 0
     async for entry in session.scandir(f"{top}/{path}".encode()):
@@ -294,14 +294,14 @@ async def _list_directory(session: asyncssh.SFTPClient, top: str, path: str, max
 
 
 async def _find_existing_ancestor(session: asyncssh.SFTPClient, directory: str, root: SftpRoot) -> str:
-    """Return the folder, or the first one above it that is there."""
+    """Return the directory if it exists, or else its nearest existing ancestor."""
     while directory != root.directory and not await session.exists(directory):
         directory = posixpath.dirname(directory)
     return directory
 
 
 async def _check_free_space(session: asyncssh.SFTPClient, directory: str, source: SourceFile, place: str) -> None:
-    """Raise TaskFailed if a file does not fit."""
+    """Raise `TaskFailedError` if a file does not fit on the remote disk."""
     free_bytes = await _get_free_bytes(session, directory)
     if free_bytes is not None and (source.size_bytes or 0) > free_bytes:
         raise build_no_space_error(source.name, place, free_bytes, source.size_bytes or 0)
@@ -312,6 +312,6 @@ async def _get_free_bytes(session: asyncssh.SFTPClient, directory: str) -> int |
 
     try:
         disk_stats = await session.statvfs(directory)
-    except asyncssh.SFTPError:  # not every server can tell
+    except asyncssh.SFTPError:  # Not every server supports statvfs.
         return None
     return disk_stats.bavail * disk_stats.frsize

@@ -1,9 +1,10 @@
-"""A user's own worker: the functions of `call` tasks.
+"""Workers that run users' Python functions for `call` tasks.
 
-worker.py       `Worker`
-call_loops.py   coroutine functions, in event loops of their own; with own_context.py
-threads.py      functions that block
-processes.py    functions that run isolated; apart.py is the program of such a process, made.py finds the workers in it
-telling.py      how a function, or a job in Python, says how far it is
-call_log.py     what a function prints is the log of its task
+worker.py           `Worker`, on which functions are registered
+event_loops.py      runs coroutine functions on separate event loops
+thread_pool.py      runs blocking functions in threads
+process_pool.py     runs isolated functions in subprocesses
+subprocess_main.py  the main module of those subprocesses; process_state.py holds their global state
+progress.py         progress reporting for functions and Python jobs
+log_capture.py      redirects a function's output to its task's log
 """

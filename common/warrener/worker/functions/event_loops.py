@@ -1,12 +1,11 @@
-"""Event loops for the coroutine functions of users, each in a thread of its own.
+"""Runs users' coroutine functions on event loops in separate threads, so that they cannot block the worker's loop.
 
-No function can stop the worker's loop.
+Normally all calls share one loop, and can therefore share loop-bound objects such as a client session. One asyncio task
+runs the calls in sequence, and as soon as a call waits, another task continues with the rest. Each call gets its own
+context, so its ContextVars do not leak into the other calls of the same task.
 
-All calls share one loop, and with it all that belongs to a loop, such as the session of a client. One asyncio task runs
-the calls one after another. As soon as a call waits, another task goes on with the rest. When a function blocks the
-loop, the waiting calls move to another one. Begun calls are given up after half a minute.
-
-A context of its own for a coroutine that shares its task with others: its ContextVars do not reach them.
+If a function blocks the loop, the calls that have not started move to another loop. The calls that have already started
+are given up after 30 seconds.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ T = TypeVar("T")
 
 
 class StepTracker:
-    """The task whose step an event loop runs now."""
+    """Records which assignment's coroutine an event loop is executing right now."""
 
     __slots__ = ("current",)
 
@@ -45,7 +44,7 @@ class StepTracker:
 def run_in_own_context(
     coroutine: Coroutine[Any, Any, T], assignment: Assignment, step_tracker: StepTracker
 ) -> Generator[Any, Any, T]:
-    """Run the coroutine of an attempt to its end in a copy of this context; `steps` tells when it is at work."""
+    """Run an attempt's coroutine in a copy of the current context, and record each of its steps in `step_tracker`."""
     run = copy_context().run
     run(current_assignment.set, assignment)
     try:
@@ -55,7 +54,7 @@ def run_in_own_context(
             step_tracker.current = None
             try:
                 value = yield waits_for
-            except BaseException as error:  # noqa: BLE001 - it is the coroutine's
+            except BaseException as error:  # noqa: BLE001 - the exception is forwarded to the coroutine
                 step_tracker.current = assignment
                 waits_for = run(coroutine.throw, error)
             else:
@@ -69,20 +68,26 @@ def run_in_own_context(
 
 
 PROBE_INTERVAL_S = 1.0
-"""How often each loop is asked whether it still turns."""
+"""How often each loop is probed to see whether it is responsive."""
 
 BLOCKED_AFTER_PROBES = 3
-"""After this many looks without an answer a loop is blocked. Looks are counted, because a host that sleeps is no fault
-of a function."""
+"""A loop counts as blocked after this many unanswered probes.
+
+Probes are counted instead of seconds, so that a function is not blamed when the host is suspended.
+"""
 
 ABANDON_AFTER_PROBES = 30
-"""After this many looks without an answer, the calls that wait on a blocked loop are lost. The same number of looks
-after a stop, a call that goes on is ended for the worker."""
+"""After this many unanswered probes, the calls on a blocked loop fail as lost.
+
+A stopped call that is still running after the same number of probes is abandoned.
+"""
 
 _MAX_RESULTS_PER_ITERATION = MAX_BATCH_SIZE
-"""How many ends the worker takes in one turn of its loop: the calls of one message can go back in one.
+"""The maximum number of results that the worker processes in one iteration of its loop.
 
-They are reported together, a scheduler takes that report in one round, and an urgent task waits for the round."""
+It equals the batch size, so that the calls of one message can be reported in one message. It is not larger, because a
+scheduler processes a report in one tick, and urgent tasks have to wait for that tick.
+"""
 
 _CLOSE_TIMEOUT_S = 1.0
 
@@ -90,13 +95,13 @@ log = structlog.get_logger("warrener.worker")
 
 CoroutineFactory = Callable[[], Coroutine[Any, Any, Any]]
 CompletionCallback = Callable[[Any, BaseException | None], None]
-"""Takes the output of a call, or its error."""
+"""Receives the output of a call, or its exception."""
 
 
 class EventLoopPool:
-    """Runs coroutine functions for the event loop that it is used on.
+    """Runs coroutine functions on background loops, and delivers their results on the caller's loop.
 
-    `blocks` hears of each attempt that blocks its loop.
+    `on_blocked` is called for each attempt that blocks its loop.
     """
 
     def __init__(self, on_blocked: Callable[[Assignment], None]) -> None:
@@ -105,7 +110,7 @@ class EventLoopPool:
         self._probe_scheduled = False
 
     def submit(self, assignment: Assignment, start: CoroutineFactory, on_complete: CompletionCallback) -> CoroutineCall:
-        """Run the coroutine that `start` makes, and call `ended` once."""
+        """Start the coroutine that `start` creates. `on_complete` is called exactly once."""
         call = CoroutineCall(assignment, start, on_complete)
         self._get_responsive_loop().submit(call)
         if not self._probe_scheduled:
@@ -113,7 +118,7 @@ class EventLoopPool:
         return call
 
     async def run(self, assignment: Assignment, start: CoroutineFactory) -> Any:
-        """Run the coroutine that `start` makes, and return what it returns."""
+        """Run the coroutine that `start` creates, and return its result."""
         done = asyncio.Event()
         found: list[Any] = []
 
@@ -133,7 +138,7 @@ class EventLoopPool:
         return output
 
     def close(self) -> None:
-        """End the loops, with all that functions have left on them."""
+        """Close the loops, and cancel any tasks that functions have left on them."""
         for loop in self._loops:
             loop.close()
         self._loops.clear()
@@ -164,7 +169,7 @@ class EventLoopPool:
             self._schedule_probe()
 
     def _handle_blocked_loop(self, loop: _LoopThread) -> None:
-        """Help the calls that wait for a blocked loop."""
+        """Move, abandon or fail the calls on a blocked loop."""
         blocker = loop.step_tracker.current
         if blocker is not None and loop.missed_probes == BLOCKED_AFTER_PROBES:
             self._on_blocked(blocker)
@@ -180,9 +185,9 @@ class EventLoopPool:
 
 
 class CoroutineCall:
-    """A call on its way to the loop of users and back.
+    """One call of a coroutine function on a background loop.
 
-    `cancel` stops it. If that is impossible, `lingering_thread` of its assignment tells when it has ended.
+    If `cancel` cannot stop the call, the assignment's `lingering_thread` future completes when the call finally ends.
     """
 
     __slots__ = (
@@ -202,21 +207,22 @@ class CoroutineCall:
         self.start = start
         self.loop: _LoopThread | None = None
         self.task: asyncio.Task[None] | None = None
-        """The task that runs it, once it has begun."""
+        """The asyncio task that runs the call, once it has started."""
         self.is_stopped = False
         self.probes_since_stop = 0
-        """How many looks have passed since it was stopped."""
+        """The number of probes since the call was cancelled."""
         self.output: Any = None
         self.error: BaseException | None = None
         self._on_complete: CompletionCallback | None = on_complete
 
     def cancel(self) -> None:
-        self.is_stopped = True  # the call may not have begun, and move to another loop
+        # The flag is needed because the call may not have started yet, and may move to another loop.
+        self.is_stopped = True
         if self.loop is not None:
             self.loop.interrupt(self)
 
     def complete(self) -> None:
-        """Tell the end of the call, unless the worker has given it up already."""
+        """Deliver the call's result, unless the worker has already given up on it."""
         runs_on = self.assignment.lingering_thread
         if self._on_complete is not None:
             self._notify_complete(self.output, self.error)
@@ -224,13 +230,13 @@ class CoroutineCall:
             runs_on.set_result(None)
 
     def abandon(self) -> None:
-        """End the call for the worker. It cannot be stopped, because it blocks its loop or swallows cancellations."""
+        """Report the call as cancelled although it is still running, because it blocks or ignores cancellation."""
         if self._on_complete is not None:
             self.assignment.lingering_thread = Future()
             self._notify_complete(None, asyncio.CancelledError())
 
     def fail_as_lost(self, blocker: Assignment | None) -> None:
-        """End the call for the worker, and have it placed anew; its loop cancels it if it ever turns again."""
+        """Fail the call as lost, so that it is requeued. It is cancelled if its loop ever becomes responsive again."""
         if self._on_complete is not None:
             self.cancel()
             blocker_name = blocker.dispatch.body["function"] if blocker else "a task that a function left there"
@@ -245,16 +251,19 @@ class CoroutineCall:
 
 
 class _LoopThread:
-    """An event loop in its thread. The methods above the line are for the worker's loop, those below for the thread."""
+    """An event loop in its own thread.
+
+    The methods above the separator run on the worker's loop, and those below it run in the thread.
+    """
 
     def __init__(self) -> None:
         self._worker_loop = asyncio.get_running_loop()
         self.calls: set[CoroutineCall] = set()
-        """The calls that were given to it and are not over."""
+        """The calls that have been submitted to this loop and have not completed."""
         self.step_tracker = StepTracker()
         self._has_answered = True
         self._probe_count = 0
-        """The looks since the last question. The thread never writes it: it may answer in the middle of a look."""
+        """Probe intervals since the last ping. The thread never writes this, because it could answer in mid-probe."""
         self._pending: deque[CoroutineCall] = deque()
         self._completed: deque[CoroutineCall] = deque()
         self._is_woken = self._is_delivering = False
@@ -281,7 +290,7 @@ class _LoopThread:
             self._loop.call_soon_threadsafe(self._start_runner_task)
 
     def take_unstarted(self) -> list[CoroutineCall]:
-        """Return the calls that have not begun, and forget them."""
+        """Remove and return the calls that have not started."""
         found: list[CoroutineCall] = []
         with suppress(IndexError):
             while True:
@@ -293,7 +302,7 @@ class _LoopThread:
         self._loop.call_soon_threadsafe(self._interrupt, call)
 
     def probe(self) -> None:
-        """Ask the loop for a sign of life, and count the missing answers."""
+        """Ping the loop unless a ping is outstanding, and count the probes without an answer."""
         if self._has_answered:
             self._has_answered, self._probe_count = False, 0
             self._loop.call_soon_threadsafe(self._acknowledge_probe)
@@ -316,7 +325,7 @@ class _LoopThread:
             self._is_delivering = True
             self._worker_loop.call_soon(self._deliver_results)
 
-    # ── in the thread ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Methods that run in the thread ──
 
     def _serve(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
@@ -340,13 +349,13 @@ class _LoopThread:
             task.add_done_callback(self._tasks.discard)
 
     async def _run_calls(self) -> None:
-        """Run calls one after another; the next turn of the loop begins another task for the rest."""
+        """Run pending calls in sequence. If a call waits, the next loop iteration starts another task for the rest."""
         task = asyncio.current_task()
         assert task is not None
         while self._pending and not task.cancelling():
             try:
                 call = self._pending.popleft()
-            except IndexError:  # taken back
+            except IndexError:  # The worker has just moved the remaining calls to another loop.
                 return
             if not self._is_woken:
                 self._is_woken = True
@@ -357,15 +366,15 @@ class _LoopThread:
         started_s = perf_counter()
         try:
             if call.is_stopped:
-                raise asyncio.CancelledError  # noqa: TRY301 - as if it had begun
+                raise asyncio.CancelledError  # noqa: TRY301 - handled like a cancellation after the start
             call.task = task
             call.output = await run_in_own_context(call.start(), call.assignment, self.step_tracker)
-        except BaseException as error:  # noqa: BLE001 - whatever it is, it is the end of the call
+        except BaseException as error:  # noqa: BLE001 - any exception is the call's result
             call.error = error
         call.assignment.duration_s = perf_counter() - started_s
         call.task = None
         self._completed.append(call)
         if not self._is_delivering:
             self._is_delivering = True
-            with suppress(RuntimeError):  # the worker's loop is closed
+            with suppress(RuntimeError):  # The worker's loop is closed.
                 self._worker_loop.call_soon_threadsafe(self._deliver_results)

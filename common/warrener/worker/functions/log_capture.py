@@ -1,10 +1,11 @@
-"""The log of a call has everything that its function prints or logs: the context names the call.
+"""Captures everything that a function prints or logs as the log of its task.
 
-While a worker of calls runs, `sys.stdout`, `sys.stderr` and a handler of `logging` ask the context which call prints.
-All other output goes its usual way. The context follows a call into its thread, into asyncio tasks and
-`asyncio.to_thread`; a `threading.Thread` of the function's own begins with an empty one.
+While a function worker is running, `sys.stdout`, `sys.stderr` and a `logging` handler use a context variable to find
+out which call is writing. Output from outside any call goes to its usual destination. The context follows a call into
+its thread, into asyncio tasks and into `asyncio.to_thread`. A `threading.Thread` that the function creates starts with
+an empty context.
 
-The output of an isolated function's process and its children: two pipes that the event loop reads.
+The output of an isolated function's process and of its children arrives through two pipes (see `LogPipes`).
 """
 
 from __future__ import annotations
@@ -26,17 +27,17 @@ from warrener.worker.executor import Assignment, LogWriter
 Stream = Literal["stdout", "stderr"]
 
 current_assignment: ContextVar[Assignment | None] = ContextVar("printing", default=None)
-"""The attempt whose function runs in this context."""
+"""The attempt whose function is running in this context."""
 
 LOG_FORMAT = "%(levelname)s %(name)s: %(message)s"
 
 _MAX_BUFFERED_CHARS = 1024 * 1024
-"""How many characters may wait: beyond that, the thread that prints waits for the event loop."""
+"""If more characters than this are buffered, a writing thread waits for the event loop to catch up."""
 _BUFFER_WAIT_TIMEOUT_S = 5.0
 
 
 class _LogForwarder:
-    """The way from any thread in which a function prints to the log of its attempt, which lives on the event loop."""
+    """Forwards output from any thread to the attempt's log, which must be written on the event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -55,7 +56,7 @@ class _LogForwarder:
             self._buffer.append((assignment, stream, text))
             self._size += len(text)
             if len(self._buffer) == 1:
-                with suppress(RuntimeError):  # the loop is closed: no worker keeps the log any more
+                with suppress(RuntimeError):  # The loop is closed, so nothing collects the log any more.
                     self._loop.call_soon_threadsafe(self._drain_buffer)
 
     def flush(self) -> None:
@@ -71,9 +72,9 @@ class _LogForwarder:
 
 
 class _LogStream:
-    """A stream that keeps the output of a call as its task's log.
+    """Replaces stdout or stderr, and sends a call's output to its task's log.
 
-    In all else it is the stream that was there before.
+    Everything else is delegated to the original stream.
     """
 
     def __init__(self, forwarder: _LogForwarder, name: Stream, real: Any) -> None:
@@ -98,7 +99,7 @@ class _LogStream:
         self.close()
 
     def close(self) -> None:
-        """Stay open: others print here as well."""
+        """Only flush the stream, because other calls share it."""
         self._real.flush()
 
     @property
@@ -110,7 +111,7 @@ class _LogStream:
 
 
 class _BinaryLogStream(io.RawIOBase):
-    """Takes the bytes that a call writes."""
+    """The binary `buffer` of a `_LogStream`."""
 
     def __init__(self, stream: _LogStream) -> None:
         super().__init__()
@@ -125,13 +126,14 @@ class _BinaryLogStream(io.RawIOBase):
 
 
 class _TaskLogHandler(logging.Handler):
-    """Writes the log records of a call into its task's log."""
+    """Writes a call's log records to its task's log."""
 
     def __init__(self, forwarder: _LogForwarder) -> None:
         super().__init__()
         self._forwarder = forwarder
         self.setFormatter(logging.Formatter(LOG_FORMAT))
-        # Filters come before the lock, which a call may hold while it waits for the worker's loop.
+        # Filters run before the handler's lock is taken. A call may hold that lock while it waits for the worker's
+        # loop.
         self.addFilter(lambda record: not _is_outside_call(record))
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -139,7 +141,7 @@ class _TaskLogHandler(logging.Handler):
         if assignment is not None:
             try:
                 self._forwarder.write(assignment, "stderr", f"{self.format(record)}\n")
-            except Exception:  # noqa: BLE001 - as all handlers do with a record that cannot be written
+            except Exception:  # noqa: BLE001 - the standard behaviour of logging handlers
                 self.handleError(record)
 
 
@@ -148,7 +150,7 @@ def _is_outside_call(_record: logging.LogRecord) -> bool:
 
 
 class _OutputCapture:
-    """The stand-ins for the streams, in place while at least one worker of calls runs in this process."""
+    """Keeps the replacement streams installed while at least one function worker is running in this process."""
 
     def __init__(self) -> None:
         self.forwarder: _LogForwarder | None = None
@@ -190,14 +192,14 @@ _capture = _OutputCapture()
 
 
 def flush_captured_output() -> None:
-    """Put all that calls have printed so far into their logs; for the worker's loop, before it ends them."""
+    """Write all buffered output to the task logs. Call this on the worker's loop before finishing a call."""
     if _capture.forwarder is not None:
         _capture.forwarder.flush()
 
 
 @contextmanager
 def capture_output() -> Iterator[None]:
-    """Keep the output of calls as their tasks' logs while the context lasts."""
+    """Capture the output of calls as their tasks' logs while the context is active."""
     _capture.start()
     try:
         yield
@@ -207,11 +209,11 @@ def capture_output() -> Iterator[None]:
 
 _READ_CHUNK_BYTES = 64 * 1024
 _MAX_DRAIN_READS = 64
-"""How many pieces are read after a call has ended: a child that it left behind may print for ever."""
+"""The maximum number of reads after a call has ended. A child process that it left behind may write forever."""
 
 
 class LogPipes:
-    """The reading ends of both pipes. Their text goes to the log of the present call."""
+    """The stdout and stderr pipes of a subprocess. Their output goes to the log of the current call."""
 
     def __init__(self) -> None:
         self._pipes: dict[int, tuple[Stream, codecs.IncrementalDecoder]] = {}
@@ -220,7 +222,7 @@ class LogPipes:
 
     @contextmanager
     def open_write_ends(self) -> Iterator[list[int]]:
-        """Lend the writing ends, until the process has them."""
+        """Create the pipes and yield their write ends for the subprocess. The ends are closed here on exit."""
         ends: list[int] = []
         streams: tuple[Stream, Stream] = ("stdout", "stderr")
         try:
@@ -235,7 +237,7 @@ class LogPipes:
                 os.close(end)
 
     def redirect_to(self, log: LogWriter) -> None:
-        """Write all further text into a log."""
+        """Send all further output to the given log."""
         self._log = log
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
@@ -243,7 +245,7 @@ class LogPipes:
                 self._loop.add_reader(pipe, self._read_chunk, pipe)
 
     def drain(self) -> None:
-        """Take the text that a call has printed by its end. The output of children that it left behind is dropped."""
+        """Read the output that a finished call has left in the pipes. Later output from its children is discarded."""
         for pipe in list(self._pipes):
             for _ in range(_MAX_DRAIN_READS):
                 if not self._read_chunk(pipe):
@@ -255,7 +257,7 @@ class LogPipes:
             self._close_pipe(pipe)
 
     def _read_chunk(self, pipe: int) -> bool:
-        """Take a piece; return whether more may be there."""
+        """Read one chunk from a pipe, and return whether there may be more."""
         if pipe not in self._pipes:
             return False
         stream, decoder = self._pipes[pipe]

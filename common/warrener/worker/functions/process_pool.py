@@ -1,8 +1,8 @@
-"""Processes for isolated functions: such a function can be ended, and can end only its own process.
+"""Runs isolated functions in subprocesses, where they can be killed and cannot crash the worker.
 
-A process serves one call at a time and is used again, so that only the first call waits for its start. Each process
-leads a process group. When a call is stopped, the whole group is killed, with the processes that have left it. The same
-happens after the last call.
+A process handles one call at a time and is reused, so only its first call waits for it to start. Each process leads a
+process group. When a call is stopped, the whole group is killed, together with any processes that have left the group.
+The same happens when a process is no longer needed.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from warrener.worker.functions.log_capture import LogPipes
 from warrener.worker.functions.subprocess_main import FRAME_LENGTH
 
 IDLE_TIMEOUT_S = 60.0
-"""How long an idle process is kept."""
+"""How long an idle process is kept for reuse."""
 
 _EXIT_TIMEOUT_S = 2.0
 _MARKER_ENV_VAR = "WARRENER_FUNCTION"
-"""This variable is in the environment of all that such a process starts, detached processes included."""
+"""A variable that all descendants of a subprocess inherit, so that even detached ones can be found."""
 _BOOTSTRAP_CODE = (
     "import sys; sys.path[:] = {path!r}; from warrener.worker.functions.subprocess_main import main; "
     "main({channel}, {alive})"
@@ -47,31 +47,31 @@ log = structlog.get_logger("warrener.worker")
 
 
 class ProcessDiedError(TaskFailedError):
-    """The process of the function ended, by itself or by the host."""
+    """The function's process exited or was killed by the host."""
 
     def __init__(self, code: int | None) -> None:
-        shell_code = code if code is None or code >= 0 else 128 - code  # as shells count
+        shell_code = code if code is None or code >= 0 else 128 - code  # Report signals as shells do.
         super().__init__(FailureCause.EXIT, _describe_exit(code), exit_code=shell_code)
 
 
 class FunctionLoadError(TaskFailedError):
-    """This function cannot be loaded in another process."""
+    """The function cannot be imported in a subprocess."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(FailureCause.ERROR, f"the process for this function cannot load it: {reason}")
 
 
 class CallProcessPool:
-    """The processes of one worker; never more are at work than there are calls."""
+    """The subprocesses of one worker. There is at most one busy process per call."""
 
     def __init__(self, app: str, modules: Callable[[], Sequence[str]]) -> None:
-        """`modules` returns the modules that have the functions of the app."""
+        """Create the pool. `modules` returns the names of the modules that define the app's functions."""
         self._app, self._modules = app, modules
         self._idle: list[_CallProcess] = []
         self._liveness_pipe: tuple[int, int] | None = None
 
     async def call(self, assignment: Assignment, function: str, args: Json) -> Json:
-        """Call a function in a process; raises TaskFailed, also if the process dies."""
+        """Call a function in a subprocess. Raises `TaskFailedError` if the function fails or the process dies."""
         process = self._take_idle() or self._spawn()
         reusable = False
         try:
@@ -94,7 +94,7 @@ class CallProcessPool:
         )
 
     def close(self) -> None:
-        """End all processes."""
+        """Kill all processes."""
         for process in self._idle:
             process.kill()
         self._idle.clear()
@@ -104,7 +104,7 @@ class CallProcessPool:
             self._liveness_pipe = None
 
     def _take_idle(self) -> _CallProcess | None:
-        """Return an idle process that still lives: a new call is not to blame for an earlier death."""
+        """Return an idle process that is still alive, so that a new call is not blamed for an earlier crash."""
         while self._idle:
             process = self._idle.pop()
             if process.is_alive:
@@ -136,7 +136,7 @@ class _CallProcess:
         with child_socket, self._log_pipes.open_write_ends() as (out, err):
             code = _BOOTSTRAP_CODE.format(path=sys.path, channel=child_socket.fileno(), alive=alive)
             try:
-                self._process = subprocess.Popen(  # noqa: S603 - our own program
+                self._process = subprocess.Popen(  # noqa: S603 - runs Warrener's own code
                     [sys.executable, "-c", code],
                     stdin=subprocess.DEVNULL,
                     stdout=out,
@@ -152,7 +152,8 @@ class _CallProcess:
                     FailureCause.ERROR, f"no process can be started for it: {error.strerror}", blames_host=True
                 ) from error
         self._rlimit_marker = int(marker[:14], 16)
-        set_process_marker(self._process.pid, self._rlimit_marker)  # the process runs no function before it is asked to
+        # There is no race, because the process runs no function until it gets a request.
+        set_process_marker(self._process.pid, self._rlimit_marker)
         self._socket: socket.socket | None = parent_socket
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._imports = imports
@@ -163,7 +164,7 @@ class _CallProcess:
         return self._process.poll() is None
 
     async def call(self, assignment: Assignment, request: dict[str, Any]) -> dict[str, Any]:
-        """Have the process do one call; its output goes to the log of the attempt."""
+        """Run one call in the process, and send its output to the attempt's log."""
         if self.idle_timer is not None:
             self.idle_timer.cancel()
         self._log_pipes.redirect_to(assignment.log)
@@ -171,7 +172,7 @@ class _CallProcess:
             if self._streams is None:
                 await self._prepare()
             reply = await self._send_request(request)
-            while "outcome" not in reply:  # it says how far it is
+            while "outcome" not in reply:  # A message without an outcome is a progress update.
                 _record_progress(assignment, reply["progress"])
                 reply = await self._read_reply()
             _record_progress(assignment, reply["progress"])
@@ -203,16 +204,17 @@ class _CallProcess:
         return reply
 
     async def _build_exit_error(self, assignment: Assignment) -> ProcessDiedError:
-        """Say how the process ended; it has closed its socket, so its end is near."""
+        """Wait briefly for the process, which has closed its socket, and return an error that describes its exit."""
         deadline_s = asyncio.get_running_loop().time() + _EXIT_TIMEOUT_S
-        while self._process.poll() is None and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110 - a process
+        # polls a subprocess
+        while self._process.poll() is None and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         code = self._process.poll()
         log.warning("a function ended its process", attempt=str(assignment.ref), exit_code=code)
         return ProcessDiedError(code)
 
     def kill(self) -> None:
-        """Kill the process with everything that it has started."""
+        """Kill the process and all of its descendants."""
         if self.idle_timer is not None:
             self.idle_timer.cancel()
         with suppress(ProcessLookupError):
@@ -223,20 +225,20 @@ class _CallProcess:
             self._socket.close()
         self._socket = None
         self._log_pipes.close()
-        with suppress(RuntimeError):  # no thread can be started: Python reaps the process later
+        with suppress(RuntimeError):  # If no thread can be started, Python reaps the process later.
             threading.Thread(target=self._reap, name="warrener-reaper", daemon=True).start()
 
     def _reap(self) -> None:
-        """Wait for the end of the process, and end the processes that have left its group.
+        """Wait for the process to exit, and kill the descendants that have left its group.
 
-        The memory of a large one takes seconds to go.
+        This runs in a thread, because freeing the memory of a large process takes seconds.
         """
         self._process.wait()
         kill_leftovers(NO_PROCESS, {self._env_marker}, self._rlimit_marker)
 
 
 def _record_progress(assignment: Assignment, progress: tuple[float | None, str] | None) -> None:
-    """Note how far a call is."""
+    """Record a progress update from a call."""
     if progress is not None:
         assignment.progress = update_progress(assignment.progress, *progress, time.monotonic())
 
@@ -252,7 +254,7 @@ def _describe_exit(code: int | None) -> str:
 
 
 def _build_import_spec(app: str, modules: Sequence[str]) -> dict[str, Any]:
-    """Return the instructions by which another process imports these modules."""
+    """Return the data that a subprocess needs in order to import these modules."""
     is_main = "__main__" in modules
     main = sys.modules["__main__"]
     spec = getattr(main, "__spec__", None) if is_main else None

@@ -1,6 +1,6 @@
-"""The workers that this process has made.
+"""Process-wide state for function workers.
 
-A process for isolated functions imports their modules, and finds them here.
+A subprocess for isolated functions imports the user's modules, and then finds their `Worker` objects here.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import Any
 
 workers: dict[str, Any] = {}
-"""By app."""
+"""The `Worker` objects created in this process, by app name."""
 is_subprocess = False
-"""Whether this is a process for isolated functions: it only has to know the workers."""
+"""Whether this is a subprocess for isolated functions, in which workers are only registered and never run."""
 previous_progress_line = ""
-"""How far the attempt before this one came; in a process for isolated functions."""
+"""In a subprocess, the last progress of the previous attempt."""
 current_progress: tuple[float | None, str] | None = None
-"""How far the present call of such a process is."""
+"""In a subprocess, the latest progress of the current call."""
 progress_callback: Callable[[], None] | None = None
-"""Tells the worker so."""
+"""In a subprocess, sends `current_progress` to the worker."""

@@ -1,4 +1,4 @@
-"""How a function, or a job in Python, says how far it is: `warrener.progress(0.4, "epoch 4")`."""
+"""Progress reporting for functions and Python jobs, for example `warrener.progress(0.4, "epoch 4")`."""
 
 from __future__ import annotations
 
@@ -21,9 +21,13 @@ if TYPE_CHECKING:
 
 
 def progress(fraction: float | None = None, message: str = "") -> None:
-    """Say how far this work is: a share from 0 to 1, a few words, or both. Outside of Warrener nothing happens.
+    """Report the progress of the current task. Outside Warrener, this does nothing.
 
-    Say it as often as you like: people see the last word every few seconds.
+    You can call it as often as you like. Users see the latest value every few seconds.
+
+    Args:
+        fraction: How much of the work is done, from 0 to 1.
+        message: A short description of the current step.
     """
     if fraction is not None:
         fraction = round(min(1.0, max(0.0, float(fraction))), 4)
@@ -40,7 +44,11 @@ def progress(fraction: float | None = None, message: str = "") -> None:
 
 
 def last_progress() -> tuple[float | None, str] | None:
-    """Return what the attempt before this one said last, as `progress` takes it; None if there was none."""
+    """Return the last progress that the task's previous attempt reported.
+
+    Returns:
+        The `fraction` and the `message` that were passed to `progress`, or `None` if there are none.
+    """
     assignment = _get_current_assignment()
     if assignment is not None:
         line = assignment.dispatch.progress
@@ -54,7 +62,8 @@ def last_progress() -> tuple[float | None, str] | None:
 
 
 def _get_current_assignment() -> Assignment | None:
-    """Return the attempt whose function runs here; None in a process that is no worker."""
+    """Return the attempt whose function is running in this context, or `None` outside a worker process."""
+    # Avoid importing the module, so that a job does not have to load the worker's dependencies.
     # Look the module up instead of importing it, so that a job does not load the worker's libraries.
     log_capture = sys.modules.get("warrener.worker.functions.log_capture")
     return None if log_capture is None else log_capture.current_assignment.get()

@@ -1,10 +1,11 @@
-"""The program of a process that runs isolated functions: one call at a time, as its worker says.
+"""The main module of a subprocess that runs isolated functions, one call at a time.
 
-The process imports the user's modules as the worker did, and gets its calls by a socket: frames of JSON, each behind
-its length. The output of a function and its child processes goes through pipes. A watcher, forked before all else, ends
-the whole process group when the worker is gone, however that ended: the worker alone holds the other end of a pipe. The
-watcher also does so when this process is gone, because forks of a function keep the socket open, and the worker would
-wait for them.
+The process imports the user's modules in the same way as the worker did. It receives calls over a socket as
+length-prefixed JSON frames. The output of a function and its child processes goes through pipes.
+
+A watchdog process is forked first. It kills the whole process group when the worker exits for any reason, which it
+detects through a pipe whose other end only the worker holds. It does the same when this process exits, because
+processes that a function has forked keep the socket open, and the worker would wait for them.
 """
 
 from __future__ import annotations
@@ -35,10 +36,10 @@ from warrener.worker.functions import process_state
 FRAME_LENGTH = struct.Struct("!I")
 
 MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
-"""A process whose memory has grown by more is replaced."""
+"""A process whose memory usage has grown by more than this is replaced."""
 
 PROGRESS_INTERVAL_S = 1.0
-"""How often a call says how far it is."""
+"""The minimum interval between progress messages."""
 
 _MAIN = "__warrener_main__"
 
@@ -52,7 +53,7 @@ def main(channel: int, alive: int) -> None:
 
 
 def _fork_watchdog(alive: int) -> None:
-    """Fork a watcher that needs no one to wait for it; it keeps only the pipe open."""
+    """Start the watchdog with a double fork, so that nobody has to reap it. It keeps only the pipe open."""
     server_pid = os.getpid()
     first = os.fork()
     if first:
@@ -65,14 +66,14 @@ def _fork_watchdog(alive: int) -> None:
     os.closerange(1, 4096)
     poller = select.poll()
     poller.register(0, select.POLLIN)
-    with suppress(OSError):  # where that is forbidden, the worker's end is waited for
+    with suppress(OSError):  # If pidfd_open is not permitted, the watchdog waits only for the worker to exit.
         poller.register(os.pidfd_open(server_pid), select.POLLIN)
     poller.poll()
     os.killpg(0, signal.SIGKILL)
 
 
 def _raise_oom_score() -> None:
-    """Have the kernel end this process before its worker when the host's memory is full."""
+    """Make the OOM killer choose this process rather than its worker."""
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("500")
 
@@ -86,7 +87,7 @@ class _CallServer:
         self._runner = asyncio.Runner()
 
     def serve(self) -> None:
-        for stream in (sys.stdout, sys.stderr):  # pipes to the worker, which makes a log of them
+        for stream in (sys.stdout, sys.stderr):  # These are pipes to the worker, which writes them to the task's log.
             assert isinstance(stream, io.TextIOWrapper)
             stream.reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
         from warrener.worker.functions.log_capture import LOG_FORMAT
@@ -95,8 +96,8 @@ class _CallServer:
             worker = _load_worker(self._read())
             logging.basicConfig(
                 format=LOG_FORMAT, level=logging.INFO
-            )  # unless the user's module has chosen another level
-        except BaseException as error:  # noqa: BLE001 - it is the user's module
+            )  # This has no effect if the user's module has already configured logging.
+        except BaseException as error:  # noqa: BLE001 - importing user code can raise anything
             from warrener.worker.results import format_exception
 
             self.send({"unable": format_exception(error)})
@@ -120,7 +121,7 @@ class _CallServer:
             if inspect.isawaitable(output):
                 output = self._runner.run(_await_value(output))
             result = results.build_success(output, 0.0)
-        except BaseException as error:  # noqa: BLE001 - whatever it is, it is the end of the call
+        except BaseException as error:  # noqa: BLE001 - any exception is the call's result
             result = results.build_failure_from_error(error, 0.0)
         return {
             "outcome": result.outcome,
@@ -139,14 +140,14 @@ class _CallServer:
         return json.loads(self._reader.read(*FRAME_LENGTH.unpack(head)))
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send a frame, but not from a process that a function has forked."""
+        """Send a frame to the worker, unless this is a child process that a function has forked."""
         if os.getpid() == self._owner_pid:
             raw = json.dumps(message).encode()
             with self._send_lock:
                 self._socket.sendall(FRAME_LENGTH.pack(len(raw)) + raw)
 
     def _send_progress(self) -> None:
-        """Say how far the call is, but not all the time: the answer has the last word."""
+        """Send the current progress, with a rate limit. The final reply always includes the latest value."""
         now_s = time.monotonic()
         if now_s >= self._progress_sent_s + PROGRESS_INTERVAL_S:
             self._progress_sent_s = now_s
@@ -158,20 +159,20 @@ async def _await_value(output: Any) -> Any:
 
 
 def _reset_process_state() -> bool:
-    """Undo the effects of a call on the next one; return whether this process is still as good as new."""
+    """Reset state that a call could leave for the next one, and return whether the process can be reused."""
     signal.alarm(0)
     try:
         sys.stdout.flush()
         sys.stderr.flush()
         os.fstat(1)
         os.fstat(2)
-    except (OSError, ValueError):  # a function has closed them
+    except (OSError, ValueError):  # The function has closed stdout or stderr.
         return False
     return True
 
 
 def _load_worker(import_spec: dict[str, Any]) -> Any:
-    """Import the modules of the worker, and find the worker with its functions."""
+    """Import the user's modules, and return the `Worker` that they define."""
     process_state.is_subprocess = True
     sys.argv = import_spec["argv"]
     if import_spec["main_module"]:
@@ -189,7 +190,7 @@ def _load_worker(import_spec: dict[str, Any]) -> Any:
 
 
 def _run_ignoring_exit(load: Callable[[], object]) -> None:
-    with suppress(SystemExit):  # a `worker.run()` at the module's end: only the functions are wanted here
+    with suppress(SystemExit):  # The module may end with `worker.run()`, which exits immediately in a subprocess.
         load()
 
 

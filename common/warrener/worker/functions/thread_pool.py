@@ -1,9 +1,10 @@
-"""Threads for functions that block.
+"""Runs blocking functions in daemon threads.
 
-`ThreadPoolExecutor` will not do: its threads are joined at the end of the process, so a function that never returns
-would keep a stopped worker alive for ever. A call that was stopped (timeout, cancel) keeps its thread, because Python
-cannot end one; the worker keeps its slot taken as long (`Assignment.lingering_thread`), so there are never more threads than
-slots.
+`ThreadPoolExecutor` is not suitable, because it joins its threads when the process exits. A function that never returns
+would keep a stopped worker alive forever.
+
+Python cannot kill a thread, so a call that times out or is cancelled keeps running. The worker keeps its slot occupied
+until it ends (see `Assignment.lingering_thread`), so there are never more threads than slots.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _Job = tuple[Future[Any], Callable[[], Any]]
 
 
 class CallThreadPool(Executor):
-    """At most `most` threads, started when needed, never waited for."""
+    """An executor with up to `max_threads` threads, which are started on demand and never joined."""
 
     def __init__(self, max_threads: int) -> None:
         self._max_threads = max_threads
@@ -41,14 +42,16 @@ class CallThreadPool(Executor):
             self._jobs.append((future, lambda: fn(*args, **kwargs)))
             try:
                 self._start_thread_if_needed()
-            except RuntimeError:  # the host has no thread left; the call must not run after it was reported as failed
+            # No thread can be started. Withdraw the call, so that it does not run after it has been reported as failed.
+            except RuntimeError:
                 self._jobs.pop()
                 raise
             self._changed.notify()
         return future
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002, FBT001, FBT002 - the signature of Executor
-        """Let idle threads end; busy ones end with their function, or with the process."""
+    # required by the Executor interface
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002, FBT001, FBT002
+        """Stop the idle threads. A busy thread ends when its function returns or the process exits."""
         with self._changed:
             self._closed = True
             self._changed.notify_all()
@@ -63,7 +66,7 @@ class CallThreadPool(Executor):
             future, function = job
             if future.set_running_or_notify_cancel():
                 _run(future, function)
-            del job, future, function  # keep no object of the last call alive while waiting for the next
+            del job, future, function  # Do not keep the last call's objects alive while waiting for the next call.
 
     def _take_next_job(self) -> _Job | None:
         with self._changed:
@@ -79,21 +82,23 @@ class CallThreadPool(Executor):
 def _run(future: Future[Any], function: Callable[[], Any]) -> None:
     try:
         result = function()
-    except (StopIteration, GeneratorExit) as error:  # a future refuses StopIteration; GeneratorExit closes its waiters
+    # asyncio futures reject StopIteration, and GeneratorExit would close the waiting coroutine.
+    except (StopIteration, GeneratorExit) as error:
         wrapped = RuntimeError(f"the function raised {type(error).__name__}")
         wrapped.__cause__ = error
         future.set_exception(wrapped)
-    except BaseException as error:  # noqa: BLE001 - the waiter judges it
+    except BaseException as error:  # noqa: BLE001 - the exception is passed to the caller
         future.set_exception(error)
     else:
         future.set_result(result)
 
 
 async def run_in_thread(executor: Executor, fn: Callable[[], T], on_lingering: Callable[[Future[T]], None]) -> T:
-    """Run a function in the executor; when cancelled, tell `lingering_thread` of the thread, which cannot be stopped."""
+    """Run a function in the executor. If this is cancelled while the function runs, pass its future to `on_lingering`."""
     future = executor.submit(fn)
     try:
-        with suppress(TimeoutError):  # asyncio makes a new one of it, without the place where it was raised
+        # asyncio replaces a TimeoutError with a new one that lacks the traceback. The original is raised below.
+        with suppress(TimeoutError):
             return await asyncio.wrap_future(future)
     except asyncio.CancelledError:
         if not future.cancel() and not future.done():
@@ -103,7 +108,7 @@ async def run_in_thread(executor: Executor, fn: Callable[[], T], on_lingering: C
 
 
 class DedicatedLoopCall:
-    """Runs one call of a coroutine function on an event loop of its own, in the thread that calls this object."""
+    """A callable that runs one call of a coroutine function on a new event loop in the calling thread."""
 
     def __init__(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         self._call = call
@@ -121,8 +126,8 @@ class DedicatedLoopCall:
         return await self._call()
 
     def cancel(self) -> None:
-        """Cancel the call from another thread, if it awaits something."""
+        """Cancel the call from another thread. This takes effect only when the call awaits something."""
         self._cancelled = True
         if self._task is not None:
-            with suppress(RuntimeError):  # its loop is closed: the call is over
+            with suppress(RuntimeError):  # The loop is closed, so the call has already finished.
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)

@@ -1,4 +1,4 @@
-"""A user's own worker: functions, registered by name, that workflows call.
+"""`Worker`, which lets workflows call Python functions by name.
 
     worker = Worker("images")
 
@@ -7,8 +7,8 @@
 
     worker.run()
 
-A workflow calls `images.thumbnail` with arguments by name. Only registered functions can be called. No message has
-anything imported or evaluated.
+A workflow then calls `images.thumbnail` with keyword arguments. Only registered functions can be called, and a message
+never causes code to be imported or evaluated.
 """
 
 from __future__ import annotations
@@ -62,23 +62,27 @@ _FUNCTION_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}(?:\.[A-Za-z_][A-Za-z0
 
 @dataclass(frozen=True, slots=True)
 class RegisteredFunction:
-    """A registered function. A coroutine function runs on an event loop for users' calls, any other in a thread."""
+    """A function registered on a `Worker`. Coroutine functions run on an event loop, and all others in a thread."""
 
     name: str
     call: Callable[..., Any]
     signature: inspect.Signature
     is_async: bool
     keyword_parameters: frozenset[str]
-    """Parameters that can be given by name."""
+    """The parameters that can be passed by keyword."""
     required: frozenset[str]
-    """Parameters that must be given."""
+    """The parameters that have no default."""
     isolate: bool = False
-    """Whether it runs in a process of its own."""
+    """Whether the function runs in a subprocess."""
 
     def bind(self, args: Json) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Check the names of arguments, or their number; raises TaskFailed(REFUSED), which names the fault.
+        """Check a task's arguments against the signature, and return them as positional and keyword arguments.
 
-        Annotations are for people and tools, as everywhere in Python: a value arrives as the workflow has it.
+        Only the names or the number of the arguments are checked. As usual in Python, type annotations are not
+        enforced, and values are passed exactly as the workflow gives them.
+
+        Raises:
+            TaskFailedError: If the arguments do not match. The cause is `REFUSED`, and the message names the mismatch.
         """
         if isinstance(args, dict) and self.required <= args.keys() <= self.keyword_parameters:
             return (), args
@@ -106,12 +110,17 @@ class RegisteredFunction:
 
 
 class Worker:
-    """A worker of calls.
+    """A worker that runs Python functions for `call` tasks.
 
-    `app` is its name in workflows: lower-case letters, digits and dashes.
+    Register functions with the `function` decorator, and then call `run`.
 
-    With `isolate`, its functions run in processes of their own unless they say otherwise. Such a function can be
-    stopped, and a crash ends only its own process.
+    Args:
+        app: The name by which workflows refer to this worker. It may contain lower-case letters, digits and dashes.
+        isolate: Whether functions run in subprocesses by default. An isolated function can be killed, and if it
+            crashes, only its own process is affected.
+
+    Raises:
+        InvalidSettingsError: If the app name is invalid.
     """
 
     def __init__(self, app: str, *, isolate: bool = False) -> None:
@@ -123,13 +132,13 @@ class Worker:
         self.isolate = isolate
         frame = inspect.currentframe()
         self.module: str = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
-        """The module that made it: another process imports this to have its functions."""
+        """The module that created this worker. A subprocess imports it to find the functions."""
         process_state.workers[app] = self
         self.functions: dict[str, RegisteredFunction] = {}
-        """By their full name, `app.function`."""
+        """The registered functions, by their full name `app.function`."""
 
     def list_modules(self) -> list[str]:
-        """Return the modules that another process imports to have the same functions."""
+        """Return the modules that a subprocess must import to register the same functions."""
         return list(dict.fromkeys([self.module, *(function.call.__module__ for function in self.functions.values())]))
 
     @overload
@@ -139,15 +148,22 @@ class Worker:
     def function(
         self, call: F | None = None, *, name: str | None = None, isolate: bool | None = None
     ) -> F | Callable[[F], F]:
-        """Register a function, under its own name unless told otherwise; the function itself stays as it is.
+        """Register a function. Use this as a decorator, with or without arguments.
 
-        `isolate`: whether it runs in a process of its own; by default as the worker says.
+        Args:
+            call: The function, which may be a coroutine function. It is returned without being wrapped.
+            name: The name to register. The default is the function's own name.
+            isolate: Whether the function runs in a subprocess. The default is the worker's setting.
+
+        Raises:
+            InvalidSettingsError: If the name is invalid or already registered, or if the function is a generator.
         """
         if call is None:
             return partial(self._register, name=name, isolate=isolate)
         return self._register(call)
 
-    def _register(self, call: F, name: str | None = None, isolate: bool | None = None) -> F:  # noqa: FBT001 - by name
+    # always passed by keyword
+    def _register(self, call: F, name: str | None = None, isolate: bool | None = None) -> F:  # noqa: FBT001
         short_name = name or str(getattr(call, "__name__", ""))
         if not _FUNCTION_NAME.fullmatch(short_name):
             raise InvalidSettingsError(
@@ -158,15 +174,16 @@ class Worker:
             raise InvalidSettingsError(f"{full_name} is registered twice; give one of them another name")
         if inspect.isasyncgenfunction(call) or inspect.isgeneratorfunction(call):
             raise InvalidSettingsError(f"{full_name} is a generator; a function of a worker returns its output at once")
-        is_async = inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(getattr(call, "__call__", None))  # noqa: B004 - callable objects with `async def __call__`
+        # detects objects with `async def __call__`
+        is_async = inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(getattr(call, "__call__", None))  # noqa: B004
         isolated = self.isolate if isolate is None else isolate
         self.functions[full_name] = _build_registered_function(full_name, call, is_async=is_async, isolate=isolated)
-        with suppress(AttributeError, TypeError):  # one of C takes no attributes
+        with suppress(AttributeError, TypeError):  # Functions implemented in C do not accept attributes.
             setattr(call, REGISTRATION_ATTRIBUTE, (full_name, call))
         return call
 
     def run(self) -> None:
-        """Serve until SIGTERM or Ctrl-C, on the broker of `WARRENER_BROKER`; ends the process with its exit code."""
+        """Connect to the broker in `WARRENER_BROKER`, serve until SIGTERM or Ctrl-C, and then exit the process."""
         if process_state.is_subprocess:
             sys.exit()
         from warrener.runtime.service import run_service
@@ -174,7 +191,7 @@ class Worker:
         sys.exit(run_service(self.serve, name=f"worker {self.app}", prepare_settings=self._require_external_broker))
 
     def _require_external_broker(self, settings: Settings) -> Settings:
-        """Refuse a broker within this process: no other program could meet the worker there."""
+        """Reject an in-process broker, because no other service could reach the worker through it."""
         if settings.broker.startswith("memory:") and not settings.join:
             module = Path(sys.argv[0]).stem if self.module == "__main__" else self.module
             raise InvalidSettingsError(
@@ -186,7 +203,13 @@ class Worker:
     async def serve(
         self, settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None
     ) -> None:
-        """Serve until cancelled, on this broker or that of the settings; as one of `several` it shares their slots."""
+        """Serve calls until cancelled.
+
+        Args:
+            settings: The worker's settings.
+            broker: The broker to use. By default, the one in the settings is used.
+            multi_worker: If given, this worker shares its slots with the other workers in that group.
+        """
         from warrener.worker.functions.thread_pool import CallThreadPool
         from warrener.worker.startup import run_worker
 
@@ -222,7 +245,7 @@ def _build_registered_function(
 
 
 class CallExecutor:
-    """Performs calls: functions of one `Worker`. Blocking ones run in the given executor."""
+    """Executes `call` tasks with the functions of one `Worker`. Blocking functions run in `thread_pool`."""
 
     kind = TaskKind.CALL
 
@@ -230,7 +253,7 @@ class CallExecutor:
         self._worker = worker
         self._thread_pool = thread_pool
         self._blocking: set[str] = set()
-        """Coroutine functions that have blocked the shared loop: each of their calls has a loop of its own."""
+        """The coroutine functions that have blocked the shared loop. Each of their calls now gets its own loop."""
         self._loops = EventLoopPool(self._on_loop_blocked)
         self._processes = CallProcessPool(worker.app, worker.list_modules)
 
@@ -254,7 +277,8 @@ class CallExecutor:
                 result = await self._run_in_thread(assignment, call)
                 if not inspect.isawaitable(result):
                     return result
-                call = partial(_await_value, result)  # so it is, for example, behind a decorator
+                # A coroutine function behind a plain decorator, for example, returns an awaitable.
+                call = partial(_await_value, result)
             if function.name in self._blocking:
                 return await self._run_on_dedicated_loop(assignment, function.name, call)
             return await self._loops.run(assignment, call)
@@ -262,7 +286,7 @@ class CallExecutor:
             raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
 
     def begin(self, assignment: Assignment, ended: CompletionCallback) -> Cancellable | None:
-        """Begin a call of a coroutine function that shares its loop with others."""
+        """Start a call of a coroutine function on the shared loop. Returns `None` if the call needs `execute` instead."""
         body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
         if function is None or not function.is_async or function.isolate or assignment.dispatch.isolated:
@@ -294,7 +318,7 @@ class CallExecutor:
             raise
 
     async def _run_isolated(self, assignment: Assignment, name: str, args: Json) -> Json:
-        """Call a function in a process of its own. If this process dies as well, the function is to blame."""
+        """Call a function in a subprocess. If it crashes in an isolated retry as well, the task fails as poison."""
         try:
             return await self._processes.call(assignment, name, args)
         except ProcessDiedError as error:
@@ -303,7 +327,7 @@ class CallExecutor:
             raise
 
     def close(self) -> None:
-        """End the loops of coroutine functions and the processes of isolated ones."""
+        """Close the event loops of coroutine functions, and kill the processes of isolated functions."""
         self._loops.close()
         self._processes.close()
 

@@ -1,10 +1,10 @@
-"""A worker and its host: the host's attributes and load, and the slots that the worker leaves to others.
+"""The worker's relation to its host: the host's attributes and load, and cleanup of the site.
 
-attributes.py    cores, memory, software, labels
-samples.py       the host's load and memory, as Linux tells them
-load.py          how many slots stay empty for that; pure
-restraint.py     that, and the limit that a scheduler told
-beacon.py        what gossip tells of the worker
-drain_signal.py  SIGUSR1 drains a worker
-housekeeper.py   the site's folders stay small
+attributes.py      detects cores, memory, software and labels
+load.py            samples load and memory, and computes how many slots to leave empty
+slot_limiter.py    combines that with the limit set by a scheduler
+tag_publisher.py   publishes the worker's state through gossip
+drain_signal.py    drains the worker on SIGUSR1
+site_cleaner.py    removes old files from the site
+site_inventory.py  tracks what the site holds
 """
