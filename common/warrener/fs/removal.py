@@ -42,9 +42,8 @@ class DiskUsage:
     """The latest ctime. It comes from the file system's clock, and a process cannot backdate it."""
 
     def add(self, stats: os.stat_result) -> None:
-        self.size_bytes += (
-            stats.st_blocks * 512 // max(1, stats.st_nlink)
-        )  # Count only a share of a hard-linked file, because its other links keep it on disk.
+        # Count only a share of a hard-linked file, because its other links keep it on disk.
+        self.size_bytes += stats.st_blocks * 512 // max(1, stats.st_nlink)
         self.files += 1
         self.changed_at_s = max(self.changed_at_s, stats.st_ctime)
 

@@ -344,10 +344,11 @@ def _move_output(directory: Path, number: int, name: str, run_dir: Path) -> None
     output, backup = directory / "files" / name, directory / "before" / str(number)
     if not os.path.lexists(output):
         return
+    # A later attempt may have renamed this attempt's directory.
     with (
         open_parent(run_dir, name, create=True) as parent_fd,
         suppress(FileNotFoundError),
-    ):  # A later attempt may have renamed this attempt's directory.
+    ):
         if os.path.lexists(backup):  # Something has been written to the output's path since the first backup.
             backup = backup.with_name(secrets.token_hex(8))
         with suppress(FileNotFoundError):

@@ -590,10 +590,11 @@ def _remove_unfinished(directory: Path) -> None:
 
     It is renamed first, so that a worker that was only suspended cannot publish a partly removed directory.
     """
+    # RecursionError: a job can nest directories arbitrarily deep.
     with (
         contextlib.suppress(OSError, RecursionError),
         open_directory(directory.parent) as parent_fd,
-    ):  # RecursionError: a job can nest directories arbitrarily deep.
+    ):
         if (
             directory.name.startswith((".new-", ".old-"))
             and get_filesystem_time_s(parent_fd) - directory.stat().st_mtime > _STALE_TEMP_DIR_AGE_S

@@ -51,9 +51,8 @@ class LocalOutputReader:
     def read(self, max_bytes: int) -> Sequence[OutputChunk]:
         chunks: list[OutputChunk] = []
         with contextlib.suppress(OSError), open_directory(self._directory) as directory:
-            later = deque(
-                self._list_later_files(directory)
-            )  # List the files before reading, so that all but the last one are known to be complete.
+            # List the files before reading, so that all but the last one are known to be complete.
+            later = deque(self._list_later_files(directory))
             while max_bytes > 0:
                 found = self._read_current_file(directory, max_bytes)
                 if not found:

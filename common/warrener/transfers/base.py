@@ -71,7 +71,10 @@ class SourceFile:
 
     @property
     def remote_mode(self) -> int:
-        """The permissions for a remote copy. They omit group and world write, because our umask does not apply there."""
+        """The permissions for a remote copy.
+
+        They omit group and world write, because our umask does not apply there.
+        """
         return self.mode & 0o755
 
 

@@ -53,9 +53,8 @@ class InputCache:
         if result is not None:
             return result
         async with self._lock_entry(sha256), transfer.open(source) as file:
-            if result := await _copy_from_cache(
-                cached, file, to, observer
-            ):  # Another transfer has downloaded it in the meantime.
+            if result := await _copy_from_cache(cached, file, to, observer):
+                # Another transfer has downloaded it in the meantime.
                 return result
             incoming = observer(replace(file, sha256=sha256))
             if not await run_in_thread(self._free_space_for, file):

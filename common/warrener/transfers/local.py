@@ -100,10 +100,11 @@ class RunFileStore(LocalFileStore):
 
     def __init__(self, runs: Path, directory: Path) -> None:
         self.directory = directory
+        # Paths are confined to `runs`, because a job could replace its run directory with a symlink.
         self._runs, self._run = (
             runs,
             directory.relative_to(runs),
-        )  # Paths are confined to `runs`, because a job could replace its run directory with a symlink.
+        )
 
     # everything in a run directory is writable
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002

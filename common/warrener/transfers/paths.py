@@ -166,7 +166,10 @@ class StagingRoots:
 
     @classmethod
     def from_settings(cls, roots: Sequence[Path], forbidden: Sequence[Path]) -> StagingRoots:
-        """Parse the configured roots. Raises `InvalidSettingsError` if one is `/` or is inside a forbidden directory."""
+        """Parse the configured roots.
+
+        Raises `InvalidSettingsError` if one is `/` or is inside a forbidden directory.
+        """
         readable, writable = [], []
         for root in roots:
             path = Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/")

@@ -96,7 +96,7 @@ class AttemptRunner:
                 await run_in_thread(_remove_stale_outputs, attempt.assignment)
             output = await self._executor.execute(attempt.assignment)
         except BaseException as error:
-            # An exception ends the attempt, not the worker. The exceptions are a discarded coroutine and a shutdown.
+            # An error ends the attempt, not the worker. Only a discarded coroutine or a shutdown is re-raised.
             if isinstance(error, GeneratorExit) and not _is_current_task(attempt):
                 raise
             if (
@@ -114,9 +114,8 @@ class AttemptRunner:
         """Convert the executor's output or error into a result."""
         if error is None and not _has_exceeded_timeout(attempt):
             try:
-                return results.build_success(
-                    output, _get_duration_s(attempt)
-                )  # This also applies after a stop request, because the work finished before it could be killed.
+                # This also applies after a stop request, because the work finished before it could be killed.
+                return results.build_success(output, _get_duration_s(attempt))
             except BaseException as output_error:  # noqa: BLE001 - serializing the output may run user code
                 return results.build_failure_from_error(output_error, _get_duration_s(attempt))
         if error is None or (attempt.interrupted and not _is_own_exit(error)):

@@ -77,7 +77,7 @@ class ControlMessageHandler:
             self._heartbeats.trigger_with_attributes()
 
     def _on_duplicate_name(self, delivery: Delivery) -> None:
-        """Shut down if a scheduler reports that another worker has this name, because their replies would get mixed up."""
+        """Shut down if a scheduler reports a second worker with this name, because their replies would get mixed up."""
         for notice in decode_deliveries(self._filter_signed(delivery), DuplicateWorkerNotice):
             if notice.boot == self._instance.identity.instance_id:
                 self.duplicate_name_error = (

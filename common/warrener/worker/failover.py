@@ -59,7 +59,7 @@ class ActiveWorkerState(MessageModel):
 
     @property
     def has_exited(self) -> bool:
-        """Tell whether its process has ended for sure, as this host can tell of its own."""
+        """Whether the worker has certainly exited: it shut down cleanly, or its process on this host is gone."""
         process = ProcessIdentity(*self.process)
         is_local = self.pids == _get_pid_namespace() and process.boot_id == get_current_process().boot_id
         return self.left or (is_local and not is_alive(process))

@@ -1,6 +1,6 @@
-"""The post: bodies become messages, and an outage is logged once, not at every try.
+"""The configuration, dependencies and message publisher that the components of one worker instance share.
 
-One life of a worker: its world, its manners, and the things that all of its parts share.
+A worker instance is one start of a worker process. Each one has a new instance ID.
 """
 
 from __future__ import annotations
@@ -37,7 +37,11 @@ log = structlog.get_logger("warrener.worker")
 
 
 class WorkerPublisher:
-    """Sends the messages of a worker. They go nowhere while another one may have its name."""
+    """Publishes a worker's messages, and logs each broker outage only once.
+
+    Nothing is published while `can_publish` returns false, which means that another worker may have taken over this
+    worker's name.
+    """
 
     def __init__(self, broker: Broker, rng: Random, can_publish: Callable[[], bool] = lambda: True) -> None:
         self._broker, self._can_publish = broker, can_publish
@@ -55,7 +59,7 @@ class WorkerPublisher:
         mandatory: bool = True,
         expires: timedelta | None = None,
     ) -> bool:
-        """Publish a body; return whether the broker has it. An outage is logged at its beginning and its end."""
+        """Publish a message, and return whether the broker accepted it."""
         return await self._publish(
             Message(
                 exchange, key, body.KIND, encode(body), new_token(self._rng),
@@ -64,7 +68,7 @@ class WorkerPublisher:
         )  # fmt: skip
 
     async def send_to_dead_letter(self, delivery: Delivery, reason: str) -> None:
-        """Park a copy of an unusable message, where people find it; try until the broker has it."""
+        """Publish a copy of an unusable message to the dead-letter queue, retrying until the broker accepts it."""
         headers: Mapping[str, str] = {
             **delivery.headers,
             "reason": " ".join(reason.split())[:_MAX_REASON_CHARS],
@@ -89,10 +93,10 @@ class WorkerPublisher:
         crash_point("worker.parked")
 
     async def retry_until_available(self, operation: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a step that needs the broker until it succeeds.
+        """Retry an operation that needs the broker until it succeeds.
 
-        A success does not prove that the broker is there, because a subscription may begin without one. So only
-        messages that were sent tell of its return.
+        A success is not logged as the end of the outage, because a subscription can be set up without a connection.
+        Only a published message proves that the broker is back.
         """
         tries = 0
         while True:
@@ -123,7 +127,7 @@ class WorkerPublisher:
         return True
 
     def log_outage(self, error: BrokerUnavailableError) -> None:
-        """Log once that the broker is away."""
+        """Log that the broker is unavailable, once per outage."""
         if not self._broker_down:
             log.warning("the broker does not answer; going on, and trying again", error=str(error))
         self._broker_down = True
@@ -137,14 +141,15 @@ class WorkerPublisher:
 DEFAULT_LEASE_S = 30.0
 
 _RECANCEL_INTERVAL_S = 7.0
-"""When to cancel lasting tasks again: before Python 3.12, `asyncio.wait_for` may swallow the first cancellation."""
+"""How often to cancel remaining tasks again. Before Python 3.12, `asyncio.wait_for` may swallow a cancellation."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerDependencies:
-    """The world of a worker: its broker, its clock, its host.
+    """The external dependencies of a worker, such as its broker, its clock and its host.
 
-    `spool`: None for the folder of its site. `load` is the load of the host per core, as people know it.
+    If `spool` is `None`, the spool directory at the worker's site is used. `load` returns the host's conventional load
+    average per core.
     """
 
     broker: Broker
@@ -156,17 +161,19 @@ class WorkerDependencies:
     load: Callable[[], float] = lambda: 0.0
     sample_host: Callable[[], HostSample | None] = lambda: None
     failover: FailoverCoordinator | None = None
-    """Holds the name of a worker that others could replace."""
+    """Holds the active role, if the worker can be replaced by a standby."""
     resource_pool: ResourcePool | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerConfig:
-    """The manners of a worker.
+    """The configuration of a worker.
 
-    `grace_s`: how long running attempts may go on after a stop; reports take up to three seconds more. `max_slots`:
-    the most slots that it may ever have. `thresholds` returns the loads of the host from which on slots stay empty;
-    None: the load does not count.
+    Attributes:
+        lease_s: The lease duration from the settings.
+        grace_s: How long running attempts may continue at shutdown. Sending the reports takes up to three more seconds.
+        max_slots: The maximum number of slots that the worker can ever have.
+        thresholds: Returns the thresholds for load-based throttling. `None` disables throttling.
     """
 
     lease_s: float = DEFAULT_LEASE_S
@@ -176,7 +183,7 @@ class WorkerConfig:
 
 
 class WorkerInstance:
-    """One life of a worker, shared by its parts: the identity, the clock, the chance, the way out, and the tasks."""
+    """What the components of a worker share: its identity, clock, random source, publisher and asyncio tasks."""
 
     def __init__(self, identity: WorkerIdentity, dependencies: WorkerDependencies) -> None:
         self.identity, self.clock, self.rng = identity, dependencies.clock, dependencies.rng
@@ -186,21 +193,21 @@ class WorkerInstance:
             dependencies.failover.has_valid_lease if dependencies.failover else lambda: True,
         )
         self.stopping = asyncio.Event()
-        """Set to end the worker as planned."""
+        """Set this to shut the worker down cleanly."""
         self._main: asyncio.Task[Any] | None = None
         self._group: asyncio.TaskGroup | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def attach_task_group(self, group: asyncio.TaskGroup) -> None:
-        """Let the tasks of this life belong to a group of the current task from now on."""
+        """Use a task group of the current task for all tasks that are spawned from now on."""
         self._main, self._group = asyncio.current_task(), group
 
     def is_stopping(self) -> bool:
-        """Return whether the worker stops, or never began."""
+        """Return whether the worker is shutting down or has not started."""
         return self.stopping.is_set() or self._main is None or self._main.cancelling() > 0
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
-        """Start a task, unless the worker is ending at once."""
+        """Start a task in the worker's task group. Returns `None` if the group is already aborting."""
         assert self._group is not None
         try:
             task = self._group.create_task(coroutine)
@@ -212,7 +219,7 @@ class WorkerInstance:
         return task
 
     async def cancel_tasks(self, tasks: Iterable[asyncio.Task[None]]) -> None:
-        """Cancel these parts and all other tasks, and wait for their ends."""
+        """Cancel the given tasks and all spawned tasks, and wait for them to finish."""
         self._tasks.update(tasks)
         while self._tasks:
             for task in self._tasks:

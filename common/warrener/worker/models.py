@@ -1,7 +1,4 @@
-"""The deliveries and attempts in a worker's hands.
-
-The identity of a worker.
-"""
+"""A worker's in-memory records: its identity, the deliveries that it has received, and its active attempts."""
 
 from __future__ import annotations
 
@@ -27,21 +24,21 @@ from warrener.worker.results import AttemptResult
 
 @dataclass(slots=True, eq=False)
 class DispatchDelivery:
-    """A delivery of orders; settled when nothing depends on it any more, or given back whole."""
+    """A broker delivery with a batch of dispatches. It is acknowledged when all are done, or requeued as a whole."""
 
     delivery: Delivery
     subscription: Subscription
     report_shard: int
-    """The shard that its reports go to: one of the scheduler that sent it."""
+    """The shard to which the reports are sent. It belongs to the scheduler that sent the batch."""
     direct: bool
     remaining: int
-    """The orders that still need the delivery."""
+    """The number of dispatches that still need the delivery to stay unacknowledged."""
     started: bool = False
     requeued: bool = False
 
 
 async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:
-    """Note that one order of each bundle is done, and settle the bundles without any other."""
+    """Mark one dispatch of each delivery as done, and acknowledge the deliveries that have none left."""
     done: list[DispatchDelivery] = []
     for batch in batches:
         batch.remaining -= 1
@@ -52,7 +49,7 @@ async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:
 
 
 async def requeue_deliveries(batches: Iterable[DispatchDelivery]) -> None:
-    """Return deliveries to their queue; the next worker finds them marked, and claims."""
+    """Return deliveries to their queue. The next worker sees them as redelivered, and claims before it runs them."""
     unfinished = [batch for batch in batches if not batch.requeued and batch.remaining > 0]
     for batch in unfinished:
         batch.requeued = True
@@ -68,7 +65,7 @@ def _group_by_subscription(batches: list[DispatchDelivery]) -> Iterator[tuple[Su
 
 
 class PendingDispatch(NamedTuple):
-    """An order that waits for a slot."""
+    """A dispatch that is waiting for a slot."""
 
     dispatch: Dispatch
     batch: DispatchDelivery
@@ -77,41 +74,40 @@ class PendingDispatch(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class ActiveAttempt:
-    """One attempt in a worker's hands, from its start until its report is safe or it is dropped."""
+    """An attempt on this worker, from its start until its report is safely stored or the attempt is dropped."""
 
     assignment: Assignment
     ref: AttemptRef
     started_s: float
-    """The beginning of the work, on the loop's clock."""
+    """When the work started, on the event loop's clock."""
     claimed: bool
     batches: list[DispatchDelivery] = field(default_factory=list)
-    """The deliveries that wait for its report: that of its order, and copies."""
+    """The deliveries that are acknowledged after its report: the original one and any duplicates."""
     fence_from_s: float = 0.0
-    """The attempt is not fenced before this moment, on the boot clock: a recovered one may still be joined to its
-    end."""
+    """The lease is not enforced before this boot-clock time, so that a recovered job can be reattached first."""
     recovered: bool = False
-    """An earlier life began it: its job may run before it is performed here."""
+    """Whether an earlier worker process started the attempt, so that its job may already be running."""
     claim_pending: bool = False
-    """A direct call has run long and asks for its lease; its report waits for the answer."""
+    """Whether this is a long direct call that has requested a lease. Its report waits for the reply."""
     task: Cancellable | None = None
-    """The task that performs it now."""
+    """The task that is currently running the attempt."""
     interrupted: bool = False
-    """Its task was cancelled on purpose, for the assignment's reason to stop."""
+    """Whether that task was cancelled deliberately, for the assignment's `stop_reason`."""
     timer: asyncio.TimerHandle | None = None
-    """The timer ends it when its timeout is over."""
+    """The timer that stops the attempt when its timeout expires."""
     timed_out: bool = False
     result: AttemptResult | None = None
     finished: bool = False
-    """It was performed to its end, or dropped."""
+    """Whether the attempt has run to its end or has been dropped."""
     log_chunks: Sequence[LogChunk] = ()
-    """The pieces of its log that must travel before the report of a direct call."""
+    """For a direct call, the log chunks that must be sent before the report."""
 
     @property
     def dispatch(self) -> Dispatch:
         return self.assignment.dispatch
 
     def stop(self, reason: Literal["cancelled", "not yours"]) -> None:
-        """Stop it, with everything that runs for it."""
+        """Stop the attempt and all of its work."""
         self.assignment.stop_reason = reason
         if self.task is not None and not self.interrupted:
             self.interrupted = True
@@ -119,12 +115,12 @@ class ActiveAttempt:
 
 
 MAX_INITIAL_SEQUENCE = 2**30
-"""A life numbers its heartbeats and questions from a random number below this."""
+"""Each worker instance numbers its heartbeats and claims starting from a random number below this."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerIdentity:
-    """One life of one worker. `apps` are the apps whose calls it serves; empty for other kinds."""
+    """Identifies one instance of a worker. `apps` lists the apps whose calls it serves, if any."""
 
     name: WorkerName
     instance_id: InstanceId
@@ -135,12 +131,12 @@ class WorkerIdentity:
     host: str
     member: str | None = None
     detached_jobs: bool = False
-    """Whether its jobs go on without it, and without a lease."""
+    """Whether the worker's jobs keep running without it and without a lease."""
     dedicated: tuple[str, ...] = ()
 
     @property
     def task_queues(self) -> list[str]:
-        """The lanes whose orders it takes, its own last; a dedicated one shares none."""
+        """The task queues that the worker consumes, with its own queue last. A dedicated worker has only its own."""
         return [
             *(() if self.dedicated else task_queues.get_kind_queues(self.kind, self.apps)),
             task_queues.get_worker_queue(self.name),
@@ -148,7 +144,7 @@ class WorkerIdentity:
 
 
 def to_progress_report(progress: ProgressPoint | None) -> ProgressReport | None:
-    """Write how far an attempt is now."""
+    """Convert an attempt's progress to its message form, with a current estimate of the remaining time."""
     if progress is None:
         return None
     remaining_s = progress.estimate_remaining_s(time.monotonic())
@@ -162,7 +158,7 @@ def to_progress_report(progress: ProgressPoint | None) -> ProgressReport | None:
 
 
 def to_held_attempt(ref: AttemptRef, token: str, instance_id: InstanceId, identity: WorkerIdentity) -> HeldAttempt:
-    """Write an attempt for a heartbeat, with its proof; `boot` is the life that it was granted to."""
+    """Describe an attempt for a heartbeat. `instance_id` is the worker instance to which it was granted."""
     return HeldAttempt(
         run=ref.run,
         n=ref.n,

@@ -1,8 +1,8 @@
-"""A worker of several kinds: one budget of slots, which moves to the kind with the most work.
+"""Runs workers of several kinds with one budget of slots, and shifts slots to the kind with the most work.
 
-To the schedulers each kind is a worker of its own, with its own name and queues. The kinds share a budget of slots.
-Schedulers tell their demand, and `warrener.scheduling.fleet.slot_shifting` divides the slots. A slot moves when it is
-free, so no attempt is interrupted. Heartbeats stop offering a slot as soon as it is about to go.
+The schedulers see each kind as a separate worker, with its own name and queues. They publish their demand, and
+`warrener.scheduling.fleet.slot_shifting` divides the slots accordingly. A slot moves only when it is free, so no
+attempt is interrupted. Heartbeats stop offering a slot as soon as it is due to move.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from warrener.scheduling.fleet.slot_shifting import (
 from warrener.worker.service import WorkerService
 
 REBALANCE_COOLDOWN = timedelta(seconds=3)
-"""The default for the time between two shifts: schedulers and their demand must follow first."""
+"""The default minimum time between two rebalances. The schedulers' demand needs time to reflect the previous one."""
 
 _POLL_INTERVAL_S = 0.5
 
@@ -37,7 +37,11 @@ log = structlog.get_logger("warrener.worker")
 
 
 class MultiKindWorker:
-    """A budget of slots, and the workers that share it. Raises InvalidSettings for bounds that cannot be kept."""
+    """A budget of slots and the workers that share it.
+
+    Raises:
+        InvalidSettingsError: If the bounds of the task queues cannot be met within the budget.
+    """
 
     def __init__(
         self,
@@ -59,20 +63,20 @@ class MultiKindWorker:
         self._complete = asyncio.Event()
 
     def get_slot_bounds(self, task_queue: str) -> tuple[int, int]:
-        """Return how many slots a lane has at first, and the most that it may ever have."""
+        """Return the initial and the maximum number of slots for a task queue."""
         return self._initial_slots[task_queue], min(
             self._task_queues[task_queue].maximum, sum(self._initial_slots.values())
         )
 
     def join(self, task_queue: str, member: WorkerService) -> None:
-        """Let a worker share the budget from now on."""
+        """Add the worker of a task queue to the group."""
         self._members[task_queue] = member
         member.slots.on_freed = self._transfer_free_slots
         if self._members.keys() == self._task_queues.keys():
             self._complete.set()
 
     async def run(self, broker: Broker) -> None:
-        """Move slots for ever, once all workers are there."""
+        """Wait until all workers are ready, and then rebalance slots until cancelled."""
         await self._complete.wait()
         await asyncio.gather(*(member.ready.wait() for member in self._members.values()))
         async with asyncio.TaskGroup() as tasks:
@@ -90,7 +94,7 @@ class MultiKindWorker:
         await consume_forever(broker, [queue], handle, rng=self._rng)
 
     def record_demand(self, demand: SchedulerDemand) -> None:
-        """Take in the demand of a scheduler."""
+        """Record a scheduler's latest demand."""
         now_s = self._now_s()
         self._demands[demand.scheduler] = now_s, demand
         self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
@@ -101,7 +105,7 @@ class MultiKindWorker:
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     def rebalance(self) -> None:
-        """Divide the slots anew, if it is time, and move the free ones."""
+        """Recompute the division of slots if the cooldown has passed, and move the slots that are free."""
         now_s = self._now_s()
         if now_s < self._next_s:
             return
@@ -124,9 +128,9 @@ class MultiKindWorker:
                 self._members[task_queue].on_slots_changed()
 
     def _sum_demands(self, now_s: float) -> dict[str, SlotDemand]:
-        """Add up the schedulers' demand for our lanes.
+        """Sum the schedulers' demand for each task queue.
 
-        A silent scheduler counts as no demand, and so moves no slot by itself.
+        A scheduler that has stopped publishing counts as having no demand, so its old figures move no slots.
         """
         demands = [demand for at_s, demand in self._demands.values() if now_s - at_s < DEMAND_TTL_S]
         accepting = {task_queue: member for task_queue, member in self._members.items() if member.accepts_work}
@@ -136,7 +140,7 @@ class MultiKindWorker:
         }
 
     def _transfer_free_slots(self) -> None:
-        """Move the spare slots of lanes to the lanes that should have more."""
+        """Move free surplus slots to the task queues that are below their target."""
         spare = sum(member.slots.release_surplus() for member in self._members.values())
         for member in self._members.values():
             taken = max(0, min(member.slots.target_count - member.slots.count, spare))

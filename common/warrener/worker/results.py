@@ -1,4 +1,4 @@
-"""The end of an attempt, bounded and clean, whatever the performer returned or raised."""
+"""Converts whatever an executor returned or raised into a result that is sanitized and limited in size."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ _HOST_FAULT_ERRNOS = frozenset(
         errno.ESTALE,
     }
 )  # fmt: skip
-"""Errors that a host has, whatever work it does."""
+"""Errors that indicate a problem with the host rather than with the task."""
 
 
 class AttemptResult(NamedTuple):
-    """The end of an attempt, before its report has a token."""
+    """The result of an attempt. `to_report` adds the attempt's identity and claim token."""
 
     outcome: AttemptOutcome
     cause: FailureCause | None = None
@@ -47,7 +47,7 @@ class AttemptResult(NamedTuple):
     seconds: float = 0.0
     blames_host: bool = False
     size_bytes: int = BASE_REPORT_BYTES
-    """An upper bound of the report's size as JSON."""
+    """An upper bound on the size of the report as JSON."""
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
 
@@ -63,7 +63,7 @@ class AttemptResult(NamedTuple):
 
 
 def build_success(output: Json, seconds: float) -> AttemptResult:
-    """End with an output; end as failed if the output cannot travel."""
+    """Return a successful result, or a failure if the output is too large or is not valid JSON."""
     if output is None or output is True or output is False:
         return AttemptResult(AttemptOutcome.SUCCEEDED, output=output, seconds=seconds)
     try:
@@ -74,7 +74,8 @@ def build_success(output: Json, seconds: float) -> AttemptResult:
             return build_failure(
                 FailureCause.ERROR, f"the output has two keys that are one in JSON: {duplicate_keys}", seconds
             )
-        # Read back as the scheduler will read it, inside a message: tuples become lists, too deep a nest is refused.
+        # Parse the output as the scheduler will, nested inside a message. This turns tuples into lists and rejects
+        # nesting that is too deep.
         output = from_json(b"[[[[%b]]]]" % raw)[0][0][0][0]
     except (TypeError, ValueError, RecursionError) as error:
         message = f"the output is not JSON: {error}; return text, numbers, booleans, lists and objects of these"
@@ -85,7 +86,7 @@ def build_success(output: Json, seconds: float) -> AttemptResult:
 
 
 def _find_duplicate_json_keys(output: object) -> str:
-    """Name two keys of a mapping that JSON writes alike, such as 1 and "1": one value would be lost."""
+    """Describe two keys that collide in JSON, such as 1 and "1", or return an empty string if there are none."""
     stack = [output]
     while stack:
         value = stack.pop()
@@ -104,17 +105,20 @@ def _find_duplicate_json_keys(output: object) -> str:
 
 
 def build_failure(cause: FailureCause, message: str, seconds: float, exit_code: int | None = None) -> AttemptResult:
-    """End as failed, with a sentence for people, cleaned and cut."""
+    """Return a failed result. The user-facing message is sanitized and truncated."""
     text = sanitize_text(message)[:MAX_MESSAGE_CHARS]
     if type(exit_code) is not int or abs(exit_code) > MAX_INT32:
-        exit_code = None  # no system has such a one
+        exit_code = None  # No operating system produces such an exit code.
     return AttemptResult(
         AttemptOutcome.FAILED, cause, text, None, exit_code, seconds, size_bytes=BASE_REPORT_BYTES + 6 * len(text)
     )
 
 
 def build_failure_from_error(error: BaseException, seconds: float) -> AttemptResult:
-    """End as a performer's exception says: TaskFailed knows its cause, any other is an error with its traceback."""
+    """Return a failed result for an exception.
+
+    A `TaskFailedError` provides its own cause. Any other exception gets the cause `ERROR` and a traceback.
+    """
     try:
         if isinstance(error, TaskFailedError):
             result = build_failure(error.cause, str(error) or f"failed: {error.cause}", seconds, error.exit_code)
@@ -122,12 +126,12 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
         return build_failure(FailureCause.ERROR, format_exception(error), seconds)._replace(
             blames_host=_is_host_fault(error)
         )
-    except BaseException:  # noqa: BLE001 - an exception is somebody's own class, and what it does when asked is too
+    except BaseException:  # noqa: BLE001 - formatting a user's exception runs user code
         return build_failure(FailureCause.ERROR, f"it raised {type(error).__name__}, which cannot be shown", seconds)
 
 
 def format_exception(error: BaseException) -> str:
-    """Write an exception for the author of the function: its message, its cause, and the place where it was raised."""
+    """Format an exception for the function's author, with its message, its causes and its traceback."""
     summary = _format_exception_only(error)
     if isinstance(error, SystemExit | KeyboardInterrupt):
         summary = f"it tried to end the process: {summary}"
@@ -136,9 +140,8 @@ def format_exception(error: BaseException) -> str:
             [summary, *(f"  - {_format_exception_only(nested)}" for nested in error.exceptions[:_MAX_NESTED_ERRORS])]
         )
     cause_text = "".join(f"\ncaused by {_format_exception_only(nested)}" for nested in _iter_causes(error))
-    frames = next(
-        filter(None, map(_format_user_frames, [error, *_iter_causes(error)])), ""
-    )  # Python's own wrappers have none
+    # A wrapper that Python itself creates has no frames, so try its causes too.
+    frames = next(filter(None, map(_format_user_frames, [error, *_iter_causes(error)])), "")
     traceback_text = frames.encode("utf-8", "replace")[-_MAX_TRACEBACK_BYTES:].decode("utf-8", "ignore")
     text = f"{summary}{cause_text}"[: MAX_MESSAGE_CHARS // 2]
     return f"{text}\n{traceback_text}" if traceback_text else text
@@ -157,17 +160,16 @@ def _iter_causes(error: BaseException) -> Iterator[BaseException]:
 
 
 def _format_user_frames(error: BaseException) -> str:
-    """Write where an exception was raised, from the function on: the frames of the worker help nobody."""
+    """Format an exception's traceback, omitting the worker's own frames before the user's function."""
     frames = traceback.extract_tb(error.__traceback__, limit=-_MAX_FRAMES)
     user_frames = dropwhile(lambda frame: frame.filename.startswith(_WORKER_PACKAGE_DIR), frames)
-    bare = [
-        (frame.filename, frame.lineno or 0, frame.name, frame.line) for frame in user_frames
-    ]  # without lines of ^^^^
+    # Drop the column information, so that no ^^^^ lines are printed.
+    bare = [(frame.filename, frame.lineno or 0, frame.name, frame.line) for frame in user_frames]
     return "".join(traceback.StackSummary.from_list(bare).format())
 
 
 def _is_host_fault(error: BaseException) -> bool:
-    """Tell whether an error, or its cause, is the fault of the host."""
+    """Return whether an error, or one of its causes, indicates a problem with the host."""
     current: BaseException | None = error
     for _ in range(10):
         if isinstance(current, OSError) and current.errno in _HOST_FAULT_ERRNOS:
@@ -177,7 +179,7 @@ def _is_host_fault(error: BaseException) -> bool:
 
 
 def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
-    """Report an attempt whose grant came too late to begin, for example because this process stood still."""
+    """Return the report for an attempt whose grant arrived too late to start, for example after a stall."""
     message = "its worker was held up, and did not begin"
     return AttemptReport(
         run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=AttemptOutcome.FAILED, cause=FailureCause.LOST,
@@ -186,7 +188,7 @@ def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
 
 
 def build_cancellation(seconds: float, detail: str = "") -> AttemptResult:
-    """End as cancelled, on request."""
+    """Return the result of an attempt that was cancelled on request."""
     message = f"cancelled on request; {detail}" if detail else "stopped on request"
     return AttemptResult(
         AttemptOutcome.CANCELLED,
@@ -198,19 +200,19 @@ def build_cancellation(seconds: float, detail: str = "") -> AttemptResult:
 
 
 def add_exit_summary(result: AttemptResult, exits: str) -> AttemptResult:
-    """Add how the parts of the attempt ended."""
+    """Add the summary of how the attempt's steps ended to a result's message."""
     if result.outcome is AttemptOutcome.SUCCEEDED:
         return result._replace(message=exits, size_bytes=result.size_bytes + 6 * len(exits))
     return add_remark(result, exits)
 
 
 def add_usage(result: AttemptResult, usage: ResourceUsage | None, progress: ProgressReport | None) -> AttemptResult:
-    """Add what an attempt has used, and how far it came."""
+    """Add the attempt's resource usage and final progress to a result."""
     return result._replace(usage=usage, progress=progress, size_bytes=result.size_bytes + _USAGE_BYTES)
 
 
 def add_remark(result: AttemptResult, remark: str) -> AttemptResult:
-    """Add a remark to the end of a failed attempt."""
+    """Append a remark to the first line of a failure's message. Other results are returned unchanged."""
     if result.outcome is not AttemptOutcome.FAILED:
         return result
     first, line_end, rest = result.message.partition("\n")
@@ -219,7 +221,7 @@ def add_remark(result: AttemptResult, remark: str) -> AttemptResult:
 
 
 def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:
-    """Hide secrets in the message of an ending, whichever part of the worker wrote it."""
+    """Redact secrets from a result's message, regardless of which component wrote it."""
     message = redact(result.message)[:MAX_MESSAGE_CHARS]
     return result._replace(
         message=message, size_bytes=result.size_bytes + 6 * max(0, len(message) - len(result.message))
@@ -227,7 +229,7 @@ def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> Attemp
 
 
 def sanitize_text(text: str) -> str:
-    """Replace characters that neither JSON in UTF-8 nor a database takes: NUL and halves of surrogate pairs."""
+    """Replace NUL characters and lone surrogates, which UTF-8 JSON or a database would reject."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}").encode("utf-8", "replace").decode()
 
 

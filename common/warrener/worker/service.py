@@ -1,4 +1,4 @@
-"""One worker: it takes orders, performs them, and reports to their owners, until it is stopped."""
+"""`WorkerService`, which receives dispatches, runs them and reports the results until it is stopped."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ log = structlog.get_logger("warrener.worker")
 
 
 class WorkerService:
-    """A worker of one kind. Each object runs once: a new life is a new object, with a new boot id."""
+    """A worker for one kind of task. An object runs only once; a restart needs a new one with a new instance ID."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class WorkerService:
         storage = dependencies.spool or DirectorySpool(identity.site.get_spool_dir(identity.name))
         self.identity = identity
         self.ready = asyncio.Event()
-        """Set once orders are taken."""
+        """Set once the worker is consuming dispatches."""
         self._broker, self._load, self._grace_s = dependencies.broker, dependencies.load, config.grace_s
         self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
@@ -100,7 +100,7 @@ class WorkerService:
         )
 
     def get_tag(self) -> WorkerTag:
-        """Return the worker's tag for gossip."""
+        """Return the worker's current gossip tag."""
         identity, heartbeats = self.identity, self.heartbeats
         return WorkerTag(
             identity.kind, heartbeats.state, identity.instance_id, max(0, self.slots.available), self.slots.count,
@@ -108,11 +108,11 @@ class WorkerService:
         )  # fmt: skip
 
     def stop(self) -> None:
-        """Have `run` end as planned, like a cancellation."""
+        """Request a clean shutdown. This has the same effect as cancelling `run`."""
         self._instance.stopping.set()
 
     def drain(self) -> None:
-        """Take no more orders, and have `run` end as planned after the last attempt, however long that takes."""
+        """Stop accepting dispatches, and shut down cleanly after the last attempt, however long that takes."""
         if self.heartbeats.state == "up":
             self.heartbeats.state = "draining"
             self._instance.spawn(self._drain())
@@ -127,19 +127,20 @@ class WorkerService:
         self.stop()
 
     def on_slots_changed(self) -> None:
-        """Tell the schedulers that more or fewer slots may be filled, and start the orders that fit now."""
+        """Notify the schedulers that the number of usable slots has changed, and start the dispatches that now fit."""
         self.heartbeats.trigger()
         self._attempts.start_pending()
 
     @property
     def accepts_work(self) -> bool:
-        """Whether it may be given work at all: it neither drains nor is drained."""
+        """Whether the worker can be given work, which means that it is neither draining nor limited to zero slots."""
         return self.heartbeats.state == "up" and self._slot_limiter.limit != 0
 
     async def run(self) -> None:
-        """Work until stopped or cancelled; a second cancellation ends it at once, as a crash would.
+        """Run until stopped or cancelled. A second cancellation aborts the shutdown, with the effect of a crash.
 
-        Raises InvalidSettings when another worker has its name.
+        Raises:
+            InvalidSettingsError: If another worker has the same name.
         """
         async with asyncio.TaskGroup() as group:
             self._instance.attach_task_group(group)
@@ -147,8 +148,9 @@ class WorkerService:
             try:
                 await self._instance.stopping.wait()
             except asyncio.CancelledError:
-                # Here, too, the children go on until they have said their last words.
-                # A task of its own: in one that was cancelled, early Pythons 3.11 end no time-out as TimeoutError.
+                # Shut down cleanly here too, so that the child tasks can send their final messages. This needs a
+                # separate task, because early versions of Python 3.11 do not raise TimeoutError in a task that has been
+                # cancelled.
                 await asyncio.create_task(self._shut_down(tasks))
                 raise
             await self._shut_down(tasks)
@@ -172,9 +174,10 @@ class WorkerService:
             raise InvalidSettingsError(
                 f"WARRENER_SITE_ROOT: the spool of {identity.name} below {identity.site.root} cannot be used: {error}"
             ) from error
-        if identity.kind is not TaskKind.CALL:  # a user's worker may have files of its own, if any
+        if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
             self.heartbeats.site_dir_id = await asyncio.to_thread(get_site_dir_id, identity.site.root)
-        # Before any step that needs the broker: the attempts of an earlier life are held, and fenced, also without one.
+        # Recover before any step that needs the broker, so that the leases of recovered attempts are tracked and
+        # enforced even during an outage.
         self.heartbeats.recovery_complete = await self._attempts.recover()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._spooled_reports.run_writer())
@@ -193,7 +196,7 @@ class WorkerService:
             tasks.create_task(_run_forever(lambda: self._consumer.run(self._attempts, self.ready.set)))
 
     async def _run_heartbeats(self) -> None:
-        """Send heartbeats for ever, once the queues for their answers exist."""
+        """Declare the queues that the replies need, and then send heartbeats until cancelled."""
         identity = self.identity
         queues = [
             topology.get_reply_queue(identity.name),
@@ -204,7 +207,7 @@ class WorkerService:
         await self.heartbeats.run()
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
-        """Stop in order: no new work, then the ends of attempts, their reports, and a last heartbeat."""
+        """Shut down in order: stop consuming, finish the attempts, send their reports, and send a last heartbeat."""
         log.info("worker stops", worker=self.identity.name)
         self.heartbeats.state = "draining"
         self.heartbeats.trigger()
@@ -222,7 +225,7 @@ class WorkerService:
             async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
                 await self._direct_reports.drain()
                 await self._spooled_reports.drain()
-                await self._log_sender.flush()  # of jobs that go on without this worker
+                await self._log_sender.flush()  # The logs of jobs that keep running without this worker.
                 self.heartbeats.state = "leaving"
                 await self._history.mark_graceful_exit()
                 await self.heartbeats.send_heartbeat()
@@ -263,7 +266,7 @@ class WorkerService:
             self._attempts.handle_stop(stop)
 
     def _resend_all(self) -> None:
-        """Say everything once more: a restarted scheduler has lost the answers of its earlier life."""
+        """Resend pending claims and reports, because a restarted scheduler has lost its unsent replies."""
         self._claims.resend_all()
         self._consumer.cancel_backoff()
         self._spooled_reports.resend_all()
@@ -273,9 +276,10 @@ class WorkerService:
 
 
 async def _run_forever(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run work that must never end by itself; raises when it does.
+    """Run a coroutine that must never finish, and raise an error if it does.
 
-    A task group ignores a child that cancels itself, and the worker would beat on and take nothing.
+    A task group ignores a child that cancels itself. The worker would then keep sending heartbeats without consuming
+    any work.
     """
     task = asyncio.current_task()
     try:

@@ -1,8 +1,9 @@
-"""Slots, and the orders that wait for them: the more urgent first, otherwise first come first served.
+"""A worker's slots and job resources (cores, memory and GPUs), and the dispatches that wait for them.
 
-The cores, memory and GPUs that the jobs of a worker take.
+Waiting dispatches start in order of priority, and in order of arrival within a priority.
 
-Schedulers count them too, but each hears of the others' orders late. So the worker has the last word.
+Schedulers also account for resources, but each one learns of the others' dispatches with a delay. The worker therefore
+makes the final decision.
 """
 
 from __future__ import annotations
@@ -18,18 +19,18 @@ from warrener.worker.models import DispatchDelivery, PendingDispatch
 
 
 class ResourcePool:
-    """The free resources of a worker of jobs; `gpus`: the names of its devices."""
+    """Tracks the free resources of a job worker. `gpus` holds the names of its GPU devices."""
 
     def __init__(self, total: ResourceVector, gpus: Sequence[str]) -> None:
         self._total = self._free = total
         self._gpus, self._assigned_gpus = gpus, set[str]()
 
     def can_fit(self, dispatch: Dispatch) -> bool:
-        """Tell whether the resources of a job are free."""
+        """Return whether the resources that a job requests are free."""
         return all(need <= free for need, free in zip(self._get_required(dispatch), self._free, strict=True) if need)
 
     def assign_gpus(self, dispatch: Dispatch) -> Dispatch:
-        """Return an order with the first free devices. A job that asks for none sees none."""
+        """Return the dispatch with the first free GPUs assigned. A job that requests no GPU sees none."""
         free = [name for name in self._gpus if name not in self._assigned_gpus]
         return (
             dispatch.model_copy(update={"gpus": free[: self._get_required(dispatch).gpus]}) if self._gpus else dispatch
@@ -44,56 +45,60 @@ class ResourcePool:
         self._assigned_gpus.difference_update(dispatch.gpus or ())
 
     def _get_required(self, dispatch: Dispatch) -> ResourceVector:
-        """Return the need of a job; one that asks for more than there is takes all."""
+        """Return the resources that a job needs, capped at the worker's total."""
         try:
             return ResourceVector(*map(min, get_required_resources(0, dispatch.body), self._total))
-        except (TypeError, ValueError, AttributeError):  # its performer says what is wrong with it
+        except (TypeError, ValueError, AttributeError):  # The executor reports the invalid spec later.
             return ResourceVector(0)
 
 
 class SlotPool:
-    """The taken slots of a worker, and the waiting orders.
+    """Tracks a worker's slots, and queues the dispatches that wait for them.
 
-    `most`: the most slots it may ever have (see `warrener.worker.multi_kind`). `stock`: the resources of jobs.
+    Args:
+        count: The initial number of slots.
+        max_slots: The maximum number of slots that the pool can ever have (see `warrener.worker.multi_kind`).
+        resource_pool: The resources that jobs need in addition to slots.
     """
 
     def __init__(self, count: int, max_slots: int | None = None, resource_pool: ResourcePool | None = None) -> None:
         self._resource_pool = resource_pool
         self.count = count
         self.target_count = count
-        """The number of slots after enough attempts have ended; more slots come only from outside."""
+        """The number of slots that the pool should have. It shrinks as attempts end, and grows only through `grow`."""
         self.max_slots = count if max_slots is None else max_slots
         self.free = count
-        """Below zero if an earlier life, with more slots, left more attempts than fit."""
+        """This is negative if an earlier instance with more slots left more attempts than fit."""
         self._by_load = 0
         self._limit: int | None = None
         self.on_freed: Callable[[], None] = lambda: None
-        """Called when slots become free."""
+        """Called when slots are released."""
         self.has_capacity = asyncio.Event()
-        """Set while another order could start at once: an order of one slot, or of the number given to `expect`."""
+        """Set while another dispatch could start immediately. It is assumed to need one slot, unless `expect` is used.
+        """
         self._expected = 1
         self._waiting: dict[int, deque[PendingDispatch]] = {
             priority: deque() for priority in range(MAX_PRIORITY, -1, -1)
         }
         self._waiting_slots = 0
-        """How many slots the waiting orders need together."""
+        """The total number of slots that the waiting dispatches need."""
         self.update_capacity()
 
     @property
     def available(self) -> int:
-        """How many slots new work may take now; below zero while more are taken than allowed."""
+        """The number of slots available for new work. It is negative while more are in use than allowed."""
         return self.free - self.withheld
 
     @property
     def withheld(self) -> int:
-        """How many slots are kept empty. Attempts in them go on, but no new one begins there."""
+        """The number of slots to keep empty. Running attempts continue, but no new ones start in these slots."""
         if self._limit is None and not self._by_load:
-            return 0  # asked several times for every call
+            return 0  # A fast path, because this is read several times per call.
         by_limit = 0 if self._limit is None else self.count - self._limit
         return max(min(self._by_load, self.count), by_limit, 0)
 
     def set_limits(self, *, by_load: int, limit: int | None) -> None:
-        """Keep this many slots empty from now on, and fill no more than the limit, however the count changes."""
+        """Keep `by_load` slots empty and use at most `limit` slots, however the slot count changes later."""
         self._by_load, self._limit = by_load, limit
         self.update_capacity()
 
@@ -104,7 +109,10 @@ class SlotPool:
         self.update_capacity()
 
     def take_next(self, handle_duplicate: Callable[[PendingDispatch], bool]) -> PendingDispatch | None:
-        """Take the next order that fits, and its slots; orders that `known` has dealt with are passed over."""
+        """Acquire slots for the next waiting dispatch and return it, or return `None` if it does not fit.
+
+        Dispatches for which `handle_duplicate` returns true are dropped from the queue.
+        """
         while (queue := next(filter(None, self._waiting.values()), None)) is not None:
             item = queue[0]
             need = self._get_required_slots(item.dispatch)
@@ -127,7 +135,10 @@ class SlotPool:
         return None
 
     def remove_waiting(self) -> list[DispatchDelivery]:
-        """Give up the waiting orders, but for the rest of a begun direct bundle: given back, it might run twice."""
+        """Remove the waiting dispatches, and return their deliveries so that they can be requeued.
+
+        The rest of a direct batch that has already started is kept, because requeuing it could run its calls twice.
+        """
         batches: dict[int, DispatchDelivery] = {}
         self._waiting_slots = 0
         for priority, queue in self._waiting.items():
@@ -140,17 +151,17 @@ class SlotPool:
 
     @property
     def next_required(self) -> int:
-        """How many slots the next waiting order needs; 1 if none waits."""
+        """The number of slots that the next waiting dispatch needs, or 1 if none is waiting."""
         queue = next(filter(None, self._waiting.values()), None)
         return self._get_required_slots(queue[0].dispatch) if queue else 1
 
     def expect(self, need: int) -> None:
-        """Let `room` mean room for an order of this many slots."""
+        """Make `has_capacity` require room for a dispatch that needs this many slots."""
         self._expected = need
         self.update_capacity()
 
     def close(self) -> None:
-        """Let nothing start any more."""
+        """Drop all waiting dispatches, so that nothing else starts."""
         for queue in self._waiting.values():
             queue.clear()
         self._waiting_slots = 0
@@ -170,11 +181,11 @@ class SlotPool:
 
     @property
     def offered(self) -> int:
-        """How many slots schedulers may count on: slots that are about to go are left out."""
+        """The number of slots that schedulers may rely on, excluding those that are about to be given up."""
         return min(self.count, self.target_count)
 
     def release_surplus(self) -> int:
-        """Give up the free slots that are not meant to stay; return how many."""
+        """Give up the free slots above the target count, and return how many there were."""
         surplus = max(0, min(self.count - self.target_count, self.free))
         self.grow(-surplus)
         return surplus
@@ -191,10 +202,10 @@ class SlotPool:
             self.has_capacity.clear()
 
     def _get_required_slots(self, dispatch: Dispatch) -> int:
-        # An order that weighs more than the whole worker takes the whole worker.
+        # A dispatch that needs more slots than the worker can have takes all of them.
         return min(max(dispatch.weight, 1), self.max_slots)
 
 
 def is_direct(item: PendingDispatch) -> bool:
-    """Tell whether an order may start without a claim."""
+    """Return whether a dispatch may start without a claim."""
     return item.batch.direct and item.dispatch.token is not None

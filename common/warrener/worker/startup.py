@@ -1,4 +1,4 @@
-"""The program of every worker: settings become a `WorkerService` that runs until it is cancelled."""
+"""The entry point that all workers share. It builds a `WorkerService` from the settings and runs it."""
 
 from __future__ import annotations
 
@@ -49,13 +49,16 @@ if TYPE_CHECKING:
     from warrener.targets.remote.channel import ChannelFactory
 
 FINAL_REPORT_RESERVE_S = 4.0
-"""The part of the stop time-out that is left for reports, after the grace of the work."""
+"""The part of the stop timeout that is reserved for sending reports, after the grace period for running work."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class RemoteTargetOptions(NamedTuple):
-    """The parts of a worker whose jobs run in a batch system or behind SSH. `cleaner` leads to a site of their own."""
+    """Extra components for a worker whose jobs run in a batch system or over SSH.
+
+    `connect_cleaner` opens a channel for cleaning up the job host's own site.
+    """
 
     failover: FailoverCoordinator | None = None
     connect_cleaner: ChannelFactory | None = None
@@ -65,13 +68,13 @@ _LOCAL_TARGET_OPTIONS = RemoteTargetOptions()
 
 
 def get_worker_name(settings: WorkerSettings, kind: TaskKind, apps: Sequence[str] = ()) -> WorkerName:
-    """Return the name of the settings, or `<kind>-<host>` (calls: `call-<app>-<host>`)."""
+    """Return the configured worker name, or else `<kind>-<host>`, or `call-<app>-<host>` for a function worker."""
     parts = (str(kind), *apps, settings.host)
     return WorkerName(settings.worker or "-".join(parts)[:64].strip("-"))
 
 
 def get_site(settings: SiteSettings) -> SiteLayout:
-    """Return the site of the settings."""
+    """Return the layout of the site that the settings specify."""
     return SiteLayout(settings.site, settings.site_dir)
 
 
@@ -84,10 +87,19 @@ async def run_worker(
     multi_worker: MultiKindWorker | None = None,
     remote: RemoteTargetOptions = _LOCAL_TARGET_OPTIONS,
 ) -> None:
-    """Run a worker until cancelled, on the broker given or on that of the settings.
+    """Run a worker until it is cancelled.
 
-    A worker of `several` shares their budget instead of the settings' slots. One with a keeper stands by first while
-    another one has its name, and raises Fenced when another one takes it.
+    Args:
+        settings: The worker's settings.
+        broker: The broker to use, or `None` to connect to the one in the settings.
+        executor: Does the work for the worker's kind of task.
+        apps: The apps or targets that the worker serves.
+        multi_worker: If given, the worker shares this group's slots instead of using those in the settings.
+        remote: Options for remote jobs. With failover, the worker first waits as a standby while another worker with
+            its name is active.
+
+    Raises:
+        FencedError: If another worker takes over the active role.
     """
     if remote.failover is None:
         await _run_worker(settings, broker, executor, apps, multi_worker, remote)
@@ -98,7 +110,7 @@ async def run_worker(
         await _run_worker(settings, broker, executor, apps, multi_worker, remote)
 
 
-async def _run_worker(  # noqa: PLR0917 - as above
+async def _run_worker(  # noqa: PLR0917 - the same parameters as run_worker
     settings: Settings,
     broker: Broker | None,
     executor: TaskExecutor,
@@ -163,12 +175,12 @@ def _start_background_tasks(
     membership: Membership,
     remote: RemoteTargetOptions,
 ) -> list[asyncio.Task[None]]:
-    """Begin the tasks beside a worker: its tag in the gossip pool, and the cleaning of its site."""
+    """Start a worker's background tasks, which publish its gossip tag and clean and scan its site."""
     identity = service.identity
     coroutines: list[Coroutine[Any, Any, None]] = [
         TagPublisher(membership, identity.name, service.get_tag, service.heartbeats.set_member).run()
     ]
-    if identity.kind is not TaskKind.CALL:  # a user's worker may have files of its own, if any
+    if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
         site_cleaner = PeriodicSiteCleaner(
             identity.site,
             identity.name,
@@ -187,7 +199,7 @@ def _start_background_tasks(
 
 
 def _build_worker_config(settings: Settings, max_slots: int, *, is_remote: bool = False) -> WorkerConfig:
-    """`is_elsewhere`: the work is on other hosts, so the load of this one does not count."""
+    """Return the worker's configuration. With `is_remote`, work runs on other hosts, so local load is ignored."""
     return WorkerConfig(
         lease_s=settings.lease.total_seconds(),
         grace_s=max(0.0, settings.stop_timeout.total_seconds() - FINAL_REPORT_RESERVE_S),
@@ -202,17 +214,17 @@ def _build_load_thresholds(settings: WorkerSettings, max_slots: int) -> LoadThre
 
 
 def is_single_process(settings: CommonSettings) -> bool:
-    """Tell whether all programs are in this process, so that no other host could do its work."""
+    """Return whether all services run in this process, so that no other host could take over work."""
     return settings.broker.startswith("memory:")
 
 
 def get_host_load() -> float:
-    """Return the load of this host per core, averaged over a minute."""
+    """Return this host's one-minute load average per core."""
     return os.getloadavg()[0] / (os.cpu_count() or 1)
 
 
 def _build_host_attributes(settings: WorkerSettings, kind: TaskKind, directory: Path) -> HostAttributes:
-    """Return the attributes of this host, and those that the settings say instead."""
+    """Detect this host's attributes, and apply the overrides from the settings."""
     targets = ("local",) if kind is TaskKind.JOB else ()
     found = detect_host_attributes(
         software=settings.software, labels=settings.labels, targets=targets, directory=directory

@@ -1,1 +1,1 @@
-"""The program `data_staging`."""
+"""The `data_staging` service: a worker that runs stage tasks, and checks file and URL sensors."""

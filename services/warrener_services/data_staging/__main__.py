@@ -1,4 +1,4 @@
-"""The program `data_staging`: wiring only."""
+"""The entry point of the `data_staging` service."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener_services.data_staging.executor import StageExecutor
 
 
 async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
-    """Run until cancelled; one of `several` kinds shares their slots."""
+    """Run the service until cancelled. With `multi_worker`, it shares its slots with workers of other kinds."""
     require_directories(settings.stage_roots)
     forbidden = (
         settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir,

@@ -1,7 +1,4 @@
-"""Stage tasks: bring files into a run's folder, results out of it, and both from one host to another.
-
-How far a stage task is: the bytes that have come, and of how many.
-"""
+"""The executor of stage tasks, which copy files into a run directory, out of it, or between two hosts."""
 
 from __future__ import annotations
 
@@ -40,9 +37,9 @@ _PROGRESS_INTERVAL_S: Final = 1.0
 
 
 class StageProgressTracker:
-    """Counts the bytes of all items of a task, and notes in the assignment how far it is.
+    """Counts the transferred bytes of all items of a stage task, and updates the assignment's progress.
 
-    There is a share once every item has said how many bytes it has.
+    A fraction is reported only once the size of every item is known.
     """
 
     def __init__(self, assignment: Assignment, items: int) -> None:
@@ -52,18 +49,18 @@ class StageProgressTracker:
         self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
 
     def expect(self, size_bytes: int) -> None:
-        """Note how many bytes an item has."""
+        """Record the total size of one item."""
         self._unsized_items -= 1
         self._total_bytes += size_bytes
 
     def observe_single_file(self, source: SourceFile) -> SourceFile:
-        """Watch the one file of an item."""
+        """Wrap the source of a single-file item, recording its size and counting its bytes."""
         if source.size_bytes is not None:
             self.expect(source.size_bytes)
         return self.observe(source)
 
     def observe(self, source: SourceFile) -> SourceFile:
-        """Count the bytes of a source that pass."""
+        """Wrap a source so that the bytes that are read from it are counted."""
 
         async def read(start: int) -> AsyncIterator[bytes]:
             self._add_bytes(start)
@@ -81,7 +78,7 @@ class StageProgressTracker:
             self._report(now_s)
 
     def finish(self) -> None:
-        """Say that all has come, if people were told before that it had not."""
+        """Report the final byte count, if any progress was reported earlier."""
         if self._assignment.progress is not None:
             self._report(time.monotonic())
 
@@ -94,14 +91,14 @@ class StageProgressTracker:
 
 
 MAX_CONCURRENT_ITEMS = 4
-"""How many items of one task travel at the same time."""
+"""The maximum number of items of one task that are transferred concurrently."""
 _SSH_PORT = 22
 
 
 class StageExecutor:
-    """Performs stage tasks with the transfers given, by the scheme of their URLs, and with the kept inputs of its site.
+    """Executes stage tasks, choosing a transfer by URL scheme and using the site's input cache if there is one.
 
-    Repeating is harmless: an arriving file replaces an older one in one step.
+    Repeating a task is safe, because an incoming file atomically replaces an older one.
     """
 
     kind = TaskKind.STAGE
@@ -109,7 +106,7 @@ class StageExecutor:
     def __init__(
         self, transfers: Mapping[str, Transfer], input_cache: InputCache | None = None, hosts: Sequence[str] = ()
     ) -> None:
-        """`hosts`: those with private addresses that sensors may ask."""
+        """Create the executor. `hosts` lists the hosts with private addresses that sensors may access."""
         self._transfers, self._input_cache, self._http = transfers, input_cache, RestrictedHttpClient(hosts)
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
@@ -138,10 +135,10 @@ class StageExecutor:
         )
 
     def _normalize_destination(self, item: StageItemSpec) -> str:
-        """Return a text that is the same for all spellings of an item's destination."""
+        """Return a canonical form of an item's destination, so that different spellings compare equal."""
         if item.is_incoming:
             return normalize_path(item.to)
-        with suppress(TaskFailedError, ValueError):  # the transfer itself reports a URL that is wrong
+        with suppress(TaskFailedError, ValueError):  # The transfer itself reports an invalid URL later.
             if isinstance(backend := self._get_transfer(item.to), FileTransfer):
                 file = backend.resolve(join_location(item.to, "any") if item.is_directory else item.to, writing=True)
                 return f"file:{file.root.resolve().joinpath(*file.names[: -1 if item.is_directory else None])}"
@@ -152,7 +149,7 @@ class StageExecutor:
     async def _transfer_all(
         self, items: Sequence[StageItemSpec], run: RunFileStore, assignment: Assignment
     ) -> Sequence[Sequence[TransferredFile]]:
-        """Bring all items, several at once; the first failure stops the others and is raised."""
+        """Transfer all items concurrently. The first failure cancels the other transfers and is raised."""
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
         progress = StageProgressTracker(assignment, len(items))
 
@@ -225,7 +222,7 @@ class StageExecutor:
         return backend
 
     def _get_directory_store(self, location: str, run: RunFileStore) -> DirectoryStore:
-        """Return the side of a transfer that a place belongs to."""
+        """Return the store for a location. Raises `TaskFailedError` if its scheme does not support directories."""
         backend = self._get_transfer(location) if has_scheme(location) else run
         if not isinstance(backend, DirectoryStore):
             raise TaskFailedError(
@@ -235,7 +232,7 @@ class StageExecutor:
 
 
 def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
-    """Read a page of the file that has the items of a map."""
+    """Read one page of the file that lists the items of a map."""
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
             return read_item_page(file, spec.at, is_json=spec.is_json).model_dump()
@@ -247,7 +244,7 @@ def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
 
 
 def _redact_location(location: str) -> str:
-    """Write a source for people; the text behind a `?` on the web may be a signature."""
+    """Format a location for messages. The query of an HTTP URL is omitted, because it may contain a signature."""
     return location.partition("?")[0] if location.startswith("http") else location
 
 
@@ -267,7 +264,7 @@ def _check_distinct(items: Sequence[StageItemSpec], destinations: Sequence[str])
 def _check_nothing_overwritten(
     items: Sequence[StageItemSpec], destinations: Sequence[str], arrived: Sequence[Sequence[TransferredFile]]
 ) -> None:
-    """Fail if different files got the same path. That is known only once directories and wildcards are expanded."""
+    """Fail if different files got the same path. That is known only after directories and wildcards are expanded."""
     checksums: dict[str, str] = {}
     for item, destination, files in zip(items, destinations, arrived, strict=True):
         for file in files:
@@ -296,7 +293,7 @@ def _describe_file(item: StageItemSpec, file: TransferredFile) -> Json:
 
 
 def _build_output(arrived: Sequence[Json], directory: Path) -> Json:
-    """Describe the arrived files; of very many, as many as an output holds, and the number of the rest."""
+    """Return the task's output. If the list of files is too long, it is truncated and the rest is only counted."""
     files: list[Json] = []
     remaining_bytes = MAX_OUTPUT_BYTES - 8192
     for file in arrived:

@@ -1,4 +1,7 @@
-"""Sensors: a look at a file or a URL, with the rights of staging. "Not yet" and "cannot ask" are two answers."""
+"""Sensor checks for files and URLs, which have the same access restrictions as staging.
+
+A check distinguishes "not there yet", which is a result, from "cannot check right now", which is an error.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from warrener.transfers.paths import open_parent_dir
 
 
 async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult:
-    """Look whether a URL answers with 200; its body is not read."""
+    """Check whether a URL responds with status 200. The body is not read."""
     response = await http.request("GET", url)
     if response.status != HTTPStatus.OK:
         return SensorResult(state="absent", says=f"HTTP {response.status}")
@@ -30,7 +33,10 @@ async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult
 
 
 async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorCheck) -> SensorResult:
-    """Look at a file or a folder below the roots of staging. A done-mark lies in the folder, or beside the file."""
+    """Check whether a file or directory exists below the staging roots.
+
+    If the sensor names a done marker, that file must also exist, inside the directory or next to the file.
+    """
     files, location = transfers.get("file"), (check.at if has_scheme(check.at) else f"file:{check.at}").rstrip("/")
     if not isinstance(files, FileTransfer) or not location.startswith("file:"):
         raise TaskFailedError(

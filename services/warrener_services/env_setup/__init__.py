@@ -1,1 +1,1 @@
-"""The program `env_setup`."""
+"""The `env_setup` service: a worker that builds Python environments for jobs."""

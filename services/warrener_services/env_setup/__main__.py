@@ -1,4 +1,4 @@
-"""The program `env_setup`: wiring only."""
+"""The entry point of the `env_setup` service."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener_services.env_setup.executor import EnvExecutor
 
 
 async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
-    """Run until cancelled; one of `several` kinds shares their slots."""
+    """Run the service until cancelled. With `multi_worker`, it shares its slots with workers of other kinds."""
     environments = open_environments(get_site(settings), environ=os.environ)
     await run_worker(settings, broker, EnvExecutor(environments), multi_worker=multi_worker)
 

@@ -1,4 +1,4 @@
-"""Env tasks: build the environment of a recipe, or reuse it."""
+"""The executor of env tasks, which build an environment from its spec or reuse an existing one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener.workflow.spec.kinds import EnvSpec
 
 
 class EnvExecutor:
-    """Performs env tasks with the environments given, by the name of their manager."""
+    """Executes env tasks, choosing a builder by the spec's manager name."""
 
     kind = TaskKind.ENV
 

@@ -1,1 +1,1 @@
-"""The program `job_submission`."""
+"""The `job_submission` service: a worker that runs jobs on its own host, on an SSH host or in a batch system."""

@@ -1,4 +1,4 @@
-"""The program `job_submission`: wiring only."""
+"""The entry point of the `job_submission` service."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from warrener_services.job_submission.target_factory import TargetFactory
 
 
 async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
-    """Run until cancelled; one of `several` kinds shares their slots."""
+    """Run the service until cancelled. With `multi_worker`, it shares its slots with workers of other kinds."""
     async with TargetFactory(settings) as factory:
         target, failover_store = await factory.create_target()
         name, lease_s = factory.worker, settings.lease.total_seconds()

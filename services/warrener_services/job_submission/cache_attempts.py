@@ -1,7 +1,8 @@
-"""The errands of the cache: digest the inputs of a job, or fetch the outputs that another run has made.
+"""Attempts that serve the result cache: they hash a job's inputs, or copy the outputs that another run produced.
 
-A cached job leaves the digest of its outputs in its run's folder. A copy with another digest is a miss: a later task
-may have changed them. Each attempt has its own digest file, because a rerun may write other outputs under another key.
+A cached job leaves a digest of its outputs in its run directory. If a copy has a different digest, it counts as a cache
+miss, because a later task may have modified the outputs. Each attempt has its own digest file, because a rerun may
+write different outputs under a different key.
 """
 
 from __future__ import annotations
@@ -33,21 +34,28 @@ from warrener.messages.dispatches import Dispatch
 
 
 class CacheAttemptRunner:
-    """The errands at one site. A guest sees no folder of a run, so its work is never found in the cache."""
+    """Runs the cache attempts at one site.
+
+    A cross-site job cannot see any run directory, so it never gets a cache hit.
+    """
 
     def __init__(self, site: SiteLayout) -> None:
         self._site = site
         self._digests: dict[StatSignature, str] = {}
 
     async def run(self, dispatch: Dispatch) -> Json:
-        """Run the errand of an order; raises TaskFailed."""
+        """Run a cache attempt. Returns the digest of the inputs, or `None` after copying cached outputs.
+
+        Raises:
+            TaskFailedError: If an input is missing, or if the cached outputs are gone or have changed.
+        """
         request = dispatch.body["errand"]
         if dispatch.run_site is not None and "digest" in request:
             return secrets.token_hex(16)
         if dispatch.run_site is not None:
             raise TaskFailedError(FailureCause.ERROR, "its run has its folder at another site")
         if "digest" in request:
-            # The digest has to describe the inputs that the job will find, so earlier outputs are rolled back first.
+            # The digest must describe the inputs that the job will see, so earlier outputs are rolled back first.
             await run_in_thread(
                 AttemptWorkDirectory(self._site.work_dir, dispatch.ref).prepare,
                 self._get_run_dir(dispatch),
@@ -65,7 +73,7 @@ class CacheAttemptRunner:
         return None
 
     async def record_output_digest(self, dispatch: Dispatch, outputs: Sequence[str]) -> None:
-        """Leave the digest of a job's outputs, once they are in its run's folder; without it, they are never a hit."""
+        """Save the digest of a job's committed outputs. Without it, they can never be a cache hit."""
 
         def write(directory: Path) -> None:
             with suppress(OSError, TaskFailedError), open_directory(directory) as dir_fd:
@@ -90,7 +98,7 @@ class CacheAttemptRunner:
         if (await run_in_thread(self._compute_digest, work_dir.files_dir, names)).encode() != expected:
             raise OSError("its digest differs")
         run = self._get_run_dir(dispatch)
-        # The message does not name the job's inputs. Any file that is replaced could be one.
+        # The message does not name the job's inputs, so treat every file that is replaced as a possible input.
         replaced = await run_in_thread(lambda: [name for name in names if expand_glob(run, name)])
         await run_in_thread(partial(work_dir.commit_outputs, names, run, inputs=replaced, iteration=dispatch.iteration))
 

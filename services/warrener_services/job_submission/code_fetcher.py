@@ -1,7 +1,7 @@
-"""The code of jobs: fetched from a gateway, checked by its digest, and unpacked once into the folder of a run.
+"""Downloads code packages from a gateway, verifies their digests, and extracts each once per run directory.
 
-Jobs may have left anything in that folder, and in the site's copies of packs. So no link is followed, and a copy is
-checked at each use.
+Jobs may have modified the run directory or the site's package cache. Symlinks are therefore never followed, and a
+cached package is verified every time it is used.
 """
 
 from __future__ import annotations
@@ -43,11 +43,17 @@ if TYPE_CHECKING:
 _CACHE_BYTES = 16 * MAX_PACKAGE_BYTES
 _TIMEOUT_S = 300.0
 _MAX_CONCURRENT_PACKAGES = 2
-"""So many packs are in memory at a time."""
+"""The maximum number of packages that are held in memory at the same time."""
 
 
 class CodePackageFetcher:
-    """The packs of one worker. `gateway`: its URL; `patience_s`: how long a job waits for a gateway that is away."""
+    """Installs code packages for one worker.
+
+    Args:
+        cache: The site's package cache directory.
+        gateway: The URL of the gateway.
+        timeout_s: How long a job waits for an unreachable gateway.
+    """
 
     def __init__(self, cache: Path, gateway: str, timeout_s: float = _TIMEOUT_S) -> None:
         self._cache, self._gateway, self._timeout_s = cache, gateway, timeout_s
@@ -57,7 +63,11 @@ class CodePackageFetcher:
     async def install(
         self, digest: str, address: CodePackageAddress | None, report_wait: WaitReporter, directory: Path
     ) -> Sequence[str]:
-        """Let the files of a pack be in a folder, and return their names; raises TaskFailed."""
+        """Extract a package into a directory unless it is already there, and return the names of its files.
+
+        Raises:
+            TaskFailedError: If the package cannot be downloaded or extracted.
+        """
         until_s, backoff = monotonic() + self._timeout_s, Backoff(max_s=10.0)
         while True:
             try:
@@ -104,7 +114,7 @@ class CodePackageFetcher:
     def _verify_and_cache(self, digest: str, content: bytes) -> None:
         if hashlib.sha256(content).hexdigest() != digest:
             raise InvalidRequestError(f"{redact_secrets(self._gateway)} has sent other bytes than its digest says")
-        with suppress(OSError):  # the next run fetches it again
+        with suppress(OSError):  # If caching fails, the next run downloads the package again.
             self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
             evict_files(self._cache, len(content), _CACHE_BYTES)
             with open_directory(self._cache) as cache:
@@ -131,7 +141,7 @@ class CodePackageFetcher:
 
 
 async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray) -> None:
-    """Fetch one piece, by a connection of its own: a busy gateway closes those that stay without a token."""
+    """Download one chunk over a new connection, because a busy gateway closes lingering unauthenticated ones."""
     async with http.stream("GET", url, headers={"Connection": "close", "Accept-Encoding": "identity"}) as response:
         if response.is_server_error or response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
             raise ConnectionError("it is busy, or without its database")
@@ -147,7 +157,7 @@ async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray)
 
 @asynccontextmanager
 async def _lock_manifest(directory: Path) -> AsyncIterator[int]:
-    """Lend the descriptor of a folder's note, while other workers of the site wait."""
+    """Lock a directory's package marker file against the site's other workers, and yield its descriptor."""
     until_s, backoff = monotonic() + _TIMEOUT_S, Backoff(initial_s=0.05)
     async with acquire_in_thread(partial(_open_manifest, directory), os.close) as manifest_fd:
         while True:
@@ -166,7 +176,7 @@ def _open_manifest(directory: Path) -> int:
 
 
 def _read_manifest(directory: Path) -> tuple[str, list[str]]:
-    """Return the digest and the files of the pack that was unpacked in a folder."""
+    """Return the digest and the file names of the package that was extracted into a directory."""
     try:
         digest, *names = map(
             str, json.loads(read_regular_file(directory / PACKAGE_MARKER_FILE, MAX_PACKAGE_BYTES // 8))
@@ -177,7 +187,7 @@ def _read_manifest(directory: Path) -> tuple[str, list[str]]:
 
 
 def _unpack(digest: str, content: bytes, directory: Path, manifest_fd: int, previous_names: Sequence[str]) -> list[str]:
-    """Write the files of a pack in place of those of an earlier one. The note comes last, so a crash does no harm."""
+    """Write a package's files, replacing those of an earlier one. The marker is written last, so a crash is safe."""
     files = list_package_files(content)
     names = [file.name for file in files]
     os.ftruncate(manifest_fd, 0)

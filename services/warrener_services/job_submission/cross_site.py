@@ -1,6 +1,7 @@
-"""The files of guests: their worker fetches the inputs that its cache lacks, and takes the outputs to the run's site.
+"""Transfers the files of cross-site jobs, which run at a different site than their run directory.
 
-Each file is checked by its SHA-256, and goes on where it was after a cut.
+The worker downloads the inputs that are not in its cache, and uploads the outputs to the run's site. Every file is
+verified by its SHA-256 digest, and interrupted transfers are resumed.
 """
 
 from __future__ import annotations
@@ -44,14 +45,15 @@ _RECEIVED_BYTES_ADAPTER = TypeAdapter(dict[str, NonNegativeInt])
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _CHUNK_BYTES = 1024 * 1024
 _MAX_TRANSFER_ROUNDS = 3
-"""How often missing files travel: a cached one may be damaged, or the part that an earlier life has left."""
+"""The maximum number of transfer rounds. A cached file, or a partial file from before a restart, may be damaged."""
 _MAX_BACKOFF_S = 20.0
 
 
 class CrossSiteFileStager:
-    """The files of a worker's guests. `folder` is below the own folder of an attempt at this site.
+    """Stages the files of a worker's cross-site jobs.
 
-    While the other site is out of reach, or a disk is full, the methods wait. They raise TaskFailed and OSError.
+    In every method, `directory` is inside the attempt's private directory at this site. The methods wait while the
+    other site is unreachable or a disk is full. They raise `TaskFailedError` and `OSError`.
     """
 
     def __init__(self, site: SiteLayout, worker: str, sites: Mapping[str, RemoteSiteClient], cache_bytes: int) -> None:
@@ -62,13 +64,13 @@ class CrossSiteFileStager:
         )
         self._registry = CrossSiteJobRegistry(site.cross_site_dir / worker, sites)
         self._moving: set[AttemptRef] = set()
-        """The guests whose outputs may have moved, without an answer that says so."""
+        """The attempts whose outputs may have been committed at the run's site, without a confirmation yet."""
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "guests")
-        """Their own: a file may take hours, and other jobs need the common ones."""
+        """A dedicated pool, because one file may take hours and other jobs need the shared threads."""
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Give back what the guests of earlier lives hold, but for those that go on."""
+        """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
         if self._sites:
             await self._registry.load()
         for ref in self._registry.jobs.keys() - set(active):
@@ -77,21 +79,20 @@ class CrossSiteFileStager:
     async def stage_inputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
-        """Let the inputs be in a folder."""
+        """Download a job's inputs from the run's site into a directory."""
         job = await self._register_job(dispatch)
         await self._retry_while_unavailable(
             dispatch,
             partial(self._download_inputs, job, names, directory, report_wait, dispatch.iteration),
             report_wait,
         )
-        await self._run_in_pool(
-            collect_inputs, directory, names
-        )  # the other site could leave one out, or send a link to anywhere
+        # Check the result, because the other site could omit an input or send a symlink to anywhere.
+        await self._run_in_pool(collect_inputs, directory, names)
 
     async def deliver_outputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
-        """Let the outputs in a folder appear in that of the run. The cache keeps them for further guests."""
+        """Upload a job's outputs and commit them to the run directory. They are also cached for other jobs."""
         job = await self._register_job(dispatch)
         await self._run_in_pool(_reject_oversized_sparse, directory, names)
         files = await self._run_in_pool(self._cache.cache_outputs, directory, names)
@@ -101,12 +102,12 @@ class CrossSiteFileStager:
         )
 
     async def roll_back(self, ref: AttemptRef) -> None:
-        """Take back the outputs of an attempt that ends without success while they move."""
+        """Roll back the outputs of an attempt that failed or was stopped while they were being committed."""
         if ref in self._moving:
             await self._release(ref, wait=True)
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        """Give back what an attempt holds at both sites, if it is a guest."""
+        """Remove an attempt's files at both sites, if it is a cross-site job."""
         if ref in self._registry.jobs:
             await self._release(ref, wait=True)
 
@@ -114,14 +115,13 @@ class CrossSiteFileStager:
         self._registry.close()
 
     async def _release(self, ref: AttemptRef, *, wait: bool) -> None:
-        self._threads.submit(
-            self._cache.remove, AttemptWorkDirectory(self._work, ref).directory
-        )  # it waits for a copy under way
+        # This runs in the background, because it waits for any copy that is in progress.
+        self._threads.submit(self._cache.remove, AttemptWorkDirectory(self._work, ref).directory)
         await self._registry.release(ref, with_outputs=ref in self._moving, wait=wait)
         self._moving.discard(ref)
 
     async def _register_job(self, dispatch: Dispatch) -> CrossSiteJob:
-        """Enter a guest; raises TaskFailed without a way to the site of its run."""
+        """Register a cross-site job. Raises `TaskFailedError` if this worker has no access to the run's site."""
         assert dispatch.run_site is not None
         if (name := dispatch.run_site.name) not in self._sites:
             raise TaskFailedError(
@@ -133,7 +133,7 @@ class CrossSiteFileStager:
         return job
 
     async def _run_in_pool(self, function: Callable[..., T], *args: Any) -> T:
-        """Wait for the disk. After a cancel, the work goes on to its end."""
+        """Run blocking file I/O in the pool. If the caller is cancelled, the work still runs to completion."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)
 
     async def _retry_while_unavailable(
@@ -156,7 +156,8 @@ class CrossSiteFileStager:
                 timed_out = (
                     timeout_s is not None and time.monotonic() - max(started_s, site.last_response_s) >= timeout_s
                 )
-                if timed_out and dispatch.ref not in self._moving:  # or the next attempt could begin with our outputs
+                # Never give up during a commit, or the next attempt could start with this attempt's outputs.
+                if timed_out and dispatch.ref not in self._moving:
                     message = f"site {site.name} has the files of its run, and was out of reach for {timeout_s:g} s"
                     raise TaskFailedError(FailureCause.LOST, f"{message}: {error}") from error
                 report_wait(f"waits for site {site.name} (see the worker's log): {error}")
@@ -234,7 +235,7 @@ class CrossSiteFileStager:
 async def _transfer_concurrently(
     files: Collection[JobFile], transfer: Callable[[JobFile], Awaitable[None]], rounds: int
 ) -> None:
-    """Carry several files at a time, as each waits for the other site; raises the first error."""
+    """Transfer files concurrently, because each one waits for the other site. The first error is raised."""
     remaining = iter(files)
     if rounds > _MAX_TRANSFER_ROUNDS:
         raise OSError(f"{next(remaining).name} has arrived damaged, or has changed meanwhile")
@@ -252,7 +253,7 @@ async def _transfer_concurrently(
 
 
 def _reject_oversized_sparse(directory: Path, names: Sequence[str]) -> None:
-    """Raise OSError for outputs that are larger than their disk: their holes would be read, and travel, as zeros."""
+    """Raise `OSError` for sparse outputs that are larger than their disk. Their holes would be sent as zeros."""
     if (
         0
         < shutil.disk_usage(directory).total
@@ -262,19 +263,19 @@ def _reject_oversized_sparse(directory: Path, names: Sequence[str]) -> None:
 
 
 def _parse_missing_outputs(response: object, files: Sequence[JobFile]) -> Mapping[JobFile, int]:
-    """Read which outputs another site lacks, and how many bytes of each it has."""
+    """Parse which outputs the other site is missing, and how many bytes of each it already has."""
     with translate_protocol_errors():
         arrived = _RECEIVED_BYTES_ADAPTER.validate_python(response)
     return {file: min(arrived[file.name], file.size_bytes) for file in files if file.name in arrived}
 
 
 def _get_chunk_offsets(arrived: int, file: JobFile) -> range:
-    """Return where the missing pieces of a file begin; at least one, which may be empty."""
+    """Return the offsets of a file's missing chunks. There is always at least one chunk, which may be empty."""
     return range(arrived, max(arrived + 1, file.size_bytes), _CHUNK_BYTES)
 
 
 def _parse_offered_inputs(response: Any, names: Sequence[str]) -> Sequence[JobFile]:
-    """Read the inputs that another site offers. Their digests become names in the cache."""
+    """Parse and validate the inputs that another site offers. Their digests are used as file names in the cache."""
     with translate_protocol_errors():
         files = validate_remote_files(_FILES_ADAPTER.validate_python(response[: MAX_JOB_FILES + 1]), names)
         if any(file.kind == "file" and (file.size_bytes < 0 or not _SHA256.fullmatch(file.sha256)) for file in files):

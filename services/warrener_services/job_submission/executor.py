@@ -1,4 +1,4 @@
-"""The performer of jobs: from an order to a command under a runner, and from its end to an output."""
+"""The executor of job tasks, which starts a command on a target, follows it, and collects its result."""
 
 from __future__ import annotations
 
@@ -54,23 +54,35 @@ log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 LOG_POLL_INTERVAL_S = 0.3
-"""How often the streams of a running job are looked at for its live log."""
+"""How often a running job's output is polled for its live log."""
 FULL_RATE_JOB_COUNT = 100
-"""With more running jobs than these, each is looked at less often, so that the looks cost no more."""
+"""Above this number of running jobs, each one is polled less often, so that the total cost stays constant."""
 MAX_CONCURRENT_STARTS = 1000
-"""So many new jobs are on their way to the target at a time: two full arrays. A start takes more memory than a wait,
-on both hosts, and Python gives little of it back."""
+"""The maximum number of jobs that are being started concurrently, which is two full job arrays.
+
+Starting a job takes more memory than waiting for it, on both hosts, and Python returns little of that memory to the
+system.
+"""
 _MAX_CONCURRENT_BUILDS = 100
 _NO_JOB = Job((), Path())
 _NO_SECRETS = SecretRedactor(())
 
 
 class JobExecutor:
-    """Performs tasks of the kind `job` on one target.
+    """Executes job tasks on one target.
 
-    `worker` stands in each note: workers of one site share the folder of attempts, and each recovers its own.
-    `carried` is needed if jobs or their runs have their folders elsewhere than at the site of this worker.
-    Jobs at this site get PATH, HOME, LANG and TMPDIR of this program; jobs elsewhere get those of their host.
+    Jobs at this site inherit `PATH`, `HOME`, `LANG` and `TMPDIR` from the worker. Remote jobs get those of their own
+    host.
+
+    Args:
+        target: Where the jobs run.
+        secrets_dir: The directory with the secret files.
+        site: The worker's site.
+        worker: The worker's name, which is stored in each job's metadata. The workers of a site share the attempts
+            directory, and each one recovers only its own jobs.
+        stager: Transfers the jobs' files. It is required if jobs or their runs have their directories outside this
+            site.
+        get_log_retention: Returns how long full logs are kept.
     """
 
     kind = TaskKind.JOB
@@ -102,7 +114,7 @@ class JobExecutor:
         )
         self._full_logs = FullLogStore(site.logs_dir, get_log_retention)
         self._reader_pool = None if remote_site is None else ThreadPoolExecutor(thread_name_prefix="reading")
-        """Readers of another host may wait for a login, which needs one of the common threads."""
+        """Remote readers get their own pool, because they may wait for a login that needs a shared thread."""
 
     async def execute(self, assignment: Assignment) -> Json:
         try:
@@ -116,7 +128,7 @@ class JobExecutor:
 
     async def _execute_job(self, assignment: Assignment) -> Json:
         assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
-        assignment.timeout_start_s = float("inf")  # its files take their time
+        assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
         job = await self._prepare(assignment)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
@@ -129,11 +141,12 @@ class JobExecutor:
         elif assignment.ref not in self._handles:
             await self._stager.stage_code(assignment.dispatch, spec, partial(report_wait, assignment))
         self._redactors[assignment.ref] = redactor
-        del spec  # thousands may wait at their target for days
+        del spec  # Free the memory, because thousands of jobs may be queued at the target for days.
         handle = await self._start(assignment, job)
         crash_point("worker.started")
         assignment.timeout_start_s = asyncio.get_running_loop().time()
-        job = replace(_NO_JOB, timeout_s=job.timeout_s, resources=job.resources)  # its end needs no more
+        # Only these fields are needed from here on.
+        job = replace(_NO_JOB, timeout_s=job.timeout_s, resources=job.resources)
         reader = self._target.open_output(handle)
         log_follower = JobLogFollower(reader, assignment, redactor)
         progress = JobProgressTracker(reader, assignment, redactor, self._reader_pool)
@@ -151,11 +164,10 @@ class JobExecutor:
             assignment.usage = _build_usage(ended, job)
             if isinstance(ended, JobLost) or ended.stop_reason is not None or ended.error is not None:
                 raise
-            # The job had ended by itself, perhaps while this host slept: its end is reported in any case.
+            # The job had already finished, perhaps while this host was suspended, so report its result anyway.
         except Exception:
-            await _await_uninterrupted(
-                self._kill_and_wait(handle, "not yours")
-            )  # a job that is reported as failed must not run on
+            # A job that is reported as failed must not keep running.
+            await _await_uninterrupted(self._kill_and_wait(handle, "not yours"))
             raise
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
         output = await _shield_from_stop(assignment, progress.read_with_retry(reading))
@@ -172,11 +184,11 @@ class JobExecutor:
             if outputs and CACHED_ENV_VAR in dispatch.body.get("env", ()):
                 await self._cache_attempts.record_output_digest(dispatch, outputs)
         elif outputs:
-            _raise_if_stopped(assignment)  # no second one would end a wait for that site
+            # Check now, because no second stop request would come to interrupt the wait for the other site.
+            _raise_if_stopped(assignment)
             await self._stager.deliver_cross_site_outputs(dispatch, outputs, partial(report_wait, assignment))
-            assignment.progress = last_progress or ProgressPoint(
-                None, "", 0.0
-            )  # without one, the last words would stay
+            # Without a new value, the last transfer message would stay visible.
+            assignment.progress = last_progress or ProgressPoint(None, "", 0.0)
 
     async def extend_lease(self, assignment: Assignment) -> None:
         handle = self._handles.get(assignment.ref)
@@ -188,7 +200,8 @@ class JobExecutor:
         existing = [handle for handle in await self._target.list_jobs() if _is_owned_by(self._worker, handle)]
         states = await self._target.poll(existing, 0) if existing else {}
         for handle in existing:
-            if isinstance(states[handle.ref], JobLost):  # the next heartbeat will prove that
+            # The next heartbeat omits the attempt, which proves that it has stopped.
+            if isinstance(states[handle.ref], JobLost):
                 log.warning("a job died with the worker, as when a host is restarted", attempt=str(handle.ref))
                 await self._clean_up_job(handle)
                 continue
@@ -201,7 +214,7 @@ class JobExecutor:
         return recovered
 
     async def _discard_unreadable(self, handle: JobHandle, error: Exception) -> None:
-        """End a job whose note is damaged. Its end could not be reported, so it is placed anew."""
+        """Kill a job whose metadata is damaged. Its result could not be reported, so the task will be requeued."""
         log.warning(
             "ended a job that an earlier life left: its note cannot be read", attempt=str(handle.ref), error=str(error)
         )
@@ -211,19 +224,20 @@ class JobExecutor:
     async def whole_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
         handle = self._handles.get(ref)
         if start == 0 and handle is not None and ref in self._redactors:
-            await self._save_full_log(handle)  # as far as possible: the job may still run
+            await self._save_full_log(handle)  # Save the log so far, because the job may still be running.
         return await asyncio.to_thread(self._full_logs.read_page, ref, start)
 
     async def clean_up(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)
-        await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))  # inputs may be there without a start
+        # Inputs may have been staged even if the job never started.
+        await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))
 
     async def _clean_up_job(self, handle: JobHandle) -> None:
         await self._target.clean_up(handle)
         await self._stager.clean_up(handle.ref)
 
     async def _prepare(self, assignment: Assignment) -> Job:
-        """Put the job together. If that fails, end a job that an earlier life left."""
+        """Build the job from its spec. If that fails, kill any job that an earlier worker process had started."""
         existing = self._handles.get(assignment.ref)
         dispatch = assignment.dispatch
         directory = (self._remote_site or assignment.site).get_run_dir(dispatch.run, dispatch.project)
@@ -246,7 +260,7 @@ class JobExecutor:
             return await asyncio.to_thread(build_job, dispatch, spec, directory, self._base_env, self._secrets_dir)
 
     async def _start(self, assignment: Assignment, job: Job) -> JobHandle:
-        """Start, or join, the job, as soon as the target takes it."""
+        """Start the job as soon as the target accepts it, or reattach to it if it already exists."""
         try:
             if assignment.ref in self._handles:
                 _raise_if_stopped(assignment)
@@ -259,15 +273,16 @@ class JobExecutor:
         except asyncio.CancelledError:
             if assignment.stop_reason is None or assignment.ref not in self._handles:
                 raise
-        return self._handles[assignment.ref]  # also one that is to stop: it may run, or have ended by itself
+        # Also return a job that should stop, because it may be running or may already have finished.
+        return self._handles[assignment.ref]
 
     async def _try_start_throttled(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
-        """Let a new job wait for its turn. A job of an earlier life may be running, and goes first."""
+        """Start a job, limiting concurrent starts. Recovered jobs skip the limit, because they may be running."""
         async with contextlib.nullcontext() if assignment.ref in self._handles else self._start_semaphore:
             return await self._try_start(assignment, job)
 
     async def _try_start(self, assignment: Assignment, job: Job) -> JobHandle | JobPostponed:
-        """Ask the target to take the job. A cancellation waits until the answer is known."""
+        """Submit the job to the target. A cancellation is delayed until the outcome is known."""
         job = replace(job, lease_until_s=_get_lease_deadline_s(assignment))
         starting = asyncio.ensure_future(
             self._target.start(assignment.ref, job, metadata=self._encode_metadata(assignment))
@@ -275,14 +290,14 @@ class JobExecutor:
         try:
             handle = await asyncio.shield(starting)
         except asyncio.CancelledError:
-            with contextlib.suppress(TaskFailedError):  # then no job runs
+            with contextlib.suppress(TaskFailedError):  # In that case no job was started.
                 handle = await _await_uninterrupted(starting)
                 if isinstance(handle, JobHandle):
                     self._handles[assignment.ref] = handle
             raise
         if isinstance(handle, JobHandle):
             self._handles[assignment.ref] = handle
-            if _get_lease_deadline_s(assignment) != job.lease_until_s:  # the lease moved meanwhile
+            if _get_lease_deadline_s(assignment) != job.lease_until_s:  # The lease was extended in the meantime.
                 await self.extend_lease(assignment)
         return handle
 
@@ -293,7 +308,7 @@ class JobExecutor:
         while not ending.done():
             reason = self._poller.get_wait_reason(handle)
             progress.set_wait_reason(reason)
-            if reason is not None:  # it prints nothing
+            if reason is not None:  # A queued job has no output to poll.
                 await self._poller.wait_for_change(handle)
                 continue
             await asyncio.wait(
@@ -305,7 +320,7 @@ class JobExecutor:
         return ending.result()
 
     async def _finish(self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker) -> None:
-        """Hand on the rest of the log, and keep all of it if it is too long for the store."""
+        """Forward the rest of the log, and save the full log if it is too long for the database."""
         await _poll_output(log_follower, progress, ended=True)
         if log_follower.is_truncated:
             await self._save_full_log(handle)
@@ -335,7 +350,10 @@ class JobExecutor:
         )
 
     def _decode_assignment(self, handle: JobHandle) -> Assignment:
-        """Read the note of an attempt; raises ValueError, KeyError, TypeError or RecursionError if it is damaged."""
+        """Restore an assignment from a job's metadata.
+
+        Damaged metadata raises `ValueError`, `KeyError`, `TypeError` or `RecursionError`.
+        """
         metadata = json.loads(handle.metadata)
         return Assignment(
             dispatch=Dispatch.model_validate(metadata["order"]),
@@ -343,7 +361,7 @@ class JobExecutor:
             token=metadata["token"],
             instance_id=InstanceId(metadata["boot"]),
             lease_until_s=handle.lease_until_s,
-            log=discard_log,  # the worker replaces it by its own
+            log=discard_log,  # The worker replaces this with its own log function.
         )
 
 
@@ -356,12 +374,17 @@ def _resolve_output(
     *,
     redactor: SecretRedactor,
 ) -> Json:
-    """Return the output of a job that is over, and note its exits and its usage. Raises TaskFailed if it failed."""
+    """Return a finished job's output, and record its exit summary and resource usage in the assignment.
+
+    Raises:
+        TaskFailedError: If the job failed.
+    """
     spec, part = assignment.parse_spec(JobSpec), None
     if isinstance(ended, JobFinished):
         checkpoint = spec.checkpoint
         if checkpoint is not None and ended.exit_code == checkpoint.exit and ended.stop_reason == "timeout":
-            ended = replace(ended, stop_reason=None)  # it has saved its state in time, and asks to be continued
+            # The job saved its state in time, and its exit code requests a continuation.
+            ended = replace(ended, stop_reason=None)
         if spec.setup is not None:
             ended, stderr_tail = extract_setup_error(ended, stderr_tail)
         if ended.parts:
@@ -373,7 +396,7 @@ def _resolve_output(
 
 
 async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracker, *, ended: bool = False) -> None:
-    """Take what a job has said since the last time. One thread waits for both."""
+    """Read and forward a job's new log output and progress, using one thread call for both."""
 
     def read() -> None:
         log_follower.read(ended=ended)
@@ -385,34 +408,37 @@ async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracke
 
 
 def _reject_local_environment(spec: JobSpec) -> None:
-    """Refuse a job on another host if it needs folders of this one."""
+    """Reject a remote job that needs an environment, because environments exist only on this host."""
     if spec.environment is not None:
         message = "environments are not built on hosts behind SSH; name a `program` of the target, or one that it has"
         raise TaskFailedError(FailureCause.REFUSED, message)
 
 
 def _require_environment(environment: str) -> None:
-    """Refuse a job whose environment is not here: it would run with the programs of its host."""
+    """Reject a job whose environment is missing, because it would run with the host's software instead."""
     if not Path(environment).is_dir():
         message = "it was removed, or built at another site; `site` says where an env task works"
         raise TaskFailedError(FailureCause.REFUSED, f"its environment {environment} is not on this host: {message}")
 
 
 def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None:
-    """Return what a job has used, beside what it asked for; None if nobody has measured it."""
+    """Return a job's resource usage together with its requested resources, or `None` if it was not measured."""
     if isinstance(ended, JobLost) or ended.usage is None:
         return None
     return ResourceUsage(**ended.usage._asdict(), asked=RequestedResources(**job.resources._asdict()))
 
 
 def _raise_if_stopped(assignment: Assignment) -> None:
-    """Raise the cancellation of a stop that came during the start of its job."""
+    """Raise `CancelledError` if a stop request arrived while the cancellation could not take effect."""
     if assignment.stop_reason is not None:
         raise asyncio.CancelledError
 
 
 def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
-    """Tell whether a worker wrote a note; an unreadable one on this host counts as its own."""
+    """Return whether a job's metadata names this worker.
+
+    Unreadable metadata without a recognizable name counts as this worker's if the job is on the local host.
+    """
     try:
         metadata = json.loads(handle.metadata)
     except (ValueError, RecursionError):
@@ -423,12 +449,12 @@ def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
 
 def _get_lease_deadline_s(assignment: Assignment) -> float:
     if assignment.lease_until_s is None or assignment.dispatch.on_lost != "retry":
-        return float("inf")  # no copy follows, so the job runs on without its worker
+        return float("inf")  # The task would not be retried elsewhere, so the job may keep running without its worker.
     return assignment.lease_until_s
 
 
 async def _shield_from_stop(assignment: Assignment, awaitable: Coroutine[Any, Any, T]) -> T:
-    """Do short work to its end also when a stop comes; a worker that ends interrupts it."""
+    """Finish a short operation even if the attempt is stopped. A worker shutdown still cancels it."""
     task = asyncio.ensure_future(awaitable)
     try:
         return await asyncio.shield(task)
@@ -440,7 +466,7 @@ async def _shield_from_stop(assignment: Assignment, awaitable: Coroutine[Any, An
 
 
 async def _await_uninterrupted(awaitable: Coroutine[Any, Any, T] | asyncio.Future[T]) -> T:
-    """Wait for work to its end, however often this is cancelled; the caller raises CancelledError after."""
+    """Await an operation to its end, ignoring all cancellations. The caller must raise `CancelledError` afterwards."""
     task = asyncio.ensure_future(awaitable)
     while not task.done():
         try:

@@ -1,9 +1,11 @@
-"""The files that a job names: its inputs are there before it begins, and its outputs appear once it has succeeded.
+"""Stages a job's declared inputs before it starts, and commits its declared outputs after it has succeeded.
 
-Such a job works in a folder of its own, with copies of its inputs, so whatever it does to them harms nobody. Its
-outputs move into the run's folder together, as `AttemptWorkDirectory` says. A target elsewhere gets the files that it does not
-have yet, and of the outputs only what is new travels back. Each file is checked by its SHA-256.
-If the run has its folder at another site, `guests` does that part of the way.
+A job that declares files runs in a private directory with copies of its inputs, so it cannot damage the originals. Its
+outputs are moved into the run directory together, as described in `warrener.fs.work_directory`.
+
+A remote target receives only the files that it does not have yet, and only new outputs are downloaded from it. Every
+file is verified by its SHA-256 digest. If the run directory is at another site, `CrossSiteFileStager` handles the
+transfers to and from that site.
 """
 
 from __future__ import annotations
@@ -47,13 +49,13 @@ from warrener_services.job_submission.cross_site import CrossSiteFileStager
 from warrener_services.job_submission.progress import TransferProgress, WaitReporter
 
 _MAX_UPLOAD_ROUNDS = 4
-"""How often files are sent that vanish from the cache before their job has its copies."""
+"""The maximum number of upload rounds, in case files vanish from the remote cache before the job has its copies."""
 _MAX_DISK_FULL_BACKOFF_S = 60.0
-"""The longest pause before a full disk is asked again."""
+"""The maximum delay before retrying on a full disk."""
 
 
 class JobFileStager:
-    """The files of jobs on a target. `there` has the folders at the place of the jobs, if that is not this site."""
+    """Stages the files of the jobs on one target. `remote_site` is the target's own site, if it has a separate one."""
 
     def __init__(
         self,
@@ -69,14 +71,18 @@ class JobFileStager:
         self._remote_store = target if isinstance(target, RemoteFileStore) else None
         self._digests: dict[StatSignature, str] = {}
         self._removal_pool = ThreadPoolExecutor(1, "removing")
-        """Its own thread: millions of files may go, and other jobs need the common ones."""
+        """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
 
     def get_work_dir(self, ref: AttemptRef) -> Path:
-        """Return the folder where the job of an attempt works, if it names its files."""
+        """Return the working directory for an attempt whose job declares its files."""
         return AttemptWorkDirectory((self.remote_site or self._site).work_dir, ref).files_dir
 
     async def stage_code(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
-        """Let the code of a job that names no files be in its run's folder; raises TaskFailed."""
+        """Install the code package of a job without declared files into its run directory.
+
+        Raises:
+            TaskFailedError: If the package cannot be installed, or if the target is remote.
+        """
         if spec.code is None:
             return
         if self.remote_site is not None:
@@ -93,7 +99,13 @@ class JobFileStager:
         report_wait: WaitReporter = lambda _: None,
         code: str | None = None,
     ) -> None:
-        """Make that folder, with inputs and code; raises TaskFailed for a missing one. Elsewhere, it waits for room."""
+        """Create the attempt's working directory, and fill it with the job's inputs and code.
+
+        On a remote target, this waits while the disk is full.
+
+        Raises:
+            TaskFailedError: If an input is missing or cannot be copied.
+        """
         work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
         with _translate_os_errors("its inputs cannot be brought"):
             await run_in_thread(work_dir.prepare, run, dispatch.iteration)
@@ -119,7 +131,7 @@ class JobFileStager:
                 pass
 
     async def download_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
-        """Let the outputs of a job elsewhere be in its folder at this site."""
+        """Download a remote job's outputs into the attempt's private directory at this site."""
         work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
         if self._remote_store is None or await run_in_thread(lambda: work_dir.is_committing):
             return
@@ -143,7 +155,7 @@ class JobFileStager:
                     await run_in_thread(set_mode, work_dir.files_dir, file)
 
     async def commit_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
-        """Let the outputs be in the run's folder; raises TaskFailed if one is missing."""
+        """Move a job's outputs into the run directory. Raises `TaskFailedError` if one is missing."""
         work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
         with _translate_os_errors("its outputs cannot be moved into the run's folder"):
             await asyncio.to_thread(
@@ -154,14 +166,14 @@ class JobFileStager:
     async def deliver_cross_site_outputs(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter
     ) -> None:
-        """Do that for a guest. It may take long, and may be cancelled."""
+        """Commit a cross-site job's outputs at the run's site. This may take a long time, and can be cancelled."""
         with _translate_os_errors("its outputs cannot be taken to the site of its run"):
             await self._cross_site.deliver_outputs(
                 dispatch, names, AttemptWorkDirectory(self._site.work_dir, dispatch.ref).files_dir, report_wait
             )
 
     async def roll_back(self, dispatch: Dispatch) -> None:
-        """Leave nothing in the run's folder of outputs that an earlier life of the worker has moved in part."""
+        """Undo a partial commit of an attempt's outputs, such as one that an earlier worker process left behind."""
         if dispatch.run_site is None:
             await asyncio.to_thread(
                 AttemptWorkDirectory(self._site.work_dir, dispatch.ref).roll_back_outputs, self._get_run_dir(dispatch)
@@ -170,15 +182,15 @@ class JobFileStager:
             await self._cross_site.roll_back(dispatch.ref)
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        """Remove the folder at this site; a target elsewhere does so there."""
-        with suppress(OSError):  # the site is cleaned now and then
+        """Remove the attempt's private directory at this site. A remote target removes its own copy."""
+        with suppress(OSError):  # The periodic site cleanup removes anything that is left.
             await asyncio.get_running_loop().run_in_executor(
                 self._removal_pool, AttemptWorkDirectory(self._site.work_dir, ref).remove
             )
         await self._cross_site.clean_up(ref)
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Give back what guests of earlier lives hold, but for the attempts that go on."""
+        """Release the files of cross-site jobs from earlier worker processes, except for the `active` attempts."""
         await self._cross_site.recover(active)
 
     async def _upload_when_space(
@@ -195,9 +207,9 @@ class JobFileStager:
     async def _upload_inputs(
         self, remote_store: RemoteFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
     ) -> None:
-        for _ in range(
-            _MAX_UPLOAD_ROUNDS
-        ):  # each asks for all files: a cut may have hidden that the folder was given back
+        # Each round requests all files, because the remote directory may have been removed unnoticed during a
+        # disconnect.
+        for _ in range(_MAX_UPLOAD_ROUNDS):
             if not (
                 missing := _filter_by_digest(
                     await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), files), files
@@ -221,7 +233,7 @@ class JobFileStager:
                 await remote_store.upload(directory, file, opened, partial(progress.update, file))
 
     def _get_run_dir(self, dispatch: Dispatch) -> Path:
-        """Return the folder of a run; for a guest, one that stands for it at this site."""
+        """Return the run directory, or a local substitute for it if the job is a cross-site job."""
         if dispatch.run_site is None:
             return self._site.get_run_dir(dispatch.run, dispatch.project)
         return AttemptWorkDirectory(self._site.work_dir, dispatch.ref).directory / "run"
@@ -250,7 +262,7 @@ def _filter_by_digest(digests: Collection[str], files: Sequence[JobFile]) -> Seq
 
 
 def _reuse_local_copy(run: Path, directory: Path, file: JobFile) -> bool:
-    """Let a file be in a folder if it has arrived before, or is in the run's folder; return whether it is there."""
+    """Return whether an output is available locally: already downloaded, or copied from the run directory."""
     with suppress(OSError):
         if hash_file(directory, file) == file:
             return True

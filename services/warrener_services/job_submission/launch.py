@@ -1,8 +1,8 @@
-"""The launch of a job: its folder, its environment, its command.
+"""Builds a `Job` from a job spec: its directory, its environment variables and its commands.
 
-The setup of a job: lines of shell, and modules that are loaded, before each of its commands.
-
-Both are words of admins. The words of users are arguments of the shell, and never a part of its script.
+A job may have a setup, which consists of shell lines to run and modules to load before each of its commands. Only
+administrators write the setup. A user's command is passed to the shell as arguments, and never becomes part of the
+script.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SETUP_ERROR_PREFIX = "warrener: "
 
 
 def wrap_with_setup(setup: SetupSpec | None, argv: Sequence[str]) -> Sequence[str]:
-    """Return a command that runs once the setup is done."""
+    """Return a command that runs the setup and then executes `argv`."""
     argv = add_shell_fallback(argv)
     if setup is None:
         return argv
@@ -37,19 +37,19 @@ def wrap_with_setup(setup: SetupSpec | None, argv: Sequence[str]) -> Sequence[st
 
 
 def _build_init_check(number: int) -> str:
-    """Return the line that ends the job if the preceding `init` line has failed."""
+    """Return the shell line that ends the job if the preceding `init` line has failed."""
     message = f"{_SETUP_ERROR_PREFIX}init line {number} has failed; an administrator can correct it in the targets file"
     return f"[ $? = 0 ] || {{ echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}; }}"
 
 
 def _build_module_check(module: str) -> str:
-    """Return the line that ends the job if a module is not there: `module load` may succeed without it."""
+    """Return the shell line that ends the job if a module is not loaded. `module load` can succeed without it."""
     message = f"{_SETUP_ERROR_PREFIX}the module {module} cannot be loaded on this host"
     return f"""case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE};; esac"""
 
 
 def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:
-    """Return the end of a job and its last lines; if its setup has failed, the last one is the reason."""
+    """If a job's setup failed, move the last line of its stderr into the result's `error`. Returns both values."""
     others, _, last = stderr_tail.rpartition("\n")
     if ended.exit_code != _SETUP_FAILED_EXIT_CODE or not last.startswith(_SETUP_ERROR_PREFIX):
         return ended, stderr_tail
@@ -57,19 +57,19 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
 
 
 CHECKPOINTS_DIR = ".checkpoints"
-"""The directory in a run's directory where jobs save their state, in `<task number>/<first attempt>`."""
+"""The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "TMPDIR")
-"""The variables of this program that a job gets; others may hold passwords."""
+"""The only worker variables that a job inherits. Other variables may contain passwords."""
 
 
 def get_base_env() -> dict[str, str]:
-    """Return the environment variables of this program that a job may see."""
+    """Return the worker's environment variables that jobs inherit."""
     found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
     return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
 
 
 def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
-    """Put the job together; raises TaskFailed(REFUSED) if a secret is missing."""
+    """Build the job for a dispatch. Raises `TaskFailedError` with the cause `REFUSED` if a secret is missing."""
     env = {**base, **spec.env}
     if spec.environment is not None:
         home = spec.environment.path

@@ -1,8 +1,7 @@
-"""Whole logs of jobs, where the store has no room for them: a file each at the site, without secrets, for a time.
+"""Follows the logs of running jobs, and keeps full copies of the logs that are too long for the database.
 
-A file is a sequence of pieces: `o` or `e` for the stream, the length in four bytes, the text.
-
-The log of a job, followed in its record while the job runs.
+Each full log is a file at the site, with secrets redacted, and is kept for a limited time. The file is a sequence of
+chunks, each consisting of `o` or `e` for the stream, a four-byte length, and the text.
 """
 
 from __future__ import annotations
@@ -24,25 +23,25 @@ from warrener.worker.executor import Assignment
 from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
 
 MAX_LOG_BYTES: Final = 128 * 1024 * 1024
-"""The longest log, whatever its job does to the record."""
+"""The maximum size of one full log, even if the job has tampered with its log files."""
 MAX_TOTAL_LOG_BYTES: Final = 2 * 1024 * 1024 * 1024
-"""The most bytes of all logs at a site; beyond that the oldest go."""
+"""The maximum total size of the full logs at a site. Above it, the oldest ones are deleted."""
 _CHUNK_OVERHEAD_BYTES: Final = 50
-"""The bytes of a piece besides its data: the host of a job could tell of empty ones without end."""
+"""The size counted for each chunk in addition to its data, because a remote host could send endless empty chunks."""
 _PAGE_CHARS: Final = 64 * 1024
 _STREAM_MARKERS: Final = {"stdout": b"o", "stderr": b"e"}
 _STREAMS: Final[dict[bytes, Literal["stdout", "stderr"]]] = {b"o": "stdout", b"e": "stderr"}
 
 
 class FullLogStore:
-    """The logs of one site; every method waits for the disk."""
+    """Stores the full logs of one site. Every method blocks on disk I/O."""
 
     def __init__(self, directory: Path, get_retention: Callable[[], timedelta]) -> None:
-        """`keep` tells how long they are kept now."""
+        """Create the store. `get_retention` returns the current retention time for logs."""
         self._directory, self._get_retention = directory, get_retention
 
     def save(self, ref: AttemptRef, reader: JobOutputReader, redactor: SecretRedactor) -> None:
-        """Write a log, as far as its record goes by now; raises OSError."""
+        """Save everything that a job has written so far. Raises `OSError` on failure."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with open_directory(self._directory) as directory, open_atomic_writer(directory, ref.file_name) as file:
             for marker, text in _iter_redacted_text(reader, redactor):
@@ -52,7 +51,7 @@ class FullLogStore:
         self._prune()
 
     def read_page(self, ref: AttemptRef, start: int) -> FullLogPage | None:
-        """Return the text from an offset on; None without such a log."""
+        """Return the page of a log that starts at a byte offset, or `None` if there is no such log."""
         chunks: list[FullLogChunk] = []
         size = 0
         try:
@@ -74,21 +73,21 @@ class FullLogStore:
         return FullLogPage(pieces=chunks, next=end if more else None)
 
     def _prune(self) -> None:
-        """Drop old logs, and the oldest ones beyond the bound."""
+        """Delete expired logs, and also the oldest ones if the total size limit is exceeded."""
         with contextlib.suppress(OSError), open_directory(self._directory) as directory:
             oldest_s = get_filesystem_time_s(directory) - self._get_retention().total_seconds()
-            names = os.listdir(directory)  # noqa: PTH208 - it is a descriptor
+            names = os.listdir(directory)  # noqa: PTH208 - the argument is a descriptor
             found = [(os.stat(name, dir_fd=directory, follow_symlinks=False), name) for name in names]
             size = 0
             for file_stat, name in sorted(found, key=lambda entry: entry[0].st_mtime, reverse=True):
                 size += file_stat.st_size
                 if size > MAX_TOTAL_LOG_BYTES or file_stat.st_mtime < oldest_s:
-                    with contextlib.suppress(OSError):  # a folder that a job made here
+                    with contextlib.suppress(OSError):  # A job may have created a directory here.
                         os.unlink(name, dir_fd=directory)
 
 
 def _iter_redacted_text(reader: JobOutputReader, redactor: SecretRedactor) -> Iterator[tuple[bytes, str]]:
-    """Read a record from its beginning."""
+    """Yield a job's whole output from the start, with secrets redacted."""
     texts = {stream: StreamRedactor(redactor) for stream in _STREAM_MARKERS}
     remaining = MAX_LOG_BYTES
     while remaining > 0 and (chunks := reader.read(256 * 1024)):
@@ -104,8 +103,7 @@ def _iter_redacted_text(reader: JobOutputReader, redactor: SecretRedactor) -> It
 
 
 LIVE_LOG_BYTES: Final = 1024 * 1024
-"""How much is followed while the job runs, and how much of the newest is read at its end: more than the worker
-keeps."""
+"""How much of a log is followed live, and how much of its end is read afterwards. Both exceed what the worker keeps."""
 POLL_READ_BYTES: Final = 256 * 1024
 STDERR_TAIL_CHARS: Final = 2048
 
@@ -113,9 +111,9 @@ LogText = tuple[Literal["stdout", "stderr"], str, int]
 
 
 class JobLogFollower:
-    """Hands a job's output on to the assignment's log, without secrets, and keeps the end of stderr.
+    """Forwards a job's output to the assignment's log with secrets redacted, and keeps the end of stderr.
 
-    Read it in threads: the record lies on a disk that may hang, and the job may have damaged it.
+    Call `read` in a thread, because the log files are on a disk that may hang, and the job may have damaged them.
     """
 
     def __init__(self, reader: JobOutputReader, assignment: Assignment, redactor: SecretRedactor) -> None:
@@ -129,28 +127,28 @@ class JobLogFollower:
 
     @cached_property
     def _stream_redactors(self) -> dict[str, StreamRedactor]:
-        """Made late: thousands of jobs may wait, and print nothing."""
+        """The redactor of each stream. They are created lazily, because thousands of queued jobs have no output."""
         return {"stdout": StreamRedactor(self._redaction), "stderr": StreamRedactor(self._redaction)}
 
     @property
     def stderr_tail(self) -> str:
-        """The last lines of stderr, without secrets."""
+        """The last lines of stderr, with secrets redacted."""
         return self._stderr_tail.strip()
 
     @property
     def is_truncated(self) -> bool:
-        """Whether it is more than the store keeps."""
+        """Whether the log is longer than what the database keeps."""
         return self._remaining_bytes <= 0
 
     def read(self, *, ended: bool) -> None:
-        """Read new text, within bounds; of a job that has ended the rest, and of much text the newest part."""
+        """Read a limited amount of new output. If the job has ended, read the rest, skipping ahead if it is long."""
         if ended:
             self._read_rest()
         elif self._remaining_bytes > 0:
             self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES))
 
     def _read_chunk(self, max_bytes: int) -> int:
-        """Read up to this many bytes; return how many. After a cancellation they are in `_read`."""
+        """Read up to `max_bytes` into `_pending`, where they survive a cancellation, and return how many were read."""
         with self._read_lock:
             size = 0
             for stream, data, missing in self._reader.read(max_bytes):
@@ -165,14 +163,14 @@ class JobLogFollower:
         while self._remaining_bytes > 0 and self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES)):
             pass
         self._reader.skip_to_tail(tail_bytes=LIVE_LOG_BYTES)
-        remaining = 4 * LIVE_LOG_BYTES  # changes of the job's files cannot make this longer
+        remaining = 4 * LIVE_LOG_BYTES  # A fixed limit, so that a job cannot prolong this by modifying its log files.
         while remaining > 0 and (size := self._read_chunk(POLL_READ_BYTES)):
             remaining -= size
         for stream in ("stdout", "stderr"):
             self._pending.append((stream, self._stream_redactors[stream].feed(b"", final=True), 0))
 
     def flush(self) -> None:
-        """Give the text that was read to the assignment."""
+        """Pass the text that has been read to the assignment's log."""
         while self._pending:
             stream, text, missing = self._pending.pop(0)
             if stream == "stderr":

@@ -1,12 +1,12 @@
-"""The outcome of a job: an output, or a failure with its reason.
+"""Converts the final status of a job into the task's output, or into a failure with a cause.
 
-The parts of a job: which of them decides how the attempt ended.
+If a job has several steps, one of them determines the outcome:
 
-before fails                     cause `before`; the main command and `after` do not run (`after` with `always`)
-before exits with skip_exit      succeeded; nothing else runs
-the main command fails           its own cause, whatever `after` does
-after fails                      cause `after`
-after, with `decides`            its exit code is that of the attempt: it masks the main command's
+    `before` fails                  cause `before`; the main command is skipped, and so is `after` without `always`
+    `before` exits with skip_exit   success; nothing else runs
+    the main command fails          the main command's cause, whatever `after` does
+    `after` fails                   cause `after`
+    `after` has `decides`           its exit code replaces the main command's as that of the attempt
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from warrener_services.job_submission.redaction import SecretRedactor
 _LOST_MESSAGES: Final = {
     "lease": "its lease ran out: the worker had no answer from a scheduler; it was ended",
     "orphaned": "no worker has looked after it for longer than WARRENER_ORPHAN_AFTER; it was ended",
-    # An earlier life of the worker stopped it, and could not forget it any more.
+    # An earlier worker process stopped the job, but exited before it could clean up.
     "not yours": "it was ended: its lease was running out, or the attempt is another's",
 }
 
@@ -43,10 +43,12 @@ def get_job_output(
     part: FailureCause | None = None,
     resources: JobResources = DEFAULT_RESOURCES,
 ) -> Json:
-    """Return the output of a job that succeeded; raise TaskFailed for any other.
+    """Return the output of a job that succeeded. This blocks while it reads the result file from the target.
 
-    `part` is the cause if another part than the main command has decided.
-    This waits for the place of the output.
+    `part` is the failure cause to use if a step other than the main command determined the outcome.
+
+    Raises:
+        TaskFailedError: If the job did not succeed, or if its result file is invalid.
     """
     _check_target_failure(status)
     if isinstance(status, JobLost):
@@ -67,7 +69,7 @@ def get_job_output(
 
 
 def _check_target_failure(status: JobFinished | JobLost) -> None:
-    """Fail a job that its place has lost, or will never run."""
+    """Raise `TaskFailedError` if the target has lost the job or will never run it."""
     if isinstance(status, JobLost) and status.is_target_fault:
         raise TaskFailedError(FailureCause.LOST, status.reason)
     if isinstance(status, JobFinished) and status.stop_reason == "refused":
@@ -96,7 +98,7 @@ def _describe_oom(resources: JobResources) -> str:
 
 
 def _describe_exit(code: int) -> str:
-    if code == 128 + signal.SIGPIPE:  # the writer dies silently, so the log does not explain this failure
+    if code == 128 + signal.SIGPIPE:  # The writer dies silently, so the log does not explain this failure.
         return f"the command ended with exit code {code} (SIGPIPE); if `head` closes a pipe early, append `|| true`"
     if code > 0:
         return f"the command ended with exit code {code}"
@@ -118,7 +120,7 @@ def _read_output(reader: JobOutputReader, status: JobFinished) -> Json:
         raise _build_output_error(f"is larger than {MAX_OUTPUT_BYTES} bytes: write data to a file and stage it")
     try:
         output = json.loads(raw, parse_constant=_reject_json_constant)
-        json.dumps(output, ensure_ascii=False).encode()  # half a surrogate pair has no UTF-8
+        json.dumps(output, ensure_ascii=False).encode()  # A lone surrogate cannot be encoded as UTF-8.
     except json.JSONDecodeError as error:
         raise _build_output_error(f"is not JSON: {error.msg}, line {error.lineno}, column {error.colno}") from error
     except (ValueError, RecursionError) as error:
@@ -137,9 +139,12 @@ def _build_output_error(reason: str) -> TaskFailedError:
 
 
 class DecidingStep(NamedTuple):
-    """The end of the part that decides.
+    """The result of the step that determines a job's outcome.
 
-    `part` is the cause if it failed, and is not the main command. `exits` names all ends.
+    Attributes:
+        status: The job's status according to that step.
+        cause: The failure cause to use if the step failed, unless it counts as the main command.
+        exit_summary: A description of how every step ended.
     """
 
     status: JobFinished
@@ -148,7 +153,7 @@ class DecidingStep(NamedTuple):
 
 
 def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingStep:
-    """Choose the part that decides. A job that was stopped from outside has only that end."""
+    """Select the step that determines the outcome. A job that was stopped externally keeps its own status."""
     steps = {step.part: step for step in status.parts}
     if not steps or status.stop_reason not in (None, "timeout"):
         return DecidingStep(status)

@@ -1,4 +1,4 @@
-"""The watch over the jobs of a target: one question about all of them, and an answer for each waiting attempt."""
+"""Polls all jobs on a target with one request, and passes each result to the attempt that is waiting for it."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, Jo
 _POLL_TIMEOUT_S: Final = 10.0
 _ERROR_DELAY_S: Final = 0.2
 COALESCE_WINDOW_S: Final = 0.01
-"""Jobs that begin or end within this time share a question: each question costs as much as there are jobs."""
+"""Jobs that start or finish within this window share one poll, because a poll's cost grows with the number of jobs."""
 
 
 class JobStatusPoller:
-    """Reports the end of each job to the attempt that waits for it."""
+    """Polls a target, and notifies each waiting attempt when its job finishes."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -28,30 +28,30 @@ class JobStatusPoller:
         self._changes: dict[AttemptRef, asyncio.Future[None]] = {}
 
     def get_wait_reason(self, job: JobHandle) -> str | None:
-        """Return what a job waits for at the target, by its last word; None if it does not wait."""
+        """Return why a job was queued at the target as of the last poll, or `None` if it was not."""
         return self._waiting.get(job.ref)
 
     def wait_for_change(self, job: JobHandle) -> asyncio.Future[None]:
-        """Wait until a job waits for something else, or no longer, or has ended; for one follower of each job."""
+        """Return a future that completes when a job's wait reason changes or the job ends. Only one waiter per job."""
         change = self._changes[job.ref] = asyncio.get_running_loop().create_future()
         return change
 
     @property
     def running_count(self) -> int:
-        """How many jobs do not wait at the target."""
+        """The number of jobs that are not queued at the target."""
         return len(self._jobs) - len(self._waiting)
 
     async def wait_for_exit(self, job: JobHandle) -> JobFinished | JobLost:
-        """Wait for the end of a job. Abandoning the wait does not touch the job."""
+        """Wait for a job to finish. Cancelling the wait does not affect the job."""
         return await asyncio.shield(self.get_exit_future(job))
 
     def get_exit_future(self, job: JobHandle) -> asyncio.Future[JobFinished | JobLost]:
-        """Return what has the end of a job once it is known; nobody may cancel it."""
+        """Return the future for a job's final status. Callers must not cancel it."""
         if job.ref not in self._exit_futures:
             self._jobs[job.ref] = job
             self._exit_futures[job.ref] = asyncio.get_running_loop().create_future()
             if self._poll_task is not None and self._is_polling:
-                self._poll_task.cancel()  # the present question leaves this job out
+                self._poll_task.cancel()  # The poll in progress does not include this job.
             if self._poll_task is None or self._is_polling or self._poll_task.done():
                 self._poll_task = asyncio.create_task(self._run_poll_loop())
         return self._exit_futures[job.ref]
@@ -79,11 +79,11 @@ class JobStatusPoller:
                     self._pop_exit_future(ref).set_result(state)
 
     async def _poll_all(self) -> Mapping[AttemptRef, JobStatus | Exception]:
-        """Ask about all jobs; after a failure ask about each alone, so that a faulty job harms no other."""
+        """Poll all jobs. If that fails, poll each one separately, so that one faulty job does not affect the others."""
         jobs = tuple(self._jobs.values())
         try:
             return await self._target.poll(jobs, _POLL_TIMEOUT_S)
-        except Exception:  # noqa: BLE001 - whoever waits shall hear of it
+        except Exception:  # noqa: BLE001 - the error is passed on to the affected waiter
             await asyncio.sleep(_ERROR_DELAY_S)
             return {job.ref: await self._poll_one(job) for job in jobs}
 

@@ -1,4 +1,4 @@
-"""How far a job is, by the last line of its file WARRENER_PROGRESS."""
+"""Reports a job's progress from the last line of its `WARRENER_PROGRESS` file, and what a job is waiting for."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from warrener_services.job_submission.redaction import SecretRedactor
 
 T = TypeVar("T")
 WaitReporter = Callable[[str], None]
-"""Takes a sentence for people about the files that a job waits for."""
+"""Receives a user-facing message about the files that a job is waiting for."""
 _POLL_INTERVAL_S: Final = 2.0
 
 
 def report_wait(assignment: Assignment, reason: str, *, down: bool = False) -> None:
-    """Show what a job waits for, in the place of its progress; `down`: its target is out of reach."""
+    """Show what a job is waiting for in place of its progress. `down` means that its target is unreachable."""
     if assignment.redact is not None:
         reason = assignment.redact(reason)
     message = sanitize_progress_message(reason)
@@ -40,7 +40,7 @@ def report_wait(assignment: Assignment, reason: str, *, down: bool = False) -> N
 
 
 class TransferProgress:
-    """Tells how far some files are, all together."""
+    """Reports the combined progress of several file transfers."""
 
     def __init__(self, label: str, files: Iterable[JobFile], report: WaitReporter) -> None:
         self._label, self._report = label, report
@@ -51,16 +51,16 @@ class TransferProgress:
         )
 
     def update(self, file: JobFile, size_bytes: int) -> None:
-        """Note how much of a file has arrived."""
+        """Record how many bytes of a file have been transferred."""
         self._transferred_bytes += size_bytes - self._bytes_by_file[file]
         self._bytes_by_file[file] = size_bytes
         self._report(f"{self._label}: {format_binary_size(self._transferred_bytes)} of {self._total_text}")
 
 
 class JobProgressTracker:
-    """Looks at the file now and then, and notes in the assignment how far the job is, without secrets.
+    """Polls a job's progress file, redacts secrets from it, and updates the assignment's progress.
 
-    Read it in threads: the file lies on a disk that may hang.
+    Call `read` in a thread, because the file is on a disk that may hang.
     """
 
     def __init__(
@@ -70,12 +70,13 @@ class JobProgressTracker:
         self._reader_pool = readers
         self._next_s = 0.0
         self._line = self._latest_line = ""
-        self._is_waiting = assignment.progress is not None  # for its inputs, or for a target that took no jobs
+        # The job may already have waited for its inputs, or for a target that was not accepting jobs.
+        self._is_waiting = assignment.progress is not None
 
     def set_wait_reason(self, reason: str | None) -> None:
-        """Note that the job still waits at its target, and for what; None: it does not.
+        """Record why the job is waiting at its target, or `None` if it is no longer waiting.
 
-        The worker counts none of this time towards the job's timeout: a cluster's queue may take days.
+        The wait does not count towards the job's timeout, because a cluster's queue may take days.
         """
         if reason is not None:
             self._assignment.timeout_start_s = float("inf")
@@ -88,7 +89,7 @@ class JobProgressTracker:
         self._is_waiting = reason is not None
 
     async def read_with_retry(self, read: Callable[[], T]) -> T:
-        """Read from the job's place in a thread. While the place is away, say so, and try again."""
+        """Read from the target in a thread. While the target is unreachable, show that as the wait reason and retry."""
         since = None
         while True:
             try:
@@ -102,14 +103,14 @@ class JobProgressTracker:
                 return found
 
     def read(self, *, ended: bool) -> None:
-        """Read the file if it is time, or if the job has ended."""
+        """Read the progress file if a poll is due or the job has ended."""
         now_s = time.monotonic()
         if now_s >= self._next_s or ended:
             self._next_s = now_s + _POLL_INTERVAL_S
             self._latest_line = self._reader.read_progress()
 
     def flush(self) -> None:
-        """Note in the assignment how far the job is."""
+        """Update the assignment's progress from the line that was last read."""
         if self._latest_line and self._latest_line != self._line:
             self._line = self._latest_line
             parsed = parse_progress_line(self._redaction.redact_text(self._line))

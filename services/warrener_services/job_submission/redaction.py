@@ -1,4 +1,4 @@
-"""Secrets of a job: fetched at launch, and removed from its output."""
+"""Redacts a job's secrets from its logs, its result and its error messages."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from warrener.core.json_utils import Json
 
 _MASK = "***"
 _MIN_SECRET_PART_CHARS = 8
-"""The shortest part of a secret that is hidden, in characters: a shorter one also stands in innocent text."""
+"""The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
 _PREFIX_CHARS = 16
 
 
 class SecretRedactor:
-    """Replaces secrets by ***, and their other forms: single lines, escapes, texts out of JSON."""
+    """Replaces secrets with `***`, including their individual lines, escaped forms, and strings in JSON secrets."""
 
     def __init__(self, values: Iterable[str]) -> None:
-        # The longest first: one value may begin another.
+        # Match the longest values first, because one value may be a prefix of another.
         hidden = {part for value in values if value for part in _iter_secret_variants(value)}
         self._values = sorted(hidden, key=len, reverse=True)
         self._by_first: dict[str, list[str]] = {}
@@ -49,7 +49,7 @@ class SecretRedactor:
         return self.redact_text(str(value)) if str(value) in self._values else value
 
     def count_partial_match(self, text: str) -> int:
-        """Return how many characters at the end of a text may be the beginning of a value."""
+        """Return how many characters at the end of a text could be the start of a secret."""
         for start in range(max(0, len(text) - len(self._values[0]) + 1) if self._values else len(text), len(text)):
             prefix = text[start : start + _PREFIX_CHARS]
             for value in self._by_first.get(text[start], ()):
@@ -59,7 +59,7 @@ class SecretRedactor:
 
 
 def _iter_secret_variants(value: str) -> Iterator[str]:
-    """Yield a secret and its secret parts: its lines, the texts in it if it is JSON, and all of them escaped."""
+    """Yield a secret, its lines, the strings in it if it is JSON, and the escaped forms of all of these."""
     found = [value, *(line.strip() for line in value.splitlines())]
     with suppress(ValueError, RecursionError):
         found += _collect_strings(json.loads(value))
@@ -71,7 +71,7 @@ def _iter_secret_variants(value: str) -> Iterator[str]:
 
 
 def _collect_strings(value: Json) -> list[str]:
-    """Return the texts in a JSON value, and their lines. A value that is a single text is taken as plain text."""
+    """Return all strings in a JSON value, together with their individual lines."""
     if isinstance(value, str):
         return [value, *(line.strip() for line in value.splitlines())]
     inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
@@ -79,12 +79,12 @@ def _collect_strings(value: Json) -> list[str]:
 
 
 def _build_alternation(values: Sequence[str]) -> str:
-    """Match one of some values that begin alike: a regular expression is quick to see that none begins here."""
+    """Return a pattern for values with the same first character. Factoring it out makes mismatches fast."""
     return f"{re.escape(values[0][0])}(?:{'|'.join(re.escape(value[1:]) for value in values)})"
 
 
 class StreamRedactor:
-    """Turns the bytes of a stream, as they come, into text without secrets, even if a piece ends within one."""
+    """Decodes and redacts a byte stream incrementally, even if a chunk ends in the middle of a secret."""
 
     def __init__(self, redactor: SecretRedactor) -> None:
         self._redactor = redactor
@@ -92,7 +92,7 @@ class StreamRedactor:
         self._rest = ""
 
     def feed(self, data: bytes, *, final: bool = False) -> str:
-        # NUL becomes the sign for bytes that are no text: databases do not take it.
+        # Replace NUL with the Unicode replacement character, because databases reject it.
         text = self._rest + self._decoder.decode(data, final).replace("\0", "\ufffd")
         text = self._redactor.redact_text(text)
         keep = 0 if final else self._redactor.count_partial_match(text)

@@ -1,8 +1,10 @@
-"""Another site, as a worker reaches it for its guests: by one channel, which is made anew after a cut.
+"""The connection to another site for cross-site jobs, and the registry of those jobs.
 
-The register of a worker's guests: an empty file for each, until its folder at the site of its run is gone.
+A worker uses one channel per site, and reopens it after a disconnect.
 
-So that folder is removed, and outputs that moved in part go back, also after an outage or in the worker's next life.
+The registry holds an empty file for each cross-site job until the job's directory at the run's site has been removed.
+This ensures that the directory is removed and a partial commit is rolled back, even after an outage or a restart of the
+worker.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from warrener.targets.remote.channel import ChannelFactory, ProtocolError, RpcCh
 log = structlog.get_logger(__name__)
 
 _RECONNECT_DELAY_S = 1.0
-"""How long a failed login holds for all guests: thousands may wait, and each would try one."""
+"""How long a failed login applies to all jobs. Otherwise each of thousands of waiting jobs would try its own."""
 MAX_CONCURRENT_CHUNKS = 8
 PROBE_INTERVAL_S = 20.0
 _TRUSTED_CAUSES = (FailureCause.REFUSED, FailureCause.LOST)
@@ -36,7 +38,7 @@ _MAX_ERROR_CHARS = 1_000
 
 
 class CrossSiteJob(NamedTuple):
-    """An attempt, with the project and the site of its run."""
+    """A cross-site attempt, with the project and the site of its run."""
 
     ref: AttemptRef
     project: str
@@ -44,20 +46,23 @@ class CrossSiteJob(NamedTuple):
 
 
 class RemoteSiteClient:
-    """Asks `run_dir_server` there. All methods raise Unavailable, TaskFailed and OSError."""
+    """Calls the `run_dir_server` helper at another site.
+
+    All methods may raise `UnavailableError`, `TaskFailedError` and `OSError`.
+    """
 
     def __init__(self, name: str, connect: ChannelFactory) -> None:
         self.name, self._connect = name, connect
         self.chunk_semaphore = asyncio.Semaphore(MAX_CONCURRENT_CHUNKS)
-        """Taken for each piece of a file, which is in memory meanwhile."""
+        """Limits memory use. It is held for each file chunk while that chunk is in memory."""
         self.last_response_s = 0.0
-        """When it last answered, on the monotonic clock."""
+        """When the site last responded, on the monotonic clock."""
         self._channel: RpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._last_error, self._retry_at_s = "", 0.0
 
     async def get_site_dir_id(self) -> str:
-        """Return the id of the folder that the way leads to."""
+        """Return the ID of the remote site directory."""
         found = await self._call("get_site_dir_id")
         if not found or not isinstance(found, str):
             raise UnavailableError(
@@ -66,11 +71,11 @@ class RemoteSiteClient:
         return found
 
     async def run_step(self, name: str, job: CrossSiteJob, *args: Any) -> Any:
-        """Do a step of an attempt there."""
+        """Run one of an attempt's file operations at the remote site."""
         return await self._call("step", name=name, ref=job.ref, project=job.project, given=args)
 
     async def _call(self, method: str, **params: Any) -> Any:
-        """Ask. An answer may take hours, as long as the site can still read its disk."""
+        """Call a helper method. It may take hours, as long as periodic probes show that the site can read its disk."""
         channel = await self._get_channel()
         call_task = asyncio.create_task(channel.call(method, **params))
         try:
@@ -81,7 +86,7 @@ class RemoteSiteClient:
         except TimeoutError:
             channel.close()
             raise UnavailableError(f"it has not answered for {2 * PROBE_INTERVAL_S:g} s") from None
-        except TaskFailedError as error:  # another site does not decide whose fault it is
+        except TaskFailedError as error:  # Another site is not trusted to assign arbitrary failure causes.
             raise TaskFailedError(
                 error.cause if error.cause in _TRUSTED_CAUSES else FailureCause.ERROR, str(error)[:_MAX_ERROR_CHARS]
             ) from None
@@ -89,7 +94,7 @@ class RemoteSiteClient:
             raise ProtocolError(f"site {self.name} answers: {str(error)[:_MAX_ERROR_CHARS]}") from None
         finally:
             call_task.cancel()
-        if response != "":  # the host of a site may answer without its disk
+        if response != "":  # An empty ID means that the host is responding but the site's disk is missing.
             self.last_response_s = time.monotonic()
         return response
 
@@ -117,7 +122,7 @@ _MAX_BACKOFF_S = 20.0
 
 
 class CrossSiteJobRegistry:
-    """The guests of one worker, in a folder of its site."""
+    """Records a worker's cross-site jobs in a directory at its own site."""
 
     def __init__(self, directory: Path, sites: Mapping[str, RemoteSiteClient]) -> None:
         self._directory, self._sites = directory, sites
@@ -125,7 +130,7 @@ class CrossSiteJobRegistry:
         self._cleanup_tasks: dict[AttemptRef, asyncio.Task[None]] = {}
 
     async def load(self) -> None:
-        """Read what earlier lives have entered."""
+        """Load the jobs that earlier worker processes registered."""
         with suppress(OSError):
             for found in map(_ENTRY_PATTERN.fullmatch, await asyncio.to_thread(os.listdir, self._directory)):
                 if found and found[5] in self._sites:
@@ -133,28 +138,29 @@ class CrossSiteJobRegistry:
                     self.jobs[ref] = CrossSiteJob(ref, found[4], found[5])
 
     async def add(self, job: CrossSiteJob) -> None:
-        """Note a guest, before anything is done for it. On a full disk, only this life knows it."""
+        """Register a job before anything is done for it. If the disk is full, it is registered only in memory."""
         self.jobs[job.ref] = job
         with suppress(OSError):
             await asyncio.to_thread(self._write, job)
 
     async def release(self, ref: AttemptRef, *, with_outputs: bool = False, wait: bool = True) -> None:
-        """Remove the folder of a guest at the site of its run; while that site is away, in the background.
+        """Remove a job's directory at the run's site, continuing in the background while that site is unreachable.
 
-        `with_outputs`: they go back even if all of them have moved.
+        With `with_outputs`, the outputs are rolled back even if all of them were committed.
         """
         if ref in self.jobs and ref not in self._cleanup_tasks:
             self._cleanup_tasks[ref] = asyncio.create_task(self._remove(self.jobs[ref], with_outputs=with_outputs))
             await asyncio.wait({self._cleanup_tasks[ref]}, timeout=_FIRST_TRY_S if wait else 0)
 
     def close(self) -> None:
-        """Leave the rest to the next life."""
+        """Cancel the background cleanups. The next worker process resumes them."""
         for task in self._cleanup_tasks.values():
             task.cancel()
 
     async def _remove(self, job: CrossSiteJob, *, with_outputs: bool) -> None:
         site, backoff = self._sites[job.site], Backoff(max_s=_MAX_BACKOFF_S)
-        with suppress(TaskFailedError, OSError):  # then the cleaning of that site does it
+        # On these errors, the directory is left to that site's periodic cleanup.
+        with suppress(TaskFailedError, OSError):
             while True:
                 with suppress(UnavailableError):
                     await site.get_site_dir_id()

@@ -1,4 +1,4 @@
-"""The place where the jobs of a worker run, as its settings say: for the worker, and for the commands of admins."""
+"""Creates the target that the settings describe, for the worker and for administrative commands."""
 
 from __future__ import annotations
 
@@ -35,17 +35,20 @@ from warrener_services.job_submission.remote_site import RemoteSiteClient
 
 
 class TargetFactory(AsyncCloseable):
-    """This host or another one, by itself or by a batch system. All that it opens there shares one connection."""
+    """Creates a local or remote target, with or without a batch system, and the components that go with it.
+
+    Everything that it opens on the job host shares one SSH connection.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.settings, target_url = settings, urlsplit(settings.jobs_at)
         self.targets = (
             () if settings.target in ("", LOCAL_TARGET) else (qualify_with_account(settings.target, settings.account),)
         )
-        """The names under which the worker takes jobs."""
+        """The target names for which the worker accepts jobs."""
         self.worker = get_worker_name(settings, TaskKind.JOB, self.targets)
         self.site = SiteLayout(settings.site, Path(target_url.path)) if settings.jobs_at else get_site(settings)
-        """The folders as the jobs see them."""
+        """The site layout as the jobs see it."""
         self._ssh_pool = SshConnectionPool(
             settings.ssh_dir, key=settings.ssh_key_file, user=target_url.username or settings.account
         )
@@ -60,7 +63,7 @@ class TargetFactory(AsyncCloseable):
             await hosts.close()
 
     def create_stager(self, target: Target) -> JobFileStager:
-        """Return what brings the files of jobs here, and takes their outputs back."""
+        """Return the stager that transfers inputs to the target and outputs back from it."""
         remote_site = self.site if self.settings.jobs_at else None
         return JobFileStager(target, get_site(self.settings), remote_site, self._cross_site, self.settings.gateway_url)
 
@@ -78,11 +81,11 @@ class TargetFactory(AsyncCloseable):
         )
 
     def build_connector(self, **helper_options: Any) -> ChannelFactory:
-        """Return what starts a program on the host behind SSH, as `by_ssh` does."""
+        """Return a function that starts a helper on the SSH job host and opens a channel to it."""
         return build_url_connector(self._ssh_pool, self.settings.jobs_at, self.settings.jobs_python, **helper_options)
 
     async def create_target(self) -> tuple[Target, FailoverStore | None]:
-        """Return the target and, where others could reach its jobs too, the place that knows their keeper."""
+        """Return the target, and its failover store if other workers could also manage its jobs."""
         settings, site = self.settings, self.site
         options = shlex.split(settings.batch_options)
         orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()

@@ -134,7 +134,10 @@ class BatchSystem(Protocol):
     """
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
-        """Return the options that request a job's resources and time limit. Jobs with equal options can share a batch."""
+        """Return the options that request a job's resources and time limit.
+
+        Jobs with equal options can share a batch.
+        """
         ...
 
     def build_submit_command(self, batch: JobArray) -> BatchCommand[SubmitResult]:

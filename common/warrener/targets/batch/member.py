@@ -32,9 +32,8 @@ def claim_attempt(owner: str) -> bool:
     try:
         os.link(temp_name, "owner")
     except FileExistsError:
-        return (
-            os.stat(temp_name).st_nlink > 1
-        )  # NFS retries a link whose reply was lost, and then reports that the file exists.
+        # NFS retries a link whose reply was lost, and then reports that the file exists.
+        return os.stat(temp_name).st_nlink > 1
     finally:
         os.unlink(temp_name)
     return True

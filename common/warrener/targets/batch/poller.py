@@ -55,9 +55,8 @@ def infer_final_state(
     row = rows[-1]
     if row.termination_cause in _KILLED_STATES:
         return _KILLED_STATES[row.termination_cause]
-    if (
-        row.termination_cause == "a person" and row.node and not has_started
-    ):  # Slurm itself cancels a job that a node cannot start.
+    if row.termination_cause == "a person" and row.node and not has_started:
+        # Slurm itself cancels a job that a node cannot start.
         return JobLost(f"job {row.id} did not begin on node {row.node}", is_target_fault=True)
     if row.termination_cause == "a person":
         return JobFinished(-signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled there {row.reason}".strip())
@@ -196,9 +195,8 @@ class BatchJobPoller:
             if name in self._by_name:
                 self.mark_dirty(self._by_name[name])
         poll_count = self._queue.poll_count
-        if (
-            self._unread or (tracked_attempts, poll_count) != self._last_polled
-        ):  # The elements are compared by identity first, so this check is cheap.
+        # The elements are compared by identity first, so this check is cheap.
+        if self._unread or (tracked_attempts, poll_count) != self._last_polled:
             await self._evaluate_changed(
                 [attempt for attempt in tracked_attempts if self._has_changed(attempt, poll_count)], poll_count
             )
@@ -315,9 +313,8 @@ class BatchJobPoller:
         """Return the final state recorded in an attempt's files, or `None` if they are not conclusive."""
         if status_files.end is not None and status_files.is_final:
             return status_files.end
-        if (
-            status_files.verdict is not None and self._queue.poll_count
-        ):  # Wait for the first job list, which shows the jobs to cancel and the nodes to avoid.
+        # Wait for the first job list, which shows the jobs to cancel and the nodes to avoid.
+        if status_files.verdict is not None and self._queue.poll_count:
             return self._exclude_failed_node(
                 attempt,
                 status_files.verdict,

@@ -141,10 +141,8 @@ class SlurmBatchSystem:
         resources, options = job.resources, dict(job.options)
         gpu = f"gpu:{options.pop('gpu')}" if "gpu" in options else "gpu"
         lines = [f"--{name}={value}" for name, value in sorted(options.items())]
-        if (
-            resources.nodes or resources.tasks
-            # Without --nodes, Slurm could spread the tasks over any number of nodes and allocate the full memory on each.
-        ):
+        # Without --nodes, Slurm could spread the tasks over any number of nodes and allocate the full memory on each.
+        if resources.nodes or resources.tasks:
             lines += [f"--nodes={resources.nodes or 1}", f"--ntasks={resources.tasks or resources.nodes}"]
         if resources.cpus is not None:
             lines.append(f"--cpus-per-task={math.ceil(resources.cpus)}")

@@ -192,7 +192,10 @@ class BatchAttemptStarter:
         return emptied
 
     def _get_confirmation_task(self, name: str) -> asyncio.Task[StoredBatch | SubmitDeferred | SubmitRejected]:
-        """Return the task that confirms a batch left unconfirmed by an earlier worker process. Its attempts share it."""
+        """Return the task that confirms a batch left unconfirmed by an earlier worker process.
+
+        Its attempts share it.
+        """
         if name not in self._confirming:
             self._confirming[name] = asyncio.create_task(self._confirm(self._unconfirmed[name]))
         return self._confirming[name]

@@ -194,7 +194,10 @@ class NodeEventWatcher:
         self._seen: frozenset[str] = frozenset()
 
     def poll(self) -> Collection[str]:
-        """Return the names of the attempts with new events. Raises `OSError` if the attempts directory is unreachable."""
+        """Return the names of the attempts with new events.
+
+        Raises `OSError` if the attempts directory is unreachable.
+        """
         with open_directory(self._attempts):
             pass
         current: frozenset[str] = frozenset()

@@ -111,7 +111,10 @@ class BatchStore:
             return ()
 
     def find_started_id(self, name: str) -> str | None:
-        """Return a batch's job ID if one of its jobs has claimed an attempt. `None` does not mean it was not submitted."""
+        """Return a batch's job ID if one of its jobs has claimed an attempt.
+
+        `None` does not mean it was not submitted.
+        """
         with contextlib.suppress(*_CORRUPTION_ERRORS), open_directory(self._directory / name) as dir_fd:
             for attempt, _ in _read_description(dir_fd)["members"][:MAX_BATCH_SIZE]:
                 owner = read_owning_job(Path(attempt))

@@ -261,8 +261,7 @@ class BatchSubmitter:
                 continue
             known = [*current, *(() if isinstance(history, JobStatusUnknown) else history)]
             if ids := {row.batch_id for row in known if row.member.batch == name}:
-                return SubmitAccepted(
-                    min(ids, key=int)
-                )  # The lowest ID is ours, because any other job must have copied the name later.
+                # The lowest ID is ours, because any other job must have copied the name later.
+                return SubmitAccepted(min(ids, key=int))
             clean_polls += 1
         return None

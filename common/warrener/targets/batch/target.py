@@ -172,7 +172,7 @@ class BatchTarget:
             )
 
     async def _cancel_stopped(self, now_s: float) -> None:
-        """Cancel the jobs of stopped attempts if they are still pending, or if their runners have not stopped in time."""
+        """Cancel the jobs of stopped attempts that are still pending, or whose runners have not stopped in time."""
         if rows := [
             row for attempt in self._poller.list_tracked() for row in self._find_jobs_to_cancel(attempt, now_s)
         ]:

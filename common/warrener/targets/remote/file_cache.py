@@ -104,9 +104,8 @@ class JobFileCache:
                     part.seek(at)
                     part.write(data)
             except OSError:
-                os.unlink(
-                    self._get_partial_name(sha256), dir_fd=cache
-                )  # Otherwise two partial files could fill the disk and wait for each other forever.
+                # Otherwise two partial files could fill the disk and wait for each other forever.
+                os.unlink(self._get_partial_name(sha256), dir_fd=cache)
                 raise
 
     def finish(self, directory: Path, sha256: str) -> bool:

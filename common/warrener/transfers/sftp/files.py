@@ -296,7 +296,10 @@ class SftpUpload:
         return start if await get_remote_checksums(self._hosts, self._host, [self._path]) else 0
 
     async def _get_source_checksum(self) -> str | None:
-        """Return the source's checksum if it is available. With it, the part already uploaded need not be read again."""
+        """Return the source's checksum if it is available.
+
+        With it, the part already uploaded need not be read again.
+        """
         if self._source.sha256 is not None or self._source.remote_location is None:
             return self._source.sha256
         host, path = self._source.remote_location

@@ -204,7 +204,10 @@ class SftpTransfer(AsyncCloseable):
             await file.close()
 
     async def _verify_checksums(self, remote: SftpLocation, sums: Mapping[str, str], place: str) -> None:
-        """Verify remote files, if the host can compute checksums. Remove any that differ and raise `TaskFailedError`."""
+        """Verify remote files, if the host can compute checksums.
+
+        Remove any that differ and raise `TaskFailedError`.
+        """
         found = await get_remote_checksums(self._hosts, remote.ssh_host, list(sums))
         mismatched = [path for path, sum_ in found.items() if sum_ != sums[path]]
         if mismatched:

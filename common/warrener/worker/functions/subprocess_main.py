@@ -94,9 +94,8 @@ class _CallServer:
 
         try:
             worker = _load_worker(self._read())
-            logging.basicConfig(
-                format=LOG_FORMAT, level=logging.INFO
-            )  # This has no effect if the user's module has already configured logging.
+            # This has no effect if the user's module has already configured logging.
+            logging.basicConfig(format=LOG_FORMAT, level=logging.INFO)
         except BaseException as error:  # noqa: BLE001 - importing user code can raise anything
             from warrener.worker.results import format_exception
 

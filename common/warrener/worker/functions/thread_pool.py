@@ -94,7 +94,10 @@ def _run(future: Future[Any], function: Callable[[], Any]) -> None:
 
 
 async def run_in_thread(executor: Executor, fn: Callable[[], T], on_lingering: Callable[[Future[T]], None]) -> T:
-    """Run a function in the executor. If this is cancelled while the function runs, pass its future to `on_lingering`."""
+    """Run a function in the executor.
+
+    If this is cancelled while the function runs, pass its future to `on_lingering`.
+    """
     future = executor.submit(fn)
     try:
         # asyncio replaces a TimeoutError with a new one that lacks the traceback. The original is raised below.

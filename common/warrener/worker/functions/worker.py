@@ -286,7 +286,10 @@ class CallExecutor:
             raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
 
     def begin(self, assignment: Assignment, ended: CompletionCallback) -> Cancellable | None:
-        """Start a call of a coroutine function on the shared loop. Returns `None` if the call needs `execute` instead."""
+        """Start a call of a coroutine function on the shared loop.
+
+        Returns `None` if the call needs `execute` instead.
+        """
         body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
         if function is None or not function.is_async or function.isolate or assignment.dispatch.isolated:

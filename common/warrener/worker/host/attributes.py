@@ -1,4 +1,4 @@
-"""The attributes of a worker's host: found once, at the start of a life."""
+"""Detects the attributes of a worker's host. This is done once, when the worker starts."""
 
 from __future__ import annotations
 
@@ -23,9 +23,13 @@ _MIB = 1024 * 1024
 def detect_host_attributes(
     *, software: Iterable[str] = (), labels: Iterable[str] = (), targets: Iterable[str] = (), directory: Path = Path()
 ) -> HostAttributes:
-    """Look at this host, and at the disk of a folder. A label is `name` or `name=value`.
+    """Detect the hardware and software of this host.
 
-    `software` is looked for on the PATH, and among the modules of MODULEPATH.
+    Args:
+        software: The names to search for on `PATH` and among the environment modules in `MODULEPATH`.
+        labels: Labels of the form `name` or `name=value`.
+        targets: The targets that the worker serves.
+        directory: The directory whose file system size is reported.
     """
     devices, size_mib = list_gpu_devices(), 0
     model, gpu_memory_mib = _find_smallest_gpu() if devices else ("", 0)
@@ -57,7 +61,7 @@ def _count_cores() -> int:
 
 
 def _get_memory_mib() -> int:
-    """Return the memory that this process may use: the host's, or its control group's limit if that is less."""
+    """Return the memory that this process may use: the host's total, or the cgroup limit if that is lower."""
     total_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     try:
         limit = Path("/sys/fs/cgroup/memory.max").read_text().strip()
@@ -67,7 +71,7 @@ def _get_memory_mib() -> int:
 
 
 def _find_software(name: str) -> Iterator[str]:
-    """Yield the name of a program or a module that is there, and `name/version` for each version of the module."""
+    """Yield `name` if it is an installed command or module, and `name/version` for each version of the module."""
     if shutil.which(name):
         yield name
     for directory in filter(None, os.environ.get("MODULEPATH", "").split(":")):
@@ -78,7 +82,7 @@ def _find_software(name: str) -> Iterator[str]:
 
 
 def list_gpu_devices() -> list[str]:
-    """Return the GPUs that this process may use, as CUDA_VISIBLE_DEVICES names them."""
+    """Return the GPUs that this process may use, in the notation of `CUDA_VISIBLE_DEVICES`."""
     visible = os.environ.get("CUDA_VISIBLE_DEVICES")
     if visible is None or not _count_gpus():
         return [*map(str, range(_count_gpus()))]
@@ -86,7 +90,7 @@ def list_gpu_devices() -> list[str]:
 
 
 def _find_smallest_gpu() -> tuple[str, int]:
-    """Return the model and the mebibytes of the GPU with the least memory, if `nvidia-smi` tells them."""
+    """Return the model and the memory in MiB of the smallest GPU, or empty values if `nvidia-smi` fails."""
     command = ["nvidia-smi", "--query-gpu=name,memory.total", "--format=csv,noheader,nounits"]
     try:
         result = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=10, check=False)  # noqa: S603
@@ -97,7 +101,7 @@ def _find_smallest_gpu() -> tuple[str, int]:
 
 
 def _count_gpus() -> int:
-    """Count the NVIDIA devices: those of the driver, or those that a container was given."""
+    """Count the NVIDIA GPUs that the driver lists, or else the device files that a container was given."""
     try:
         return len(list(_NVIDIA_PROC_DIR.iterdir()))
     except OSError:

@@ -1,7 +1,7 @@
-"""SIGUSR1 drains a worker: it takes no more work, and its program ends as planned after the last attempt.
+"""Drains a worker on SIGUSR1: it accepts no more work, and exits cleanly after its last attempt.
 
-Unlike SIGTERM, which stops soon and leaves jobs to their runners for the next life of the worker, this is for a worker
-that will not come back.
+Use this for a worker that will not come back. SIGTERM, in contrast, stops the worker quickly and leaves its jobs
+running for the next worker process to recover.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ _drain_callbacks: list[Callable[[], None]] = []
 
 @contextmanager
 def handle_drain_signal(drain: Callable[[], None]) -> Iterator[None]:
-    """Call `drain` of every worker in this process when the signal comes; only in the main thread."""
+    """Call `drain` on SIGUSR1 while the context is active. This works only in the main thread.
+
+    Several workers in one process can register at the same time.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return

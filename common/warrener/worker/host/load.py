@@ -1,20 +1,18 @@
-"""The load: how many slots a worker keeps empty because its host is busy, or short of memory.
+"""Load-based throttling: how many slots a worker keeps empty because its host is busy or short of memory.
 
-The measure is the number of runnable threads on the whole host, per core, as a mean over the last seconds. A worker's
-own tasks must not count against it, so one thread for each taken slot, up to the number of cores, is subtracted. So a
-worker that is busy with its own work alone withholds no slot for the cores. Its tasks may have more threads than slots.
-But only empty slots are withheld, and they come back when these tasks end, so a worker never stops itself for good.
+Load is the number of runnable threads per core on the whole host, averaged over the last few seconds. The worker's own
+tasks must not count, so one thread is subtracted for each occupied slot, up to the number of cores. A worker that is
+only busy with its own work therefore withholds no slots. Its tasks may use more threads than slots, but only empty
+slots are withheld and they return when those tasks end, so a worker never throttles itself permanently.
 
-Memory counts as the share that is free, of the host or of the container's limit, whichever is less. Hosts of more than
-32 GiB are judged as if they had 32: there, 3 % of everything would be a lot.
+Memory is measured as the free fraction of the host's memory or of the container's limit, whichever is lower. Hosts with
+more than 32 GiB are treated as having 32 GiB, because even 3 % of their memory would be a lot.
 
-Slots are withheld at once and come back in steps. Each step needs some quiet, and a load that is lower by a margin than
-the one that withheld them. So a load that swings a little does not make slots flap.
+Slots are withheld immediately but restored in steps. Each step requires a quiet period with a load that is clearly
+below the one that withheld the slots. This hysteresis keeps small fluctuations from making the slot count flap.
 
-The load and memory of this host, from `/proc` and the files of control groups.
-
-In a container `/proc/loadavg` and the number of cores are those of the host: they belong together. Memory is the
-container's, if it has a limit (control groups of version 2 or 1), else the host's.
+The figures come from `/proc` and from cgroup files (v1 or v2). In a container, both `/proc/loadavg` and the core count
+refer to the host, so they are consistent with each other.
 """
 
 from __future__ import annotations
@@ -30,37 +28,37 @@ MAX_COUNTED_MEMORY_BYTES = 32 * 1024**3
 _LOAD_AVERAGE_WINDOW_S = 5.0
 """The time over which the load is averaged."""
 _RESTORE_INTERVAL_S = 5.0
-"""How long the host must be quiet before another part of the slots comes back."""
+"""How long the host must stay quiet before the next group of slots is restored."""
 _RESTORE_STEPS = 4
-"""The number of steps in which all slots come back."""
+"""The number of steps in which all slots are restored."""
 _HYSTERESIS_FACTOR = 1.25
-"""How far the load must fall below the one that withheld slots."""
+"""The factor by which the load must fall below the level at which slots were withheld."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadThresholds:
-    """The loads at which withholding begins and is complete; see `warrener.config.settings`."""
+    """The load and free memory at which throttling starts and reaches its maximum. See `warrener.config.settings`."""
 
     load_low: float
     load_high: float
     memory_from: float
     memory_full: float
     min_slots: int = 0
-    """How many slots stay, however busy the host is: on one machine there is no other host for the work."""
+    """The number of slots that are never withheld. A single-machine installation has no other host for the work."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostSample:
-    """The state of a host at a moment. `runnable`: threads that run or are ready to, without the one that looks."""
+    """One measurement of a host. `runnable` counts running and ready threads, except the one that measures."""
 
     runnable: float
     cores: int
     memory_free: float
-    """The share of memory that is free."""
+    """The fraction of memory that is free."""
 
 
 def compute_withheld_fraction(load: float, memory_free: float, thresholds: LoadThresholds) -> float:
-    """Return the share of its slots that a worker should keep empty: 0 to 1."""
+    """Return the fraction of its slots, from 0 to 1, that a worker should keep empty."""
     by_load = _interpolate(load, thresholds.load_low, thresholds.load_high)
     by_memory = _interpolate(-memory_free, -thresholds.memory_from, -thresholds.memory_full)
     return max(by_load, by_memory)
@@ -73,19 +71,19 @@ def _interpolate(value: float, begin: float, end: float) -> float:
 
 
 class LoadThrottle:
-    """How many slots are withheld, sample after sample."""
+    """Computes the number of withheld slots from a series of host samples."""
 
     def __init__(self, thresholds: Callable[[], LoadThresholds]) -> None:
-        """`thresholds` returns the present ones."""
+        """Create the throttle. `thresholds` returns the current thresholds, which may change at run time."""
         self._thresholds = thresholds
         self._sampled_at_s: float | None = None
         self._quiet_since_s: float | None = None
         self.load = 0.0
-        """Runnable threads per core besides the worker's own tasks, as a mean."""
+        """The moving average of runnable threads per core, excluding the worker's own tasks."""
         self.withheld = 0
 
     def update(self, sample: HostSample, *, slots: int, taken: int, now_s: float) -> int:
-        """Take a sample in, and return how many slots to keep empty; `taken`: the slots in use."""
+        """Add a sample, and return how many slots to keep empty. `taken` is the number of slots in use."""
         own = min(max(taken, 0), sample.cores)
         self._update_average(max(0.0, sample.runnable - own) / max(1, sample.cores), now_s)
         wanted = self._compute_withheld_slots(slots, 1.0, sample.memory_free)
@@ -121,7 +119,7 @@ _CGROUP_V1_FILES = ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_ina
 
 
 def sample_host(proc: Path = Path("/proc"), cgroup_root: Path = _CGROUP_ROOT) -> HostSample | None:
-    """Return a sample of this host; None if Linux does not have the figures."""
+    """Measure this host's load and free memory. Returns `None` if the figures are not available."""
     try:
         runnable = int((proc / "loadavg").read_text().split()[3].partition("/")[0]) - 1
         memory_free = min(_read_host_free_memory(proc), _read_cgroup_free_memory(proc, cgroup_root))
@@ -141,14 +139,15 @@ def _compute_free_fraction(free_bytes: int, total_bytes: int) -> float:
 
 
 def _read_cgroup_free_memory(proc: Path, cgroup_root: Path) -> float:
-    """Return the free share of the tightest limit that our control group shows; 1 without a limit."""
+    """Return the free fraction of this process's tightest cgroup memory limit, or 1 if there is no limit."""
     shares = [1.0]
     for line in (proc / "self" / "cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and "memory" not in controllers.split(","):
             continue
         top = cgroup_root / "memory" if controllers else cgroup_root
-        for directory in (top / path.lstrip("/"), top):  # in a container its own group may be the top
+        # In a container, the process's own cgroup may be mounted as the root.
+        for directory in (top / path.lstrip("/"), top):
             if (
                 share := _read_cgroup_headroom(directory, _CGROUP_V1_FILES if controllers else _CGROUP_V2_FILES)
             ) is not None:
@@ -164,6 +163,6 @@ def _read_cgroup_headroom(directory: Path, names: tuple[str, str, str]) -> float
         stat = dict(line.split() for line in (directory / "memory.stat").read_text().splitlines())
     except (OSError, ValueError):
         return None
-    if limit == "max" or int(limit) >= 2**60:  # version 1 writes a very large number for no limit
+    if limit == "max" or int(limit) >= 2**60:  # cgroup v1 represents "no limit" as a very large number.
         return None
     return _compute_free_fraction(int(limit) - usage + int(stat.get(cache_name, 0)), int(limit))

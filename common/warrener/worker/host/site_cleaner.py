@@ -1,6 +1,7 @@
-"""Workers keep their site clean: now and then one of them removes folders that no run needs any more.
+"""Periodic site cleanup: from time to time, one worker removes the directories that no run needs any more.
 
-The store alone knows which runs are over, so schedulers are asked. Without an answer, no folder is removed.
+Only the database knows which runs have finished, so the worker queries the schedulers. If none responds, nothing is
+removed.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _MAX_INTERVAL_S = 3600.0
 _REMOTE_TIMEOUT_S = 86_400.0
-"""How long another host may take for its cleaning; its disk may hang."""
+"""The timeout for cleaning a remote host, whose disk may hang."""
 _MIN_INTERVAL_S = 60.0
 _REPLY_TIMEOUT_S = 10.0
 _POLL_INTERVAL_S = 0.2
@@ -56,7 +57,10 @@ log = structlog.get_logger("warrener.worker")
 
 
 class PeriodicSiteCleaner:
-    """Cleans the site of a worker; one of several workers at a time. `keep` returns WARRENER_KEEP_FOLDERS."""
+    """Cleans a worker's site at regular intervals. Only one worker at a site does so at a time.
+
+    `get_retention` returns the current value of `WARRENER_KEEP_FOLDERS`.
+    """
 
     def __init__(
         self,
@@ -85,17 +89,25 @@ class PeriodicSiteCleaner:
         )
 
     async def run(self, connect_remote: ChannelFactory | None = None) -> None:
-        """Clean for ever: this site, or the one behind a channel. Errors are logged, and it is tried again."""
+        """Clean this site, or the remote one that `connect_remote` reaches, until cancelled.
+
+        Errors are logged, and the cleanup is tried again after the next interval.
+        """
         while True:
             await asyncio.sleep(self._interval_s * self._rng.uniform(0.5, 1))
             try:
                 await (self.clean() if connect_remote is None else self.clean_remote(connect_remote))
-            except Exception as error:  # noqa: BLE001 - another host may answer anything
+            except Exception as error:  # noqa: BLE001 - a remote host can return anything
                 where = str(self._site.root) if connect_remote is None else "the host of the jobs"
                 log.warning("the site is not cleaned this time", site=where, reason=str(error))
 
     async def clean(self) -> list[Removal]:
-        """Remove unneeded folders, unless another worker does so, or just did. Raises OSError, or Unavailable."""
+        """Remove unneeded directories, unless another worker is doing so or has just done so.
+
+        Raises:
+            OSError: If the site cannot be accessed.
+            UnavailableError: If no scheduler responds.
+        """
 
         def clean_with_lock(thread: _CleanupThread) -> list[Removal]:
             with _try_cleanup_lock(self._site.root, self._interval_s / 2) as acquired:
@@ -108,8 +120,14 @@ class PeriodicSiteCleaner:
         return await _CleanupThread().run(clean_with_lock)
 
     async def clean_remote(self, connect: ChannelFactory) -> list[Removal]:
-        """Remove unneeded folders from the host of the jobs. Raises OSError, or Unavailable."""
-        from warrener.maintenance.remote_cleanup import RemoteSiteCleaner  # other workers start sooner without it
+        """Remove unneeded directories from the remote job host.
+
+        Raises:
+            OSError: If the remote site cannot be accessed.
+            UnavailableError: If the host or the schedulers do not respond.
+        """
+        # Imported lazily, so that other workers start faster.
+        from warrener.maintenance.remote_cleanup import RemoteSiteCleaner
 
         with closing(await connect()) as channel:
             cleaning = _CleanupThread().run(
@@ -143,7 +161,7 @@ class PeriodicSiteCleaner:
         return lambda runs: thread.wait(self._request_run_completions(runs))
 
     async def _request_run_completions(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
-        """Ask the schedulers which runs are over; raises Unavailable without an answer."""
+        """Query the schedulers for the runs that have finished. Raises `UnavailableError` if none responds."""
         request = RunCompletionRequest(runs=list(runs), token=new_token(self._rng))
         read = partial(self._parse_verified_reply, request.token)
         try:
@@ -155,7 +173,7 @@ class PeriodicSiteCleaner:
         return {completion.run: completion for completion in completions}
 
     def _parse_verified_reply(self, token: str, delivery: Delivery) -> list[RunCompletion] | None:
-        """Return an answer if a scheduler gave it to this question; any program may write to the broker."""
+        """Parse a reply, if a scheduler signed it and it matches the request. Any client could publish a reply."""
         try:
             self._verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
             response = decode(delivery.kind, delivery.body, RunCompletionResponse)
@@ -166,7 +184,7 @@ class PeriodicSiteCleaner:
 
 
 class _CleanupThread:
-    """The thread of a cleaning: it leaves time to others between files, and raises Stopped when the worker ends."""
+    """Runs a cleanup in a thread. It pauses between files, and raises `CleanupStoppedError` on shutdown."""
 
     def __init__(self) -> None:
         self._loop, self._stop, self._files = asyncio.get_running_loop(), threading.Event(), 0
@@ -181,7 +199,7 @@ class _CleanupThread:
             raise
 
     def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Wait in the thread for an answer from the worker's loop."""
+        """Run a coroutine on the worker's loop, and wait for its result in the cleanup thread."""
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         while True:
             try:
@@ -201,7 +219,7 @@ class _CleanupThread:
 
 @contextmanager
 def _try_cleanup_lock(root: Path, min_interval_s: float) -> Iterator[bool]:
-    """Tell whether it is this worker's turn: no other worker cleans the site, or has done so within this time."""
+    """Yield whether this worker may clean the site: no other worker is doing so, or did within `min_interval_s`."""
     opened = os.open(root / "cleaning.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     with close_on_fork(opened) as lock:
         try:

@@ -1,6 +1,6 @@
-"""The free room of a site's disk, and the environments and staged files that it has: workers announce both.
+"""Information about a site that workers advertise: its free disk space, its cache contents, and its directory ID.
 
-The id of a site's folder: workers with the same id share its files, whatever the name of the site.
+Workers with the same site directory ID share a file system, regardless of what they call their site.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ _SCAN_INTERVAL_S = 5.0
 _MAX_SCANNED_ENTRIES = 5_000
 _ENVIRONMENT_BUILD_MS = 30_000
 _TRANSFER_BYTES_PER_MS = 50_000
-"""The assumed time of a build, and the assumed rate of a transfer."""
+"""Assumed values for the time of an environment build and for the transfer rate, used to estimate costs."""
 _HOUR_MS = 3_600_000
 _KEY = re.compile(f"[0-9a-f]{{{CACHE_KEY_LENGTH},64}}")
 
 
 class SiteInventory(NamedTuple):
-    """The free mebibytes of a site, and the costs of what it has cached, in milliseconds by key."""
+    """A site's free space in MiB, and for each cached key the estimated milliseconds needed to recreate it."""
 
     free_mib: int | None
     cached: dict[str, int]
 
 
 async def watch_site(site: SiteLayout, kind: TaskKind, on_update: Callable[[SiteInventory], None]) -> None:
-    """Tell every few seconds what a site has for a kind of tasks, until cancelled."""
+    """Scan the site every few seconds for one kind of task and pass the result to `on_update`, until cancelled."""
     while True:
         with suppress(OSError):
             on_update(await asyncio.to_thread(scan_site, site, kind))
@@ -51,7 +51,11 @@ async def watch_site(site: SiteLayout, kind: TaskKind, on_update: Callable[[Site
 
 
 def scan_site(site: SiteLayout, kind: TaskKind) -> SiteInventory:
-    """Look at a site; of very much that is cached, the largest and the newest count. Raises OSError."""
+    """Return a site's inventory. If too much is cached, only the costliest and newest entries are included.
+
+    Raises:
+        OSError: If the disk usage cannot be read.
+    """
     found: list[tuple[int, float, str]] = []
     if kind is TaskKind.ENV:
         found = [(_ENVIRONMENT_BUILD_MS, stat.st_mtime, key) for key, stat in _iter_cache_entries(site.recipes_dir)]
@@ -65,7 +69,11 @@ def scan_site(site: SiteLayout, kind: TaskKind) -> SiteInventory:
 
 
 def get_disk_usage_mib(directory: Path) -> tuple[int, int]:
-    """Return the size of the file system on which a folder is or will be, and its free room. Raises OSError."""
+    """Return the total and the free size in MiB of a directory's file system. The directory need not exist yet.
+
+    Raises:
+        OSError: If the disk usage cannot be read.
+    """
     usage = shutil.disk_usage(
         next(candidate for candidate in (directory, *directory.absolute().parents) if candidate.exists())
     )
@@ -73,7 +81,7 @@ def get_disk_usage_mib(directory: Path) -> tuple[int, int]:
 
 
 def register_environment(site: SiteLayout, key: str, path: Path) -> None:
-    """Note that a site has the environment of a recipe, until it is removed. This is a hint, and may fail."""
+    """Record that the site has the environment for a spec key. This is only a hint, so errors are ignored."""
     with suppress(OSError):
         site.recipes_dir.mkdir(exist_ok=True)
         with open_directory(site.recipes_dir) as directory:
@@ -81,7 +89,7 @@ def register_environment(site: SiteLayout, key: str, path: Path) -> None:
 
 
 def _iter_cache_entries(path: Path) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the keys in a folder, and remove links to what is gone."""
+    """Yield the keys in a cache directory, and remove dangling symlinks."""
     with suppress(OSError), open_directory(path) as directory, os.scandir(directory) as entries:
         for entry in islice(entries, _MAX_SCANNED_ENTRIES):
             if _KEY.fullmatch(entry.name):
@@ -96,9 +104,9 @@ log = structlog.get_logger("warrener.worker")
 
 
 def get_site_dir_id(root: Path) -> str:
-    """Return the id in a site's folder; an id is made if there is none.
+    """Return the ID of a site directory, creating it if necessary, or an empty string on failure.
 
-    Empty if that fails. An older folder has a smaller id.
+    An older directory has a smaller ID.
     """
     path = root / SITE_ID_FILE
     try:
@@ -108,11 +116,11 @@ def get_site_dir_id(root: Path) -> str:
     except (OSError, ValueError) as error:
         log.warning("the id of the site's folder cannot be read", file=str(path), error=str(error))
         return ""
-    return found if found.isalnum() and len(found) <= 32 else ""  # noqa: PLR2004 - what a heartbeat carries
+    return found if found.isalnum() and len(found) <= 32 else ""  # noqa: PLR2004 - the maximum length in a heartbeat
 
 
 def _create_site_dir_id(path: Path) -> None:
-    """Write a new id, unless another host is quicker: only one host can make the link, also on NFS."""
+    """Write a new ID unless another host does so first. Only one host can create the hard link, even on NFS."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     temp_path = path.with_name(f".{SITE_ID_FILE}.{secrets.token_hex(4)}")
     try:

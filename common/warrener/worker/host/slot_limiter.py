@@ -1,7 +1,7 @@
-"""The restraint of a worker: the load of its host, and the limit that a scheduler told it, keep slots empty.
+"""Keeps slots empty because of the host's load, or because a scheduler has set a limit.
 
-A scheduler sets a limit for a drained worker, or for a host in the penalty box. The worker keeps it beside the spool.
-So a restarted worker obeys its limit from the first moment on, until a scheduler changes it.
+A scheduler sets a limit for a drained worker or a quarantined host. The worker stores the limit next to its spool, so
+that after a restart it applies from the very beginning, until a scheduler changes it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ log = structlog.get_logger("warrener.worker")
 
 
 class SlotLimiter:
-    """Keeps `slots.withheld` up to date; `changed` is called when a scheduler should know of a change at once."""
+    """Keeps `slots.withheld` up to date, and calls `on_change` when the schedulers should be notified."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class SlotLimiter:
         sample_host: Callable[[], HostSample | None],
         on_change: Callable[[], None],
     ) -> None:
-        """Without `thresholds`, the load does not count."""
+        """Create the limiter. If `thresholds` is `None`, the host's load is ignored."""
         self._slots, self._state_store, self._clock, self._on_change = slots, state_store, clock, on_change
         self._sample_host = sample_host
         self._throttle = LoadThrottle(thresholds) if thresholds else None
@@ -43,7 +43,7 @@ class SlotLimiter:
         self.withheld_by_load = 0
 
     async def load(self) -> None:
-        """Obey the limit of an earlier life; raises OSError."""
+        """Apply the limit that an earlier worker process saved. Raises `OSError` if it cannot be read."""
         saved = await self._state_store.load_limit()
         if saved is not None and saved.slots is not None:
             log.info("an earlier limit is obeyed", slots=saved.slots, reason=saved.reason)
@@ -51,7 +51,7 @@ class SlotLimiter:
             self._apply()
 
     async def apply_limit(self, limit: SlotLimit) -> None:
-        """Obey a scheduler's limit from now on."""
+        """Apply and save a limit from a scheduler."""
         if limit.slots == self.limit:
             return
         if limit.slots is None:
@@ -63,17 +63,17 @@ class SlotLimiter:
         self._on_change()
         try:
             await self._state_store.save_limit(limit)
-        except OSError as error:  # a restarted worker then asks for work until a scheduler repeats the limit
+        except OSError as error:  # After a restart, the worker then accepts work until a scheduler repeats the limit.
             log.warning("the limit cannot be kept", error=str(error))
 
     async def watch(self) -> None:
-        """Look at the host, for ever."""
+        """Sample the host's load periodically, until cancelled."""
         while self._throttle is not None:
             self.sample_load()
             await asyncio.sleep(SAMPLE_INTERVAL_S)
 
     def sample_load(self) -> None:
-        """Look at the host once."""
+        """Sample the host's load once, and update the withheld slots."""
         sample, throttle, slots = self._sample_host(), self._throttle, self._slots
         if sample is None or throttle is None:
             return

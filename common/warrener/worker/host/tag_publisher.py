@@ -1,6 +1,7 @@
-"""A worker's tag in the gossip pool, at the member beside the worker.
+"""Publishes a worker's state as a tag of the gossip agent on its host.
 
-`warrener.membership.tags` has the tag's form. Schedulers do not need tags: heartbeats say the same and more.
+`warrener.membership.tags` defines the format. Schedulers do not depend on tags, because heartbeats contain the same
+information and more.
 """
 
 from __future__ import annotations
@@ -16,18 +17,18 @@ from warrener.membership.base import Membership
 from warrener.membership.tags import WorkerTag, format_worker_tag, get_worker_tag_key
 
 PUBLISH_INTERVAL_S = 5.0
-"""How often the tag may change; each change travels through the whole pool."""
+"""The minimum interval between tag changes. Every change is gossiped to the whole pool."""
 
 _VERIFY_EVERY_ROUNDS = 6
-"""After how many rounds the member's tags are checked: a restarted agent has lost them."""
+"""How often, in publishing rounds, the agent's tags are read back. A restarted agent has lost them."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class TagPublisher:
-    """Keeps the tag of one worker up to date while the worker runs, and removes it at the end.
+    """Keeps one worker's tag up to date while the worker runs, and removes it at shutdown.
 
-    `member` hears the name of the member beside this worker after each question for it.
+    `on_member_name` is called with the local agent's member name each time that name is read.
     """
 
     def __init__(
@@ -59,7 +60,7 @@ class TagPublisher:
                 await self._set_tag(None)
 
     async def _read_published_tag(self) -> str | None:
-        """Return the tag that the agent has now."""
+        """Return the tag that the agent currently has for this worker."""
         try:
             self._on_member_name(await self._membership.get_local_name())
             return (await self._membership.get_local_tags()).get(self._key)
@@ -68,7 +69,7 @@ class TagPublisher:
             return None
 
     async def _publish_with_fallback(self) -> str | None:
-        """Set the tag, in its short form if others take the room; return the text."""
+        """Set the tag, using the short form if the full one does not fit. Returns its text, or `None` on failure."""
         for short in (False, True):
             text = format_worker_tag(self._tag(), short=short)
             try:

@@ -1,8 +1,6 @@
-"""A worker's files, for its next life.
+"""The state that a worker keeps on disk, so that it survives a restart.
 
-spool.py        reports without a receipt, proofs of lives, the limit that it obeys
-in_hand.py      the attempts that were at work when the process died
-lives.py        the earlier lives, and their proofs
-one_life.py     no two processes of one name at a time
-site_folder.py  the id of the site's folder
+spool.py      stores unacknowledged reports, instance tokens and the slot limit
+journal.py    records which attempts were running when the process died
+instances.py  tracks earlier worker instances, and prevents two from running at the same time
 """

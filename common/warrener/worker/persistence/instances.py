@@ -1,13 +1,13 @@
-"""The lives of a worker, and the proof that it may speak for those that are over.
+"""Tracks the instances of a worker, and lets a new instance prove that the earlier ones have ended.
 
-Attempts of an earlier life that this one did not take back have stopped: the scheduler may place them anew at once. But
-any program that may write to the broker could claim the same in another worker's name. So a life keeps one of its
-tokens beside its spool, and a later life shows it. Only this worker, on this disk, can do that.
+If an earlier instance had attempts that the current one did not recover, those attempts have stopped, and the scheduler
+can requeue them immediately. However, any client with access to the broker could make that claim in another worker's
+name. Each instance therefore saves one of its claim tokens next to the spool, and a later instance presents that token
+as proof. Only the same worker, with the same disk, can do so.
 
-One life at a time: two processes of one worker's name at one site would spoil each other's spool and attempts.
-
-The second process waits for the end of the first. So a worker's heartbeat may say that attempts of its earlier life are
-over, unless this life took them back.
+Two processes with the same worker name at one site would corrupt each other's spool and attempts, so the second one
+waits for the first to exit. This lock is also what makes it safe for a heartbeat to declare that the unrecovered
+attempts of an earlier instance have ended.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from warrener.worker.persistence.journal import AttemptJournal
 from warrener.worker.persistence.spool import WorkerStateStore
 
 ENDED_INSTANCE_ANNOUNCEMENTS = 5
-"""How many first heartbeats name the earlier lives: a grant to one of them may have been late."""
+"""The number of heartbeats that announce the earlier instances. One is not enough, because a grant may arrive late."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class InstanceHistory:
-    """The proofs of this life and of those before it."""
+    """The tokens of the current worker instance and of the earlier ones."""
 
     def __init__(self, identity: WorkerIdentity, state_store: WorkerStateStore) -> None:
         self._identity, self._state_store = identity, state_store
@@ -43,15 +43,15 @@ class InstanceHistory:
         self.journal = AttemptJournal()
         self._current: EndedInstance | None = None
         self.token_saved = asyncio.Event()
-        """Set once a later life could prove that this one is over."""
+        """Set once a token has been saved, with which a later instance could prove that this one has ended."""
 
     @property
     def needs_token(self) -> bool:
-        """Whether this life has no proof yet."""
+        """Whether this instance has not saved a token yet."""
         return self._current is None
 
     async def load(self) -> None:
-        """Read the proofs of earlier lives; raises OSError."""
+        """Load the tokens of earlier instances, and open the journal. Raises `OSError` on failure."""
         self._previous = [
             instance
             for instance in await self._state_store.list_instances()
@@ -63,7 +63,7 @@ class InstanceHistory:
             log.warning("the last process died with this in hand", worker=self._identity.name, tasks=tasks)
 
     async def save_token(self, ref: AttemptRef, token: str) -> None:
-        """Keep a token that this life was granted. Of several at once the first is enough."""
+        """Save a claim token that was granted to this instance. Only the first call has an effect."""
         if not self.needs_token:
             return
         self._current = EndedInstance(
@@ -71,29 +71,30 @@ class InstanceHistory:
         )
         try:
             await self._state_store.save_instance(self._current)
-        except OSError as error:  # a later life then waits for the leases of this one
+        # After a restart, this instance's attempts are then requeued only when their leases expire.
+        except OSError as error:
             log.warning("the proof of this life cannot be kept", worker=self._identity.name, error=str(error))
         self.token_saved.set()
 
     async def mark_graceful_exit(self) -> None:
-        """Tell the next life that this one ended as planned."""
+        """Record for the next instance that this one shut down cleanly."""
         if self._current is not None:
             self._current = self._current.model_copy(update={"planned": True})
-            with suppress(OSError):  # then this end counts as a death
+            with suppress(OSError):  # If this fails, the shutdown counts as a crash.
                 await self._state_store.save_instance(self._current)
 
     def list_ended(self, *, leaving: bool) -> list[EndedInstance]:
-        """Return the lives that are over, with their attempts in hand; also this life if it is about to end."""
+        """Return the ended instances, with their interrupted attempts. With `leaving`, include the current instance."""
         previous = [*self._previous, *(interrupted.instance for interrupted in self.journal.interrupted)]
         return [*previous, self._current] if leaving and self._current else previous
 
     async def delete_previous(self) -> None:
-        """Drop the proofs that were told often enough."""
+        """Delete the tokens of earlier instances, once they have been announced often enough."""
         self.journal.clear_interrupted()
         announced, self._previous = self._previous, []
         try:
             await self._state_store.delete_instances([instance.boot for instance in announced])
-        except OSError as error:  # the next life tells them once more
+        except OSError as error:  # The next instance then announces them again.
             log.warning("the proofs of earlier lives cannot be removed", worker=self._identity.name, error=str(error))
 
 
@@ -102,7 +103,7 @@ LOCK_POLL_INTERVAL_S = 0.2
 
 @asynccontextmanager
 async def hold_instance_lock(directory: Path, name: str) -> AsyncIterator[None]:
-    """Hold a worker's name, by a lock in its own folder at the site; wait while another process holds it."""
+    """Lock a worker's name through a file in its spool directory, waiting while another process holds it."""
     with close_on_fork(_open_lock_file(directory)) as descriptor:
         logged = False
         while not _try_lock(descriptor):
@@ -119,13 +120,13 @@ async def hold_instance_lock(directory: Path, name: str) -> AsyncIterator[None]:
 def _open_lock_file(directory: Path) -> int:
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     lock = directory / "lock"
-    if lock.is_dir():  # a job has put it there
+    if lock.is_dir():  # A job has put a directory there.
         lock.rename(directory / f"lock.{os.urandom(4).hex()}")
     return os.open(lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK, 0o600)
 
 
 def _describe_lock_holder(descriptor: int) -> str:
-    """Name the process that has the lock; it may be somebody's job."""
+    """Describe the process that holds the lock, which may be a user's job."""
     lock = os.fstat(descriptor)
     with suppress(OSError):
         for line in Path("/proc/locks").read_text().splitlines():
@@ -138,10 +139,13 @@ def _describe_lock_holder(descriptor: int) -> str:
 
 
 def _has_file_open(pid: str, file: os.stat_result) -> bool:
-    """Tell whether a process has a file open: a lock names the process that took it, which a child may outlive."""
+    """Return whether a process has a file open.
+
+    `/proc/locks` names the process that took a lock, but a child that inherited the lock may have outlived it.
+    """
     found = False
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(OSError):  # closed meanwhile
+        with suppress(OSError):  # The descriptor has just been closed.
             found = found or os.path.samestat(descriptor.stat(), file)
     return found
 

@@ -1,11 +1,11 @@
-"""The attempts in a worker's hands, noted where the note outlives the process: in a file.
+"""A file that records which attempts a worker is running, so that the next process knows what a crash interrupted.
 
-A function can end its process at once, by a fault in C code, `os._exit`, or all the memory of the host. No other
-program knows then which calls were at work, because direct calls are not claimed. So each attempt is noted before it
-starts, and crossed out at its end. The next life finds the attempts that were at work when the process died.
+A function can kill its process instantly, through a fault in C code, `os._exit`, or by using up the host's memory.
+Direct calls are not claimed, so no other service would know which of them were running. Each attempt is therefore
+written to the journal before it starts, and cleared when it ends.
 
-A note takes some two microseconds, and is never synced. A crash of the host may lose it, but no task is to blame for
-such a crash.
+Writing an entry takes about two microseconds, and is never synced. Entries may be lost if the host crashes, but no task
+is to blame for such a crash.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from warrener.messages.heartbeats import EndedInstance
 from warrener.worker.models import ActiveAttempt
 
 MAX_JOURNAL_ENTRIES = 1024
-"""How many attempts are noted at most."""
+"""The maximum number of attempts in the journal."""
 
 JOURNAL_ENTRY_BYTES = 256
 JOURNAL_SIZE_BYTES = MAX_JOURNAL_ENTRIES * JOURNAL_ENTRY_BYTES
 
 
 class JournalBuffer(Protocol):
-    """Bytes that can be read and written in parts."""
+    """A byte buffer that can be read and written by slice."""
 
     def __getitem__(self, part: slice, /) -> bytes | bytearray: ...
 
@@ -45,14 +45,14 @@ log = structlog.get_logger("warrener.worker")
 
 @dataclass(frozen=True, slots=True)
 class InterruptedAttempt:
-    """An attempt that an earlier life had in hand when it died. `what`: the task's name, cut to the room of a note."""
+    """An attempt that was running when an earlier instance died. `task_name` may be truncated to fit the entry."""
 
     instance: EndedInstance
     task_name: str
 
 
 class AttemptJournal:
-    """The notes of one worker. `open` comes first."""
+    """The journal of one worker. Call `open` before anything else."""
 
     def __init__(self) -> None:
         self._buffer: JournalBuffer = bytearray()
@@ -61,7 +61,7 @@ class AttemptJournal:
         self._offsets: dict[int, int] = {}
 
     def open(self, buffer: JournalBuffer) -> None:
-        """Take over memory of `SIZE` bytes, with the notes of earlier lives."""
+        """Use a buffer of `JOURNAL_SIZE_BYTES` bytes, and load the entries that earlier instances left in it."""
         self._buffer = buffer
         self._interrupted = dict(_read_entries(buffer))
         self._free_offsets = [
@@ -70,17 +70,17 @@ class AttemptJournal:
 
     @property
     def interrupted(self) -> list[InterruptedAttempt]:
-        """The attempts that earlier lives had in hand when they died."""
+        """The attempts that were running when earlier instances died."""
         return list(self._interrupted.values())
 
     def clear_interrupted(self) -> None:
-        """Cross out the notes of earlier lives."""
+        """Clear the entries of earlier instances."""
         for offset in self._interrupted:
             self._clear_entry(offset)
         self._interrupted.clear()
 
     def add(self, attempt: ActiveAttempt) -> None:
-        """Note an attempt that is about to start."""
+        """Record an attempt that is about to start."""
         if not self._free_offsets:
             return
         offset = self._offsets[id(attempt)] = self._free_offsets.pop()
@@ -94,7 +94,7 @@ class AttemptJournal:
         )
 
     def remove(self, attempt: ActiveAttempt) -> None:
-        """Cross out an attempt that is over, however it ended."""
+        """Clear the entry of an attempt that has ended, whatever its outcome."""
         offset = self._offsets.pop(id(attempt), None)
         if offset is not None:
             self._clear_entry(offset)
@@ -105,7 +105,7 @@ class AttemptJournal:
 
 
 def read_interrupted_attempts(directory: Path) -> list[InterruptedAttempt]:
-    """Return the attempts in hand when the process of the worker with this spool folder died; none if unreadable."""
+    """Return the interrupted attempts from the journal in a spool directory, or none if it is unreadable."""
     try:
         return [
             interrupted
@@ -128,7 +128,7 @@ def _read_entries(buffer: JournalBuffer) -> Iterator[tuple[int, InterruptedAttem
 
 
 def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
-    """Read a note; None if it was cut off in the middle, or spoilt by the disk."""
+    """Parse a journal entry. Returns `None` if it is incomplete or corrupt."""
     text = entry.partition(b"\0")[0].decode("utf-8", "ignore")
     fields = text.split(" ", 5)
     try:
@@ -142,21 +142,20 @@ def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
 
 
 def get_journal_path(directory: Path) -> Path:
-    """Return where a worker with this spool folder keeps its notes."""
+    """Return the path of the journal in a worker's spool directory."""
     return directory / "in-hand"
 
 
 _pwrite = ctypes.PyDLL(None).pwrite
-"""Keeps Python's lock. `os.pwrite` lends it to other threads, and to get it back costs more than the write."""
+"""A `pwrite` that keeps the GIL. `os.pwrite` releases it, and reacquiring it costs more than the write itself."""
 _pwrite.argtypes = ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_int64
 
 
 class JournalFile:
-    """The notes in a file, used like a `bytearray`.
+    """A `JournalBuffer` that is backed by a file.
 
-    The kernel has each one at once, also when the process dies.
-
-    The file is not mapped: if a job emptied it, the process would end.
+    Each write reaches the kernel immediately, so it survives a crash of the process. The file is not memory-mapped,
+    because the process would crash if a job truncated it.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -168,16 +167,17 @@ class JournalFile:
         return os.pread(self._descriptor, size, part.start).ljust(size, b"\0")
 
     def __setitem__(self, part: slice, data: bytes) -> None:
-        _pwrite(self._descriptor, data, len(data), part.start)  # a full disk: the note is missing, and the work goes on
+        # Errors are ignored. On a full disk, the entry is missing and the work continues.
+        _pwrite(self._descriptor, data, len(data), part.start)
 
 
 def open_journal(directory: Path) -> JournalBuffer:
-    """Open the notes in a worker's spool folder; if the disk cannot keep them, they end with the process."""
+    """Open the journal in a worker's spool directory, or fall back to an in-memory buffer if that fails."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         path = get_journal_path(directory)
         if path.exists() and not path.is_file():
-            path.rename(path.with_name(f"{path.name}.{os.urandom(4).hex()}"))  # a job has put it there
+            path.rename(path.with_name(f"{path.name}.{os.urandom(4).hex()}"))  # A job has put something else there.
         return JournalFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
     except OSError as error:
         log.warning("the attempts in hand cannot be noted", folder=str(directory), error=str(error))

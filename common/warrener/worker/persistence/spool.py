@@ -1,10 +1,11 @@
-"""The spool: reports of claimed attempts, kept until the scheduler's receipt.
+"""The spool, which keeps the reports of claimed attempts on disk until a scheduler acknowledges them.
 
-A report goes in before it is sent for the first time, and comes out at its receipt. So a finished attempt survives a
-broker outage, a lost queue and a restart of its worker. Each attempt has a file, written aside, synced and renamed. So
-a file with its final name is whole, unless the disk spoils it; a spoilt file is moved aside.
+A report is stored before it is first sent, and deleted when its receipt arrives. A finished attempt therefore survives
+a broker outage, a lost queue and a restart of the worker. Each report has its own file, which is written under a
+temporary name, synced and renamed. A file with its final name is therefore complete unless the disk has corrupted it,
+in which case it is moved aside.
 
-Jobs run as the same user and may find the folder, so its files are opened as `warrener.fs.safe_io` says.
+Jobs run as the same user and could find the directory, so its files are opened through `warrener.fs.safe_io`.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ from warrener.messages.reports import AttemptReport, LogChunk
 from warrener.worker.persistence.journal import JOURNAL_SIZE_BYTES, JournalBuffer, open_journal
 
 _MAX_FILE_BYTES = 16 * 1024 * 1024
-"""The largest file: a report, and the last text that its attempt printed."""
+"""The maximum size of a spool file, which holds a report and the end of the attempt's log."""
 
 _WRITER_THREADS = 4
-"""How many threads write: the file system puts syncs that wait together into one write of its journal."""
+"""The number of writer threads. The file system combines concurrent syncs into one write of its journal."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class SpoolEntry(MessageModel):
-    """A report, with its worker and life. `printed` must travel before it."""
+    """A report, with its worker and instance ID. The log chunks in `printed` must be sent before the report."""
 
     worker: WorkerNameText
     boot: InstanceIdText
@@ -51,55 +52,55 @@ class SpoolEntry(MessageModel):
 
 
 class ReportSpool(Protocol):
-    """Keeps reports. A report survives any crash once `put` has returned. Failures raise OSError."""
+    """Stores reports durably. Once `put` has returned, a report survives any crash. Failures raise `OSError`."""
 
     async def load(self) -> Sequence[SpoolEntry]:
-        """Return all kept reports."""
+        """Return all stored reports."""
         ...
 
     async def put(self, entries: Sequence[SpoolEntry]) -> None:
-        """Keep these reports; an entry of the same attempt is replaced."""
+        """Store reports, replacing any earlier entry for the same attempt."""
         ...
 
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
-        """Forget these reports, as far as they are there."""
+        """Delete the reports of these attempts, ignoring those that do not exist."""
         ...
 
 
 class WorkerStateStore(Protocol):
-    """Keeps the facts that the next life of a worker must know. Failures raise OSError."""
+    """Stores the state that a worker needs after a restart. Failures raise `OSError`."""
 
     async def list_instances(self) -> Sequence[EndedInstance]:
-        """Return the kept proofs of lives (see `warrener.worker.persistence.instances`)."""
+        """Return the saved instance tokens (see `warrener.worker.persistence.instances`)."""
         ...
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        """Keep the proof of a life; a crash of the host may lose it."""
+        """Save the token of a worker instance. It may be lost if the host crashes."""
         ...
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        """Forget the proofs of these lives."""
+        """Delete the tokens of these instances."""
         ...
 
     async def open_journal(self) -> JournalBuffer:
-        """Return the memory for notes of attempts in hand (see `journal.py`); it outlives the process."""
+        """Return the buffer for the attempt journal (see `journal.py`). Its content outlives the process."""
         ...
 
     async def load_limit(self) -> SlotLimit | None:
-        """Return the kept limit (see `warrener.worker.host.slot_limiter`); None without one."""
+        """Return the saved slot limit (see `warrener.worker.host.slot_limiter`), or `None` if there is none."""
         ...
 
     async def save_limit(self, limit: SlotLimit) -> None:
-        """Keep a limit instead of the one before; a crash of the host may lose it."""
+        """Replace the saved slot limit. It may be lost if the host crashes."""
         ...
 
 
 class WorkerStorage(ReportSpool, WorkerStateStore, Protocol):
-    """All files of a worker: its folder at the site."""
+    """All persistent storage of a worker, which is normally its spool directory at the site."""
 
 
 class MemorySpool:
-    """A spool for tests and the simulation. It lives as long as its object, through the crashes of workers."""
+    """In-memory storage for tests and the simulation. Its content survives simulated worker crashes."""
 
     def __init__(self) -> None:
         self.entries: dict[AttemptRef, SpoolEntry] = {}
@@ -138,7 +139,7 @@ class MemorySpool:
 
 
 class DirectorySpool:
-    """A spool in a folder. Threads wait for the disk; entries that are given together share the syncs of the folder."""
+    """Storage in a directory. Disk I/O runs in threads, and entries stored together share the directory's syncs."""
 
     def __init__(self, directory: Path, executor: Executor | None = None) -> None:
         self._directory = directory
@@ -182,7 +183,7 @@ class DirectorySpool:
             return SlotLimit.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES))
         except FileNotFoundError:
             return None
-        except (OSError, ValidationError):  # a scheduler repeats the limit soon
+        except (OSError, ValidationError):  # A scheduler repeats the limit soon.
             _try_unlink(path)
             return None
 
@@ -198,7 +199,8 @@ class DirectorySpool:
         for path in sorted((self._directory / "lives").glob("*.json")):
             try:
                 found.append(EndedInstance.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES)))
-            except (OSError, ValidationError):  # unreadable: the leases end the attempts of that life
+            # Without the token, that instance's attempts end when their leases expire.
+            except (OSError, ValidationError):
                 _try_unlink(path)
         return found
 
@@ -212,7 +214,7 @@ class DirectorySpool:
     def _load(self) -> list[SpoolEntry]:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         for temp_path in (*self._directory.glob(".*.draft"), *self._directory.glob(".*.warrener-new")):
-            _try_unlink(temp_path)  # a crash before its rename: the report was never promised
+            _try_unlink(temp_path)  # Left by a crash before the rename, so `put` never returned for this report.
         loaded = (self._read(path) for path in sorted(self._directory.glob("*.json")))
         return [entry for entry in loaded if entry is not None]
 
@@ -245,7 +247,7 @@ class DirectorySpool:
             os.fsync(directory)
 
     def _delete(self, refs: Iterable[AttemptRef]) -> None:
-        # Not synced: a report that comes back after a power cut is sent again, and answered again.
+        # Deletions are not synced. A report that reappears after a power failure is just sent and acknowledged again.
         for ref in refs:
             (self._directory / _get_file_name(ref)).unlink(missing_ok=True)
 
@@ -257,7 +259,7 @@ def _write_model(path: Path, model: MessageModel) -> None:
 
 
 def _try_unlink(path: Path) -> None:
-    """Remove a useless file; a folder or the like may stay."""
+    """Remove an unusable file, ignoring errors, for example if it is a directory."""
     with suppress(OSError):
         path.unlink()
 

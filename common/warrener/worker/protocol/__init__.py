@@ -1,10 +1,8 @@
-"""The messages between a worker and the owners of its attempts.
+"""The worker's side of the protocol with the schedulers that lead the shards of its attempts.
 
-claims.py      may I have this attempt?
-leases.py       how long an attempt may go on without an answer; heartbeats ask for more
-spooled.py     reports of claimed attempts, sent until their receipt comes
-direct.py      reports of direct calls
-log_sender.py  what attempts print, before their reports
-lost_lanes.py  lanes whose queue was deleted
-post.py        the broker, with its outages told once
+claims.py      requests permission to run attempts
+leases.py      tracks how long attempts may keep running, and stops them when their leases expire
+heartbeats.py  sends the heartbeats that extend leases
+reports.py     sends the results of claimed attempts and of direct calls
+log_sender.py  sends the logs of attempts, ahead of their reports
 """

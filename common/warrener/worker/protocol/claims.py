@@ -1,4 +1,4 @@
-"""Asking owners for attempts. Claims that are made together travel together, one message at a time per shard."""
+"""Sends claims for attempts to the schedulers. Concurrent claims are batched, with one message at a time per shard."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener.worker.instance import WorkerInstance
 from warrener.worker.models import MAX_INITIAL_SEQUENCE
 
 CLAIM_TIMEOUT_S = 10.0
-"""How long an answer may take. The claim itself expires then, so that old claims do not pile up."""
+"""How long to wait for a reply. The claim message expires after the same time, so that old claims do not pile up."""
 
 _MAX_TRIES = 3
 _MAX_BATCH = 200
@@ -24,7 +24,7 @@ _MAX_BATCH = 200
 
 @dataclass(frozen=True, slots=True)
 class GrantedClaim:
-    """A granted attempt. `claimed_s`: when the answered claim was sent, on the boot clock."""
+    """A granted claim. `claimed_s` is when the message that was answered was sent, on the boot-time clock."""
 
     token: str
     claimed_s: float
@@ -36,23 +36,23 @@ class _PendingClaim:
     claim: Claim
     reply: asyncio.Future[GrantedClaim | ClaimRejection]
     sent_s: dict[int, float] = field(default_factory=dict)
-    """The numbers and times of its claims messages: the lease counts from the question that was answered."""
+    """The send time of each message with this claim, by sequence number. The lease counts from the answered one."""
 
 
 class ClaimClient:
-    """The open questions of one worker."""
+    """Sends a worker's claims, and matches the replies to them."""
 
     def __init__(self, instance: WorkerInstance) -> None:
         self._instance = instance
         self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)
-        """The numbers of questions begin at a random one. Only schedulers see it, and their answers repeat it."""
+        """Sequence numbers start at a random value. Only schedulers see them, and their replies repeat them."""
         self._pending: dict[AttemptRef, _PendingClaim] = {}
         self._unsent: dict[int, list[_PendingClaim]] = {}
 
     async def claim(self, dispatch: Dispatch) -> GrantedClaim | ClaimRejection | None:
-        """Claim an attempt; return None after three questions without an answer.
+        """Claim an attempt and return the reply, or `None` after three tries without one.
 
-        At most one question per attempt is open at a time: the caller drops duplicates.
+        Only one claim per attempt may be pending at a time. The caller must drop duplicates.
         """
         claim = Claim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, token=dispatch.token)
         pending = _PendingClaim(claim, asyncio.get_running_loop().create_future())
@@ -69,7 +69,7 @@ class ClaimClient:
             pending.reply.cancel()
 
     def handle_reply(self, reply: SchedulerReply) -> None:
-        """Take grants and refusals; those without an open question change nothing."""
+        """Resolve pending claims with the grants and rejections in a reply, ignoring any that match none."""
         for grant in reply.grants:
             pending = self._pending.get(grant.ref)
             if pending is not None and grant.seq in pending.sent_s and not pending.reply.done():
@@ -80,7 +80,7 @@ class ClaimClient:
                 pending.reply.set_result(rejection)
 
     def resend_all(self) -> None:
-        """Repeat every question now: a restarted scheduler has lost the answers of its earlier life."""
+        """Resend all pending claims now, because a restarted scheduler has lost its unsent replies."""
         for pending in list(self._pending.values()):
             if not pending.reply.done():
                 self._enqueue(pending)
@@ -95,9 +95,9 @@ class ClaimClient:
             self._instance.spawn(self._send(shard))
 
     async def _send(self, shard: int) -> None:
-        """Send the questions for this shard, and those that come while they are sent."""
+        """Send the queued claims for a shard, including those that are added in the meantime."""
         try:
-            await asyncio.sleep(0)  # let questions of this turn of the loop travel along
+            await asyncio.sleep(0)  # Let other claims from this loop iteration join the batch.
             backoff = Backoff(self._instance.rng)
             while waiting := self._unsent[shard]:
                 batch = [pending for pending in waiting[:_MAX_BATCH] if not pending.reply.done()]
@@ -111,7 +111,7 @@ class ClaimClient:
             del self._unsent[shard]
 
     async def _send_batch(self, shard: int, batch: list[_PendingClaim]) -> bool:
-        """Send these questions in one message; return whether the broker has it."""
+        """Send claims in one message, and return whether the broker accepted it."""
         if not batch:
             return True
         self._seq += 1

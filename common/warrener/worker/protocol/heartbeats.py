@@ -1,6 +1,7 @@
-"""Heartbeats: the worker's sign of life, which lists the attempts that it holds and asks for more time.
+"""Heartbeats, which show that a worker is alive, list its attempts, and request extensions of their leases.
 
-Lanes whose queue was deleted: heartbeats name them for a while, for schedulers that are away now.
+Heartbeats also report task queues that have been deleted from the broker. They repeat this for a while, for the benefit
+of schedulers that are currently down.
 """
 
 from __future__ import annotations
@@ -34,18 +35,18 @@ _LOST_QUEUE_REPORT_WINDOW_S = 40.0
 
 
 class LostQueueTracker:
-    """The last time at which each lane was found without its queue."""
+    """Remembers when each task queue was last found to be missing from the broker."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lost_s: dict[str, float] = {}
 
     def add(self, task_queue: str) -> None:
-        """Note that the queue of a lane is gone."""
+        """Record that a task queue has been deleted."""
         self._lost_s[task_queue] = self._clock.uptime_s()
 
     def list_recent(self) -> list[LostQueue]:
-        """Return the lost lanes for the next heartbeat."""
+        """Return the recently lost task queues, for the next heartbeat."""
         now_s = self._clock.uptime_s()
         self._lost_s = {
             task_queue: at_s for task_queue, at_s in self._lost_s.items() if now_s - at_s <= _LOST_QUEUE_REPORT_WINDOW_S
@@ -54,21 +55,21 @@ class LostQueueTracker:
 
 
 MAX_INTERVAL_S = 10.0
-"""The longest time between heartbeats, however long leases are: a silent worker gets less work."""
+"""The maximum heartbeat interval, however long the leases are. Schedulers give a silent worker less work."""
 
 MAX_ATTEMPTS_PER_HEARTBEAT = 3000
-"""Attempts of an earlier life take up to 132 bytes each, and nobody reads more than `Heartbeat.MOST_BYTES`."""
+"""An attempt of an earlier instance takes up to 132 bytes, and receivers limit the size of a heartbeat."""
 _PROGRESS_SIZE_FACTOR = 8
-"""How many times the room of another attempt one takes that says how far it is."""
+"""How many times more space an attempt takes in a heartbeat if it includes progress."""
 _MAX_TRACKED_HEARTBEATS = 1000
 _RETRY_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatSources:
-    """The facts of heartbeats besides the running attempts.
+    """The sources of a heartbeat's content, other than the running attempts.
 
-    `spooled`: the attempts whose reports have no receipt yet.
+    `spooled` returns the attempts whose reports have not been acknowledged yet.
     """
 
     slots: SlotPool
@@ -79,7 +80,7 @@ class HeartbeatSources:
 
 
 class HeartbeatSender:
-    """The heartbeats of one life. `lease_s` is the lease of the settings."""
+    """Sends the heartbeats of one worker instance. `lease_s` is the lease duration from the settings."""
 
     def __init__(
         self,
@@ -98,46 +99,46 @@ class HeartbeatSender:
         )
         self.digest = sources.attributes.digest
         self.member = instance.identity.member
-        """The gossip member beside this worker, once it is known; it may change."""
+        """The name of the local gossip agent, once it is known. It may change."""
         self.site_dir_id = ""
-        """The id of the site's folder, once it is known."""
+        """The ID of the site directory, once it is known."""
         self.get_standby_hosts: Callable[[], Sequence[str]] = tuple
-        """Returns the hosts of workers with the same name that stand by."""
+        """Returns the hosts of the standby workers with the same name."""
         self.state: Literal["up", "draining", "leaving"] = "up"
         self.recovery_complete = False
-        """Whether every attempt of earlier lives was found. If so, all attempts that are not listed have stopped."""
+        """Whether all attempts of earlier instances were recovered. If so, every unlisted attempt has stopped."""
         self._include_attributes = True
         self._site_inventory = SiteInventory(None, {})
         self._lost_queues = LostQueueTracker(instance.clock)
-        self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)  # random, so that no stranger can guess it
+        self._seq = instance.rng.randrange(MAX_INITIAL_SEQUENCE)  # Random, so that other clients cannot guess it.
         self._announcement_count = 0
-        """How many heartbeats have named the earlier lives."""
+        """The number of heartbeats that have announced the earlier instances."""
         self._sent_s: dict[int, float] = {}
         self._last_s = float("-inf")
         self._due_now = False
 
     def set_member(self, member: str | None) -> None:
-        """Note which gossip member is beside this worker."""
+        """Set the name of the local gossip agent."""
         self.member = member
 
     def set_site_inventory(self, inventory: SiteInventory) -> None:
-        """Note what the site has; schedulers hear at once of what it has cached."""
+        """Update the site inventory, and send a heartbeat immediately if the cache contents have changed."""
         before, self._site_inventory = self._site_inventory, inventory
         if before.cached != inventory.cached or (before.free_mib is None) != (inventory.free_mib is None):
             self.trigger()
 
     def handle_extension(self, extension: LeaseExtension) -> None:
-        """Take the answer to a heartbeat."""
+        """Apply the lease extension from a scheduler's reply to a heartbeat."""
         sent_s = self._sent_s.get(extension.seq)
         if sent_s is not None:
             self._leases.extend(extension, sent_s)
 
     def is_authentic(self, reply: SchedulerReply) -> bool:
-        """Tell whether a scheduler sent an answer: only schedulers hear our heartbeats, and repeat a number."""
+        """Return whether a reply repeats a heartbeat's sequence number, which only schedulers can know."""
         return reply.heard in self._sent_s or any(extension.seq in self._sent_s for extension in reply.extensions)
 
     def report_lost_queue(self, task_queue: str) -> None:
-        """Tell the schedulers at once that the queue of a lane is gone."""
+        """Notify the schedulers immediately that a task queue has been deleted."""
         self._lost_queues.add(task_queue)
         self.trigger()
 
@@ -146,12 +147,12 @@ class HeartbeatSender:
         self._leases.shortened.set()
 
     def trigger_with_attributes(self) -> None:
-        """Send a heartbeat with the attributes now."""
+        """Send a heartbeat now, including the host attributes."""
         self._include_attributes = True
         self.trigger()
 
     async def run(self) -> None:
-        """Send heartbeats for ever: at once, then every third of the shortest lease, and when a scheduler asks."""
+        """Send heartbeats until cancelled: at the start, every third of the shortest lease, and when triggered."""
         while True:
             self._due_now = False
             arrived = await self.send_heartbeat()
@@ -163,7 +164,7 @@ class HeartbeatSender:
         attempts = self._list_held_attempts()
         batches = list(_split_into_batches(attempts))
         ended = self._history.list_ended(leaving=self.state == "leaving") if self.recovery_complete else []
-        # A scheduler takes all attempts of an ended life for lost that the same heartbeat does not list.
+        # A scheduler considers an ended instance's attempts lost unless the same heartbeat lists them.
         still_running = batches.pop() if ended and len(batches) == 1 else self._filter_by_instances(ended, attempts)
         if len(still_running) > MAX_ATTEMPTS_PER_HEARTBEAT:
             ended = []
@@ -183,7 +184,7 @@ class HeartbeatSender:
     def _filter_by_instances(
         self, instances: Sequence[EndedInstance], attempts: Sequence[HeldAttempt]
     ) -> list[HeldAttempt]:
-        """Return the attempts that were granted to these lives, without their progress."""
+        """Return the attempts that were granted to these instances, without their progress."""
         instance_ids, current_id = {instance.boot for instance in instances}, self._instance.identity.instance_id
         return [
             held.model_copy(update={"progress": None}) for held in attempts if (held.boot or current_id) in instance_ids
@@ -237,7 +238,7 @@ class HeartbeatSender:
         return arrived
 
     def _list_held_attempts(self) -> list[HeldAttempt]:
-        """List the held attempts: running ones, and finished ones without a receipt, which must not be placed anew."""
+        """List the attempts that must not be requeued: running ones, and finished ones without a receipt."""
         listed = {held.ref: held for held in self._sources.spooled()}
         for attempt in self._leases.held.values():
             ref = attempt.ref
@@ -267,7 +268,7 @@ class HeartbeatSender:
 
 
 def _split_into_batches(attempts: list[HeldAttempt]) -> Iterator[list[HeldAttempt]]:
-    """Divide attempts among heartbeats, at least one: those that say how far they are take more room."""
+    """Split attempts into at least one heartbeat. Batches are smaller if the attempts include progress."""
     batch_size = (
         MAX_ATTEMPTS_PER_HEARTBEAT // _PROGRESS_SIZE_FACTOR
         if any(held.progress for held in attempts)

@@ -1,7 +1,7 @@
-"""Leases, on the worker's side: without an answer to heartbeats the work ends in time.
+"""The worker's side of leases, which stops an attempt in time if no scheduler extends its lease.
 
-A lease counts from the sending of the answered message, on the clock that also runs while the host sleeps. So the lease
-ends here before it ends at the owner, however long the answer took.
+A lease counts from when the answered message was sent, on a clock that keeps running while the host is suspended. It
+therefore expires on the worker before it expires on the scheduler, no matter how long the reply took.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ log = structlog.get_logger("warrener.worker")
 
 
 def get_lease_margin_s(lease_s: float) -> float:
-    """Return how long before the end of its lease the work is stopped: 5 s, less for short leases."""
+    """Return how long before its lease expires an attempt is stopped: 5 s, or less for short leases."""
     return min(5.0, max(0.5, lease_s / 6))
 
 
 class LeaseTracker:
-    """The attempts that this worker holds, and until when."""
+    """Tracks the leases of the attempts that this worker holds."""
 
     def __init__(self, instance: WorkerInstance, executor: TaskExecutor, history: InstanceHistory) -> None:
         self._instance, self._history = instance, history
@@ -36,13 +36,13 @@ class LeaseTracker:
         self._changed = asyncio.Event()
         self.held: dict[AttemptRef, ActiveAttempt] = {}
         self.shortened = asyncio.Event()
-        """Set when an attempt is held whose lease may need earlier heartbeats."""
+        """Set when a new attempt has a shorter lease, so that heartbeats may be needed sooner."""
         self._shortest_s = math.inf
         self._next_check_s = math.inf
-        """When `fence` looks next. Each look goes through all attempts, so a new one must not cause one in vain."""
+        """When `enforce_expiry` checks next. A check scans all attempts, so new ones trigger it only if needed."""
 
     def hold(self, attempt: ActiveAttempt) -> None:
-        """Keep an attempt's lease from now on."""
+        """Start tracking an attempt's lease."""
         self.held[attempt.ref] = attempt
         if self._history.needs_token and attempt.assignment.instance_id == self._instance.identity.instance_id:
             self._instance.spawn(self._history.save_token(attempt.ref, attempt.assignment.token))
@@ -55,14 +55,15 @@ class LeaseTracker:
             self._changed.set()
 
     def get_shortest_lease_s(self) -> float:
-        """Return the length of the shortest lease, or infinity; `shortened` is set when a shorter one comes."""
+        """Return the shortest lease duration, or infinity. `shortened` is set when a shorter one is added."""
         self._shortest_s = min((attempt.dispatch.lease_s for attempt in self.held.values()), default=math.inf)
         return self._shortest_s
 
     async def wait_for_instance_token(self) -> None:
-        """Wait until a later life could prove the end of this one, where no lease would tell it.
+        """For a worker with detached jobs, wait until its instance token has been saved.
 
-        Else an attempt that is granted a moment before this worker dies would be held for ever.
+        Detached jobs have no lease that expires. Without the token, an attempt that is granted just before this worker
+        dies would be held forever.
         """
         if self._instance.identity.detached_jobs:
             await self._history.token_saved.wait()
@@ -72,11 +73,11 @@ class LeaseTracker:
             del self.held[attempt.ref]
 
     def has_time_left(self, lease_until_s: float, lease_s: float) -> bool:
-        """Tell whether work under this lease may (still) run."""
+        """Return whether enough of a lease remains for work to start or continue."""
         return self._instance.clock.uptime_s() < lease_until_s - get_lease_margin_s(lease_s)
 
     def extend(self, extension: LeaseExtension, sent_s: float) -> None:
-        """Extend leases by their length, counted from the sending of the answered heartbeat."""
+        """Extend leases by their duration, counted from when the answered heartbeat was sent."""
         for part in extension.attempts:
             attempt = self.held.get(part.ref)
             if attempt is not None:
@@ -86,7 +87,7 @@ class LeaseTracker:
         known_s = attempt.assignment.lease_until_s
         if known_s is None or until_s > known_s:
             attempt.assignment.lease_until_s = until_s
-            self._wake_if_due_sooner(attempt)  # a job of an earlier life may have had none
+            self._wake_if_due_sooner(attempt)  # A recovered job may not have had a lease so far.
             if self._recoverable_executor is not None:
                 self._instance.spawn(self._notify_extended(self._recoverable_executor, attempt))
 
@@ -97,14 +98,14 @@ class LeaseTracker:
             log.exception("the performer did not take an extension", attempt=str(attempt.ref), error=str(error))
 
     async def enforce_expiry(self, on_expired: Callable[[ActiveAttempt], None]) -> None:
-        """Call `lose` on each attempt that comes too near to the end of its lease; for ever.
+        """Call `on_expired` for each attempt whose lease is about to expire. Runs until cancelled.
 
-        Attempts that no copy follows (`on_lost` hold or fail) run on.
+        Attempts that would not be retried elsewhere (`on_lost` is `hold` or `fail`) keep running.
         """
         while True:
             self._changed.clear()
             remaining_s = self._expire_leases(on_expired)
-            # The loop's clock stands still while the host sleeps, the lease does not: look again every second.
+            # Check every second, because the loop's clock stops while the host is suspended but leases do not.
             pause_s = None if remaining_s is None else max(0.01, min(remaining_s, 1.0))
             self._next_check_s = math.inf if pause_s is None else self._instance.clock.uptime_s() + pause_s
             try:

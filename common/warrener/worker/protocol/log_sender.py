@@ -1,10 +1,14 @@
-"""The logs of attempts: collected, bounded, and in the store before the attempts' ends.
+"""Collects the logs of attempts, limits their size, and sends them to the schedulers ahead of the reports.
 
-A performer hands over text by `assignment.log(stream, text)`, as it comes and on the worker's loop; `Printer.connect`
-gives the attempt that function. The first half of the kept text is sent within a second. Of the rest the newest half is
-kept here, and follows at the end, after a line that says how much is missing between the two. `finish` hands out the
-text that the broker has not confirmed at the end of the attempt. This text travels before the report, over the same
-queue. So the log of an ended task is complete.
+An executor passes text to `assignment.log(stream, text)` on the worker's loop, as it is produced. `LogSender.attach`
+installs that function.
+
+Half of the size limit is used for the start of the log (the head), which is sent within a second. The other half holds
+the most recent text (the tail). The tail is sent when the attempt ends, after a line that states how much was dropped
+between the two.
+
+When an attempt ends, `finish` returns the text that the broker has not confirmed yet. That text is sent before the
+report and through the same queue, so the log of a finished task is always complete.
 """
 
 from __future__ import annotations
@@ -28,42 +32,42 @@ from warrener.worker.results import sanitize_text
 Stream = Literal["stdout", "stderr"]
 
 MAX_LOG_CHARS = 1024 * 1024
-"""Characters kept of one attempt, both streams together: the first half and the newest half."""
+"""The maximum number of characters kept per attempt, for both streams together: half head and half tail."""
 
 MAX_BUFFERED_CHARS = 16 * 1024 * 1024
-"""Characters of all attempts that may wait here. Beyond this, each attempt keeps only a little of its newest text."""
+"""The buffer limit for all attempts together. Above it, each attempt keeps only a short tail."""
 
 _REDUCED_TAIL_CHARS = 32 * 1024
 _FLUSH_INTERVAL_S = 0.5
 _CHUNK_CHARS = 16 * 1024
 _MAX_CHUNKS_PER_FLUSH = 64
 _MAX_STREAM_SWITCHES = 5_000
-"""How often the streams may take turns in one cut; beyond it they follow one another."""
+"""The maximum number of alternations between stdout and stderr in one flush. Above it, text is grouped by stream."""
 _MAX_CHARS_PER_MESSAGE = 128 * 1024
-"""Characters: as JSON, each may take six bytes."""
+"""The limit is in characters, each of which may take six bytes in JSON."""
 _MAX_CHUNKS_PER_MESSAGE = 500
 
 
 @dataclass(slots=True, eq=False)
 class _LogBuffer:
-    """The log of one attempt, as far as the broker does not have it yet."""
+    """The part of an attempt's log that the broker has not confirmed yet."""
 
     attempt: ActiveAttempt
     head: list[tuple[Stream, str]] = field(default_factory=list)
-    """Pieces of the first half, in order; not cut yet."""
+    """Text of the head, in order, that has not been split into chunks yet."""
     chunks: list[LogChunk] = field(default_factory=list)
-    """Cut chunks that may be under way, but are not confirmed."""
+    """Chunks that may have been sent but are not confirmed."""
     tail: deque[tuple[Stream, str]] = field(default_factory=deque)
     tail_size: int = 0
     missing: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
-    """Bytes that were left out before `newest`."""
+    """The number of bytes of each stream that were dropped before `tail`."""
     head_capacity: int = MAX_LOG_CHARS // 2
-    """Characters that the first half still takes."""
+    """The number of characters that still fit into the head."""
     stream_offsets: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
     offset: int = 0
 
     def truncate_tail(self, max_chars: int) -> int:
-        """Leave out the oldest of the newest half, down to so many characters; return how many went."""
+        """Drop the oldest text of the tail until at most `max_chars` remain, and return how many were dropped."""
         before = self.tail_size
         while self.tail_size > max_chars:
             stream, text = self.tail.popleft()
@@ -75,16 +79,16 @@ class _LogBuffer:
         return before - self.tail_size
 
     def split_into_chunks(self) -> None:
-        """Cut the fresh text into chunks, each of one stream."""
+        """Split the pending head text into chunks, each of which belongs to one stream."""
         fresh, self.head = self.head, []
-        if len(fresh) > _MAX_STREAM_SWITCHES:  # each turn is a row in the store, however short
+        if len(fresh) > _MAX_STREAM_SWITCHES:  # Each alternation becomes a database row, however short it is.
             fresh.sort(key=itemgetter(0), reverse=True)
         for stream, text in _merge_adjacent(fresh):
             for start in range(0, len(text), _CHUNK_CHARS):
                 self._add(stream, sanitize_text(text[start : start + _CHUNK_CHARS]))
 
     def close(self) -> None:
-        """Let the newest half follow, with a line for each stream that lacks something before it."""
+        """Convert the tail to chunks, preceded by a notice for each stream from which text was dropped."""
         for stream, missing in self.missing.items():
             if missing:
                 self.head.append((stream, f"\n[{missing:,} bytes are missing here]\n"))
@@ -105,7 +109,7 @@ class _LogBuffer:
 
 
 class LogSender:
-    """Collects the logs of attempts, and sends them. The log of an unclaimed call stays here until the call ends."""
+    """Collects and sends the logs of attempts. The log of an unclaimed call is held back until the call ends."""
 
     def __init__(self, instance: WorkerInstance) -> None:
         self._instance = instance
@@ -114,11 +118,11 @@ class LogSender:
         self._has_data = asyncio.Event()
 
     def attach(self, attempt: ActiveAttempt) -> None:
-        """Give an attempt its `log`."""
+        """Install the `log` function of an attempt's assignment."""
         attempt.assignment.log = partial(self._append, attempt)
 
     def finish(self, attempt: ActiveAttempt) -> Sequence[LogChunk]:
-        """Return the chunks that `deliver` must send before the end of an attempt is reported; mostly none."""
+        """Return the chunks that must be passed to `deliver` before the attempt is reported. Usually there are none."""
         buffer = self._buffers.pop(id(attempt), None)
         if buffer is None:
             return ()
@@ -126,11 +130,11 @@ class LogSender:
         return buffer.chunks
 
     def drop(self, attempt: ActiveAttempt) -> None:
-        """Forget the log of an attempt that belongs to another worker."""
+        """Discard the log of an attempt that now belongs to another worker."""
         self._release_chunks(self.finish(attempt))
 
     async def deliver(self, shard: int, chunks: Sequence[LogChunk]) -> bool:
-        """Send chunks to the owner of a shard; return whether the broker has them all. Repeating it does no harm."""
+        """Send chunks to a shard's leader, and return whether the broker accepted all of them. This is idempotent."""
         for batch in _split_into_messages(chunks):
             body = LogBatch(worker=self._instance.identity.name, boot=self._instance.identity.instance_id, chunks=batch)
             if not await self._instance.publisher.send(REPORTS_EXCHANGE, str(shard), body):
@@ -139,7 +143,7 @@ class LogSender:
         return True
 
     async def run(self) -> None:
-        """Send new chunks, for ever."""
+        """Send new chunks until cancelled."""
         backoff = Backoff(self._instance.rng, max_s=10)
         while True:
             await self._has_data.wait()
@@ -151,11 +155,12 @@ class LogSender:
                 await backoff.wait()
 
     async def flush(self) -> bool:
-        """Send the waiting chunks, within the bounds of one round; return whether the broker took them."""
+        """Send a limited number of pending chunks, and return whether the broker accepted them."""
         left = _MAX_CHUNKS_PER_FLUSH
         for buffer in list(self._buffers.values()):
             if not buffer.attempt.claimed:
-                self._has_data.set()  # the call may get a claim without printing more
+                # Check again later, because the call may be claimed without writing any more output.
+                self._has_data.set()
                 continue
             buffer.split_into_chunks()
             batch = buffer.chunks[:left]
@@ -164,14 +169,15 @@ class LogSender:
             left -= len(batch)
             if id(buffer.attempt) in self._buffers:
                 del buffer.chunks[: len(batch)]
-            else:  # `finish` has handed them out meanwhile: they go once more, and are counted out once more
+            # `finish` returned these chunks in the meantime. They will be sent and subtracted again, so add them back.
+            else:
                 self._buffered_chars += count_chars(batch)
             if buffer.chunks or buffer.head:
                 self._has_data.set()
         return True
 
     def _append(self, attempt: ActiveAttempt, stream: Stream, text: str, missing: int = 0) -> None:
-        """Take text; `missing`: how many bytes of the stream before it are known to be lost."""
+        """Append text to an attempt's log. `missing` is the number of bytes of the stream that were lost before it."""
         buffer = self._buffers.get(id(attempt))
         if buffer is None:
             buffer = self._buffers[id(attempt)] = _LogBuffer(attempt)
@@ -194,18 +200,17 @@ class LogSender:
             )
 
     def _release_chunks(self, chunks: Sequence[LogChunk]) -> None:
-        self._buffered_chars = max(
-            0, self._buffered_chars - count_chars(chunks)
-        )  # chunks of an earlier life were never counted in
+        # Chunks from an earlier instance's spool were never added to the count.
+        self._buffered_chars = max(0, self._buffered_chars - count_chars(chunks))
 
 
 def count_chars(chunks: Sequence[LogChunk]) -> int:
-    """Return how many characters chunks have together."""
+    """Return the total number of characters in the chunks."""
     return sum(len(chunk.text) for chunk in chunks)
 
 
 def _merge_adjacent(texts: Sequence[tuple[Stream, str]]) -> Iterator[tuple[Stream, str]]:
-    """Join neighbours of one stream."""
+    """Merge consecutive texts of the same stream."""
     parts: list[str] = []
     for index, (stream, text) in enumerate(texts):
         parts.append(text)
@@ -215,7 +220,7 @@ def _merge_adjacent(texts: Sequence[tuple[Stream, str]]) -> Iterator[tuple[Strea
 
 
 def _split_into_messages(chunks: Sequence[LogChunk]) -> Iterator[list[LogChunk]]:
-    """Parcel chunks into messages that the broker takes."""
+    """Group chunks into messages that stay within the size limits."""
     batch: list[LogChunk] = []
     size = 0
     for chunk in chunks:

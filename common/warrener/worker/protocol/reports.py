@@ -1,9 +1,11 @@
-"""The reports of claimed attempts: into the spool, then sent again and again until their receipt.
+"""Sends the reports of finished attempts to the schedulers.
 
-The reports of direct calls: reports that come together share a message, and a lone one goes at once.
+The report of a claimed attempt is written to the spool, and is then resent until its receipt arrives.
 
-While the most messages are under way, the next ones grow. An order is settled when the reports of all its calls are
-confirmed, so after a crash the calls come back, and only those.
+Reports of direct calls are not spooled. A single report is sent immediately, and concurrent reports share a message.
+While the maximum number of messages is in flight, the next batches grow. A dispatch message is acknowledged only when
+the broker has confirmed the reports of all its calls, so after a crash only the messages with unreported calls are
+redelivered.
 """
 
 from __future__ import annotations
@@ -30,12 +32,14 @@ MAX_REPORTS_PER_BATCH = 200
 MAX_BATCH_BYTES = 512 * 1024
 MAX_BATCHES_IN_FLIGHT = 2
 MAX_WAITING_BYTES = 16 * 1024 * 1024
-"""While this much of reports, and of their calls' logs, waits for confirms, no more orders are taken. Orders that were
-taken are carried out."""
+"""While this many bytes of reports and logs are unconfirmed, the worker accepts no new dispatches.
+
+The dispatches that it has already accepted still run.
+"""
 
 
 class DirectReportSender:
-    """Sends the ends of direct calls; `settled` hears of each call whose report is confirmed."""
+    """Sends the reports of direct calls, and calls `on_confirmed` for each one that the broker has confirmed."""
 
     def __init__(
         self, instance: WorkerInstance, log_sender: LogSender, on_confirmed: Callable[[ActiveAttempt], None]
@@ -46,13 +50,13 @@ class DirectReportSender:
         self._starting = False
         self._bytes = 0
         self.has_capacity = asyncio.Event()
-        """Set while the waiting reports leave room for more orders."""
+        """Set while few enough reports are unconfirmed to accept more dispatches."""
         self.has_capacity.set()
         self._idle = asyncio.Event()
         self._idle.set()
 
     def add(self, attempt: ActiveAttempt) -> None:
-        """Take a call that has ended; its report goes to the home of its bundle."""
+        """Queue the report of a finished call, for the report shard of its delivery."""
         report_shard = attempt.batches[0].report_shard if attempt.batches else get_run_shard(attempt.dispatch.run)
         self._waiting.setdefault(report_shard, []).append(attempt)
         assert attempt.result is not None
@@ -61,7 +65,7 @@ class DirectReportSender:
         self._start_sender()
 
     async def drain(self) -> None:
-        """Wait until every report is confirmed."""
+        """Wait until the broker has confirmed every report."""
         await self._idle.wait()
 
     def _add_pending_bytes(self, size: int) -> None:
@@ -72,7 +76,7 @@ class DirectReportSender:
             self.has_capacity.clear()
 
     def _start_sender(self) -> None:
-        """Have the waiting reports sent in the next turn of the loop, with all others of this one."""
+        """Start a sender in the next loop iteration, so that it includes all reports from this one."""
         if self._waiting and not self._starting and self._senders < MAX_BATCHES_IN_FLIGHT:
             self._starting = True
             self._senders += 1
@@ -101,7 +105,7 @@ class DirectReportSender:
                 break
             count += 1
         if len(waiting) > count:
-            self._waiting[report_shard] = waiting[count:]  # behind the other shards
+            self._waiting[report_shard] = waiting[count:]  # Reinserting the shard moves it behind the other shards.
         return waiting[:count]
 
     async def _send(self, report_shard: int, batch: list[ActiveAttempt]) -> None:
@@ -144,7 +148,7 @@ def _build_report(attempt: ActiveAttempt) -> AttemptReport:
 _INITIAL_BACKOFF_S = 2.0
 _MAX_BACKOFF_S = 60.0
 _MAX_CONCURRENT_CLEANUPS = 16
-"""How many attempts lose their files at a time: each waits for a disk, and sometimes for another host."""
+"""The maximum number of attempts that are cleaned up concurrently. Each waits for a disk or a remote host."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -155,13 +159,13 @@ class _PendingReport:
     size_bytes: int
     tries: int = 0
     due_s: float = 0.0
-    """The next time to send, on the loop's clock."""
+    """When to send the report next, on the event loop's clock."""
     log_chunks: Sequence[LogChunk] = ()
-    """The pieces of its log that must travel before the report."""
+    """The log chunks that must be sent before the report."""
 
 
 class SpooledReportSender:
-    """Keeps and sends the reports of claimed attempts. A receipt ends this, whatever life it is meant for."""
+    """Spools the reports of claimed attempts and resends them until a receipt arrives for any worker instance."""
 
     def __init__(
         self, instance: WorkerInstance, spool: ReportSpool, executor: TaskExecutor, log_sender: LogSender
@@ -171,7 +175,7 @@ class SpooledReportSender:
         self._unwritten: list[_PendingReport] = []
         self._acknowledged: list[AttemptRef] = []
         self._cleaning_up: set[AttemptRef] = set()
-        """The attempts whose files are on their way out."""
+        """The attempts whose files are being removed."""
         self._cleanup_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CLEANUPS)
         self._write_needed = asyncio.Event()
         self._send_needed = asyncio.Event()
@@ -181,12 +185,12 @@ class SpooledReportSender:
         return ref in self._entries
 
     def iter_held_attempts(self) -> Iterator[HeldAttempt]:
-        """Yield the ended attempts without a receipt."""
+        """Yield the finished attempts that have no receipt yet."""
         for ref, entry in self._entries.items():
             yield to_held_attempt(ref, entry.spooled.report.token, entry.spooled.boot, self._instance.identity)
 
     async def load(self) -> None:
-        """Take over the reports of an earlier life of this worker; they are sent again at once."""
+        """Load the reports that an earlier instance left in the spool. They are resent immediately."""
         for spooled in await self._spool.load():
             size = len(spooled.report.model_dump_json(exclude_defaults=True))
             self._entries[spooled.ref] = _PendingReport(spooled, size, log_chunks=spooled.printed)
@@ -197,7 +201,7 @@ class SpooledReportSender:
     def add(
         self, report: AttemptReport, instance_id: InstanceId, size_bytes: int, log_chunks: Sequence[LogChunk]
     ) -> None:
-        """Take the report of an attempt that was granted to this life, and the chunks that must travel before it."""
+        """Queue a report and the log chunks that must precede it. `instance_id` is the instance that got the grant."""
         spooled = SpoolEntry(worker=self._instance.identity.name, boot=instance_id, report=report, printed=log_chunks)
         entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)
         self._entries[report.ref] = entry
@@ -206,23 +210,23 @@ class SpooledReportSender:
         self._write_needed.set()
 
     def handle_receipt(self, ref: AttemptRef) -> None:
-        """Take a receipt: the report is committed, or will never be applied. Either way it is done."""
+        """Finish a report. Its receipt means that it has been committed or will never be applied."""
         if self._entries.pop(ref, None) is not None:
             crash_point("worker.receipt")
             self._acknowledged.append(ref)
             self._write_needed.set()
 
     def resend_all(self) -> None:
-        """Send everything now: a scheduler has just started, and perhaps none listened before."""
+        """Resend all reports now, because a scheduler has just started and may have missed them."""
         now_s = asyncio.get_running_loop().time()
         for entry in self._entries.values():
             entry.due_s = min(entry.due_s, now_s)
         self._send_needed.set()
 
     async def drain(self) -> None:
-        """Wait until every report is in the spool and was handed to the broker once, or has its receipt.
+        """Wait until every report has either been spooled and sent once, or been acknowledged.
 
-        The files of those with a receipt are gone then, too.
+        This also waits until the files of the acknowledged attempts have been removed.
         """
         while (
             self._unwritten
@@ -233,10 +237,10 @@ class SpooledReportSender:
             self._progress_made.clear()
             await self._progress_made.wait()
 
-    # ── keeping ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Spooling ──
 
     async def run_writer(self) -> None:
-        """Write new reports and drop those with a receipt, for ever; entries that wait together share the syncs."""
+        """Write new reports and delete acknowledged ones, until cancelled. Concurrent entries share their syncs."""
         async with asyncio.TaskGroup() as cleanups:
             while True:
                 self._progress_made.set()
@@ -254,7 +258,7 @@ class SpooledReportSender:
         try:
             await self._spool.put([entry.spooled for entry in fresh])
         except OSError as error:
-            # Better sent from memory than not at all: only a crash before the receipt would lose it.
+            # Send the reports from memory anyway. They are lost only if the worker crashes before the receipt.
             log.error("cannot write to the spool; reports are sent unkept", count=len(fresh), error=str(error))
         crash_point("worker.spooled")
         del self._unwritten[: len(fresh)]
@@ -274,16 +278,16 @@ class SpooledReportSender:
         return done
 
     async def _clean_up(self, ref: AttemptRef) -> None:
-        """Remove the files of an attempt. It may have left millions, and no other report waits for that."""
+        """Remove an attempt's files. There may be millions, so this runs separately from the other reports."""
         async with self._cleanup_semaphore:
             await clean_up_attempt(self._executor, ref)
         self._cleaning_up.discard(ref)
         self._progress_made.set()
 
-    # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Sending ──
 
     async def run_sender(self) -> None:
-        """Send the due reports, for ever."""
+        """Send the reports that are due, until cancelled."""
         while True:
             self._send_needed.clear()
             now_s = asyncio.get_running_loop().time()
@@ -332,7 +336,7 @@ class SpooledReportSender:
 
 
 async def clean_up_attempt(executor: TaskExecutor, ref: AttemptRef) -> None:
-    """Have a performer drop the files of an attempt, if it keeps any."""
+    """Remove an attempt's files through its executor, if that executor keeps any."""
     if isinstance(executor, RecoverableExecutor):
         try:
             await executor.clean_up(ref)
@@ -341,7 +345,7 @@ async def clean_up_attempt(executor: TaskExecutor, ref: AttemptRef) -> None:
 
 
 def _split_into_batches(due: Sequence[_PendingReport]) -> Iterator[list[_PendingReport]]:
-    """Divide reports by shard and by the life in which they were written."""
+    """Group reports by shard and worker instance, and split them into batches of limited size."""
     groups: dict[tuple[int, InstanceId], list[_PendingReport]] = {}
     for entry in due:
         groups.setdefault((get_run_shard(entry.spooled.report.run), entry.spooled.boot), []).append(entry)
