@@ -1,9 +1,4 @@
-"""The options and groups that the commands for data and events share.
-
-Arguments and options of several commands: `RUN`, `RUN/TASK`, `--json`.
-
-Arguments and options of the commands for deployed workflows.
-"""
+"""Arguments, options and helpers shared by several commands, such as `RUN`, `RUN/TASK`, `WORKFLOW` and `--json`."""
 
 from __future__ import annotations
 
@@ -35,7 +30,7 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def split_run_and_task(text: str, task_argument: str | None = None) -> tuple[str, str | None]:
-    """Return run and task, given as `RUN/TASK` or apart; without a task, the second part is None."""
+    """Return the run and the task, given as `RUN/TASK` or as two arguments. The task is `None` if it is omitted."""
     run, slash, task = text.partition("/")
     if not run or (slash and not task):
         raise InvalidRequestError(f"{text!r} names no run; write RUN or RUN/TASK, as in 01h8xk2m/plot")
@@ -45,7 +40,7 @@ def split_run_and_task(text: str, task_argument: str | None = None) -> tuple[str
 
 
 def require_run_and_task(run: str, task: str | None) -> tuple[str, str]:
-    """Return run and task, given as `RUN/TASK` or apart."""
+    """Return the run and the task like `split_run_and_task`, but raise `InvalidRequestError` without a task."""
     run, task = split_run_and_task(run, task)
     if task is None:
         raise InvalidRequestError(f"name a task of the run too: {run}/TASK; `warrener status {run}` lists them")
@@ -67,7 +62,7 @@ CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, hel
 def add_command_group(
     app: typer.Typer, name: str, help_text: str, epilog: str, commands: dict[str, Callable[..., None]]
 ) -> None:
-    """Add a group of commands; by itself it does its first one."""
+    """Add a command group that runs its first command if it is invoked without a subcommand."""
     group = typer.Typer(help=help_text, epilog=epilog, invoke_without_command=True, rich_markup_mode="rich")
 
     @group.callback()
@@ -83,7 +78,7 @@ def add_command_group(
 
 
 def parse_json_argument(text: str, label: str) -> Any:
-    """Read an argument that is JSON; raises Refused."""
+    """Parse a JSON argument. Raise `InvalidRequestError` if it is invalid."""
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
@@ -91,7 +86,7 @@ def parse_json_argument(text: str, label: str) -> Any:
 
 
 def fetch_all_pages(fetch_page: Callable[[str], Sequence[T]], get_cursor: Callable[[T], str]) -> list[T]:
-    """Ask for each page behind the name of the last item."""
+    """Fetch all pages of a list, using the cursor of each page's last item to request the next page."""
     found: list[T] = []
     while page := fetch_page(get_cursor(found[-1]) if found else ""):
         found += page
@@ -99,7 +94,7 @@ def fetch_all_pages(fetch_page: Callable[[str], Sequence[T]], get_cursor: Callab
 
 
 def print_result(result: Any, message: str, *, as_json: bool) -> None:
-    """Print an answer as a sentence, or as JSON."""
+    """Print `result` as JSON if `as_json` is set, and otherwise print `message`."""
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     print_json(result) if as_json else print_line(message)

@@ -1,4 +1,4 @@
-"""The input of people: a workflow, a moment, `name=value`."""
+"""Parse command-line input: workflow files, times, and parameters such as `name=value`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def read_definition(
     check: Callable[[WorkflowDefinition], Iterable[Problem]] = lambda _: (),
     attachments: SubmitAttachments | None = None,
 ) -> WorkflowDefinition:
-    """Read a workflow from a file, or from stdin for `-`; `check` may find further problems."""
+    """Load a workflow from a file, or from stdin if `file` is `-`. `check` can report additional problems."""
     attachments = attachments or SubmitAttachments()
     if file == "-":
         return load_workflow(read_stdin(), "stdin", check, attachments.workflow_fields)
@@ -41,7 +41,7 @@ def read_definition(
 
 
 def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:
-    """Read a workflow with the values of `env`, and let the gateway keep a folder as its code."""
+    """Load a workflow with the values for `env`, and upload `directory` to the gateway as its code package."""
     from warrener.client.sync_client import Client
 
     with prepare_attachments(directory, env) as attachments:
@@ -53,7 +53,7 @@ def read_and_upload(file: str, directory: Path | None, env: str | None) -> Workf
 
 
 def read_stdin() -> str:
-    """Read stdin as a file is read, without a byte order mark; raises InvalidWorkflow."""
+    """Read stdin like a file, removing any byte order mark. Raise `InvalidWorkflowError` if it is unreadable."""
     if sys.stdin is None:
         raise InvalidWorkflowError(["stdin: cannot be read: it is closed"])
     try:
@@ -65,7 +65,7 @@ def read_stdin() -> str:
 
 
 def parse_datetime(text: str) -> datetime:
-    """Read a moment in UTC; raises Refused."""
+    """Parse an ISO 8601 time with an offset and convert it to UTC. Raise `InvalidRequestError` if it is invalid."""
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
@@ -80,7 +80,13 @@ def parse_datetime(text: str) -> datetime:
 
 
 def parse_start_options(at: str | None, delay: str | None, expires: str | None) -> dict[str, datetime | None]:
-    """Read when a run may begin, and when it expires: at a moment, or so long after that. Raises Refused."""
+    """Parse the options for a run's earliest start and its expiry.
+
+    `expires` is either a time, or a duration from the earliest start.
+
+    Raises:
+        InvalidRequestError: If an option is invalid, or both `at` and `delay` are given.
+    """
     if at is not None and delay is not None:
         raise InvalidRequestError("give either --at or --in")
     now = datetime.now(UTC)
@@ -99,7 +105,11 @@ def _add_duration(moment: datetime, duration: str, option: str) -> datetime:
 
 
 def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
-    """Read parameters from a file and from `name=value`, which wins; raises Refused."""
+    """Read parameters from a file and from `name=value` pairs, which take precedence.
+
+    Raises:
+        InvalidRequestError: If the file or a pair is invalid.
+    """
     params: dict[str, Json] = {} if file is None else _read_params_file(file)
     typed: set[str] = set()
     for pair in pairs:
@@ -114,7 +124,7 @@ def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path
 
 
 def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
-    """Read `name=value` with values of YAML; raises Refused, which names the option."""
+    """Parse `name=value` pairs with YAML values. Raise `InvalidRequestError`, naming the option, if one is invalid."""
     found: dict[str, Json] = {}
     for pair in pairs:
         name, equals, text = pair.partition("=")
@@ -131,10 +141,17 @@ def _read_params_file(file: Path) -> dict[str, Json]:
 def read_mapping(
     file: str, label: str | None = None, *, is_json: bool = False, is_params: bool = False
 ) -> dict[str, Json]:
-    """Read a mapping from a file, or from stdin for `-`; raises Refused, which names it.
+    """Read a mapping from a YAML or JSON file.
 
-    `is_json`: a program wrote it, so JSON is tried first. YAML changes some characters of JSON, and refuses others.
-    `is_params`: the file holds parameter values; see `parse_yaml`.
+    Args:
+        file: The path of the file, or `-` for stdin.
+        label: The name of the file in error messages. The default is its path.
+        is_json: Try JSON first, as is appropriate for generated files. A YAML parser changes some characters that are
+            valid in JSON, and rejects others.
+        is_params: Whether the file holds parameter values; see `parse_yaml`.
+
+    Raises:
+        InvalidRequestError: If the file is unreadable or does not contain a mapping.
     """
     label = label or file
     try:
@@ -156,7 +173,7 @@ def _parse_json_or_yaml(text: str, file: str) -> Json:
 
 
 def _parse_param_value(definition: WorkflowDefinition, name: str, text: str) -> Json:
-    """Read a value by the parameter's type: text stays text, all else is YAML."""
+    """Parse a value according to the parameter's type. Strings are kept as they are, and other types are YAML."""
     param = definition.params.get(name)
     if param is not None and param.type in STRING_PARAM_TYPES:
         return text

@@ -1,4 +1,4 @@
-"""The targets and limits that a workflow names, checked by the gateway, if one answers."""
+"""Check the targets and limits that a workflow refers to against the gateway, if the gateway is reachable."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _TARGET_FIELDS = ("target", "program", "options")
 
 
 def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Problem]:
-    """Yield what a workflow names that this deployment does not have, or does not give."""
+    """Yield a problem for each target, application, option or limit that the installation does not provide."""
     uses_targets = _uses_targets_config(definition)
     if not uses_targets and not definition.limits:
         return
@@ -42,7 +42,7 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Problem]
 
 
 def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, int]) -> Iterator[Problem]:
-    """Yield the limits of tasks that nobody has set."""
+    """Yield a problem for each limit that a task uses but that has not been defined."""
     for task in definition.task_templates:
         families = [use._replace(name=get_limit_family(use.name)) for use in task.templated_limits]
         for message in check_limit_uses([*parse_limit_uses(parse_queue_limits(task.task_queue)), *families], bounds):
@@ -50,7 +50,7 @@ def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, 
 
 
 def _uses_targets_config(definition: WorkflowDefinition) -> bool:
-    """Tell whether a job of a workflow, or of one within it, names anything of the targets file."""
+    """Return whether any job in the workflow or its child workflows refers to something in the targets file."""
     workflows = (definition, *definition.children.values())
     jobs = (task.section for workflow in workflows for task in workflow.task_templates if task.kind is TaskKind.JOB)
     return any(name in job for job in jobs for name in _TARGET_FIELDS)

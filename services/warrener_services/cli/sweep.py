@@ -1,10 +1,8 @@
-"""`warrener submit --param-file`: a run for each row of a file.
+"""Implement `warrener submit --param-file`, which submits one run per row of a CSV or JSON Lines file.
 
-The file is read twice: all of its rows are checked before the first run is submitted. Neither pass keeps rows, so a
-file may have any length. The key of a run follows from the workflow and its parameters, so that a repeated command
-finds its runs again, and goes on where an interrupted one ended.
-
-Files of parameters, a row for each run: CSV, or lines of JSON. Read row by row, however long they are.
+The file is read twice, so that all rows are validated before the first run is submitted. Neither pass keeps the rows in
+memory, so the file can be of any length. Each run's idempotency key is derived from the workflow and the parameters.
+Repeating the command therefore finds the existing runs, and continues an interrupted submission.
 """
 
 from __future__ import annotations
@@ -35,13 +33,13 @@ from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.cli.formatting.terminal import OverloadReporter, format_json, print_line, print_stderr
 
 MAX_LINE_CHARS = 1024 * 1024
-"""The longest line, in characters."""
+"""The maximum length of a line."""
 _SCALAR_TYPES = ("integer", "number", "boolean")
 
 
 @dataclass(frozen=True, slots=True)
 class ParamRow:
-    """The parameters of a run, and the line on which they begin; with problems, it cannot be read."""
+    """The parameters of one run and the line on which they start. `problems` lists the errors in reading the row."""
 
     line: int
     params: dict[str, Json]
@@ -49,9 +47,11 @@ class ParamRow:
 
 
 def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
-    """Yield the rows of a file; blank lines count for none.
+    """Yield the rows of a parameter file, skipping blank lines.
 
-    Raises Refused for a file that cannot be read, and InvalidWorkflow for one that cannot be read any further.
+    Raises:
+        InvalidRequestError: If the file cannot be opened or decoded.
+        InvalidWorkflowError: If a format error makes it impossible to read any further.
     """
     reader = {".csv": _read_csv_rows, ".jsonl": _read_json_rows, ".ndjson": _read_json_rows}.get(file.suffix.lower())
     if reader is None:
@@ -71,14 +71,14 @@ def _read_lines(text: TextIO, file: Path) -> Iterator[str]:
         number += 1
         if len(line) > MAX_LINE_CHARS:
             raise InvalidWorkflowError([f"{file}:{number}: the line is longer than {MAX_LINE_CHARS:,} characters"])
-        yield line.removeprefix("\ufeff")  # files that were joined have a byte order mark each
+        yield line.removeprefix("\ufeff")  # In concatenated files, each part may start with a byte order mark.
 
 
-# ── lines of JSON ───────────────────────────────────────────────────────────────────────────────────────────────
+# JSON Lines
 
 
 def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
-    del specs  # the values have their types
+    del specs  # JSON values are already typed.
     for number, line in enumerate(_read_lines(text, file), start=1):
         if not line.strip():
             continue
@@ -93,11 +93,11 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
             yield ParamRow(number, {}, [f'expected a mapping, as {{"year": 2012}}, got {describe_value(value)}'])
 
 
-# ── tables ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# CSV
 
 
 def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[ParamRow]:
-    """Read a table whose first line names the parameters. An empty cell leaves its parameter out."""
+    """Read a CSV file whose header row names the parameters. An empty cell omits its parameter."""
     table = csv.reader(_read_lines(text, file), strict=True)
     names: list[str] = []
     line = 1
@@ -145,22 +145,25 @@ def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping
 
 
 def _parse_cell(spec: ParamSpec, cell: str) -> Json:
-    """Read a cell by the type of its parameter: text stays text."""
+    """Parse a cell according to its parameter's type. Strings are kept as they are."""
     if spec.type in STRING_PARAM_TYPES:
         return cell
     return parse_plain_scalar(cell.strip()) if spec.type in _SCALAR_TYPES else parse_yaml(cell, "cell")[0]
 
 
 _MAX_BATCH_CHARS = 256 * 1024
-"""The longest parameters of one request, all of its runs together."""
+"""The maximum total length of the parameters of all runs in one request."""
 _MAX_BATCH_COST = 1_000_000_000
-"""The most work of planning in one request: a third of what the gateway allows."""
+"""The maximum planning cost of one request, which is a third of the gateway's limit."""
 _PROGRESS_INTERVAL_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class ParameterSweep:
-    """Runs of one workflow that differ in their parameters. `run` has what they share; its key begins all of theirs."""
+    """A set of runs of one workflow that differ in their parameters.
+
+    `run` holds the values that all runs share. Its key is the prefix of each run's key.
+    """
 
     definition: WorkflowDefinition
     file: Path
@@ -168,7 +171,11 @@ class ParameterSweep:
     owner: str = field(default_factory=get_default_owner)
 
     def submit(self, *, json_wanted: bool = False) -> None:
-        """Check every row, then submit their runs; raises Refused if a row is faulty, and nothing is submitted then."""
+        """Validate all rows, then submit their runs.
+
+        Raises:
+            InvalidRequestError: If any row is invalid. In that case, nothing is submitted.
+        """
         rows, batch_size = self._validate_rows()
         summary = _SweepSummary(json_wanted=json_wanted)
         progress = _ProgressReporter(f"submitted {{:,}} of {rows:,} rows")
@@ -183,7 +190,7 @@ class ParameterSweep:
         summary.finish()
 
     def _validate_rows(self) -> tuple[int, int]:
-        """Return the number of rows, and how many of them one request may have."""
+        """Validate all rows, and return their number and the maximum number of rows per request."""
         rows = invalid = 0
         max_cost = 1
         progress = _ProgressReporter("checked {:,} rows")
@@ -205,7 +212,7 @@ class ParameterSweep:
         return rows, max(1, min(MAX_PAGE_SIZE, _MAX_BATCH_COST // max_cost))
 
     def _read_rows(self) -> Iterator[ParamRow]:
-        """Yield the rows with the parameters that all runs share; those of a row win."""
+        """Yield each row merged with the shared parameters. The row's own values take precedence."""
         for row in read_param_rows(self.file, self.definition.params):
             yield replace(row, params={**self.run.params, **row.params})
 
@@ -230,14 +237,14 @@ class ParameterSweep:
             yield batch
 
     def _build_run_key(self, params: Mapping[str, Json]) -> str:
-        """Name a run by what makes it what it is. Equal rows are one run."""
+        """Derive a run's key from its workflow, parameters and logical time, so that identical rows give one run."""
         moment: datetime | None = self.run.logical_time
         text = json.dumps([self.definition.digest, params, moment and moment.isoformat()], sort_keys=True)
         return f"{self.run.key or 'row'}-{hashlib.blake2b(text.encode(), digest_size=10).hexdigest()}"
 
 
 class _ProgressReporter:
-    """Says now and then how far a long work has come."""
+    """Prints the progress of a long operation at regular intervals."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -251,7 +258,7 @@ class _ProgressReporter:
 
 @dataclass(slots=True)
 class _SweepSummary:
-    """The runs of the rows: in numbers, or as a list in JSON that is written while it grows."""
+    """Reports the submitted runs, either as final counts or as a JSON list that is streamed while it grows."""
 
     json_wanted: bool
     runs: int = 0

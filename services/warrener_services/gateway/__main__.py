@@ -1,4 +1,4 @@
-"""The program `gateway`: wiring only."""
+"""The entry point of the gateway service."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ log = structlog.get_logger(__name__)
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
-    """Run until cancelled."""
+    """Run the gateway until cancelled."""
     rng = SystemRandom()
     name = f"gateway-{settings.host}-{new_token(rng)[:6]}"
     tokens = TokenAuthenticator(settings.token)

@@ -1,8 +1,9 @@
-"""The REST app: routers, and errors as answers.
+"""Assemble the REST application from its routers, and convert exceptions into HTTP responses.
 
-Every refusal has the body `{"problems": ["sentence", …]}`.
+Every error response has the body `{"problems": ["message", …]}`.
 
-Submissions come by the hundred a second. They take a short way, because FastAPI costs too much for each request.
+Submissions can arrive at hundreds per second. `POST /runs` therefore bypasses FastAPI, whose overhead per request is
+too high.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ _RETRY_AFTER_S = "2"
 
 
 class ErrorResponse(BaseModel):
-    """The reasons of a refusal: a sentence for each problem."""
+    """An error response, with one message for each problem."""
 
     problems: list[str]
 
@@ -115,7 +116,7 @@ _ERROR_STATUS: Mapping[type[Exception], int] = {ForgedMessageError: 401, NotFoun
 
 
 class _GatewayApp(FastAPI):
-    """FastAPI's description, and the facts that the guard before the routes needs."""
+    """A FastAPI application whose OpenAPI document also describes the authentication that the middleware enforces."""
 
     def openapi(self) -> dict[str, Any]:
         if self.openapi_schema is None:
@@ -128,12 +129,12 @@ class _GatewayApp(FastAPI):
 
 
 def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectionLogger) -> AsgiApp:
-    """Make the app, with its guard before it."""
+    """Create the ASGI application, wrapped in the request guard middleware."""
     app = _GatewayApp(
         title="Warrener",
         version=version("warrener"),
         description=_DESCRIPTION,
-        docs_url=None,  # its pages load scripts from other servers
+        docs_url=None,  # These pages would load scripts from third-party servers.
         redoc_url=None,
         redirect_slashes=False,
         responses=_ERROR_RESPONSES,
@@ -179,7 +180,7 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
 
 
 class _SubmitFastPath:
-    """Answers `POST /runs`, and leaves everything else to the app."""
+    """ASGI middleware that handles `POST /runs` directly and passes all other requests to the application."""
 
     def __init__(self, app: AsgiApp, gateway: GatewayContext) -> None:
         self._app, self._gateway = app, gateway
@@ -192,7 +193,7 @@ class _SubmitFastPath:
         response: Response
         try:
             submitted = await accept_submission(self._gateway, await get_caller(Request(scope)), body)
-        except Exception as error:  # noqa: BLE001 - as the app does
+        except Exception as error:  # noqa: BLE001 - like the application's exception handlers
             response = build_error_response(error, scope["path"])
         else:
             response = Response(
@@ -208,7 +209,7 @@ def _build_problem_response(
 
 
 def build_error_response(error: Exception, path: str) -> JSONResponse:
-    """Return the answer for an error."""
+    """Build the HTTP response for an exception."""
     match error:
         case InvalidWorkflowError():
             return _build_problem_response(422, error.problems)

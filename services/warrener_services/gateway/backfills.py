@@ -1,4 +1,4 @@
-"""New backfills: counted and checked here, and carried out by the owner of their schedule."""
+"""Validate, create and control backfills. The scheduler that leads the schedule's shard starts their runs."""
 
 from __future__ import annotations
 
@@ -35,13 +35,19 @@ _QUERY_BATCH_SIZE = 5_000
 
 
 async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, request: BackfillRequest) -> BackfillView:
-    """Commit a backfill, or tell what it would run; raises NotFound, InvalidWorkflow, Conflict."""
+    """Create a backfill or, for a dry run, report what it would run.
+
+    Raises:
+        NotFoundError: If the workflow is not deployed.
+        InvalidWorkflowError: If the options, the time range or the workflow's runs are invalid.
+        ConflictError: If the backfill needs confirmation, or conflicts with the deployment or other backfills.
+    """
     if request.again and request.failed:
         raise InvalidWorkflowError(["`again` runs all logical times, and `failed` only the failed ones; choose one"])
     deployed, now = (await gateway.read(lambda tx: get_scheduled_deployment(tx, name))).deployed, gateway.clock.now()
     schedule = await asyncio.to_thread(load_schedule, deployed.rule or "")
     span = _parse_range(schedule, request, now)
-    # A failure may have a logical time that an earlier version of the schedule had.
+    # A failed run may have a logical time from an earlier version of the schedule.
     recorded = (
         await gateway.read(lambda tx: tx.occurrences.list_times_with_runs(name, *span, _MAX_LOGICAL_TIMES + 1))
         if request.failed
@@ -82,13 +88,18 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
 
 
 def get_backfill_status(tx: Transaction, backfill: str) -> BackfillView:
-    """Return how far a backfill is; raises NotFound."""
+    """Return a backfill's progress. Raise `NotFoundError` if it does not exist."""
     row = _get_backfill_row(tx, backfill)
     return build_backfill_view(row, tx.occurrences.count_backfill_states(row))
 
 
 def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDesiredState) -> None:
-    """Keep a person's wish for a backfill; raises NotFound, and Conflict if the backfill is over."""
+    """Store the state that a user has requested for a backfill.
+
+    Raises:
+        NotFoundError: If the backfill does not exist.
+        ConflictError: If the backfill has already finished or been cancelled.
+    """
     row = _get_backfill_row(tx, backfill)
     if row.wish == desired_state == "cancelled":
         return
@@ -107,7 +118,7 @@ def _get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
 
 
 def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) -> tuple[datetime, datetime]:
-    """Return the start and the end of the part of the requested range that has passed."""
+    """Return the start and end of the requested range, cutting off any part that lies in the future."""
     try:
         begins_at, ends_at = (
             parse_datetime(request.begins, schedule.zone),
@@ -121,7 +132,7 @@ def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) ->
 def _list_logical_times(
     schedule: Schedule, begins_at: datetime, ends_at: datetime, recorded: Sequence[datetime]
 ) -> list[datetime]:
-    """Return the logical times of a range, with the recorded ones. The schedule's `from` and `until` are ignored."""
+    """Return the schedule's logical times in a range, plus `recorded`. Its `from` and `until` are ignored."""
     scheduled_times = islice(
         schedule.timetable.with_bounds(begins_at, ends_at).iter_times(begins_at - EPSILON), _MAX_LOGICAL_TIMES + 1
     )
@@ -138,7 +149,7 @@ def _list_logical_times(
 
 
 async def _filter_times_to_run(gateway: GatewayContext, row: BackfillRow, times: Sequence[datetime]) -> list[datetime]:
-    """Return the logical times that a backfill would run now."""
+    """Return the logical times for which the backfill would currently start a run."""
 
     def filter_batch(batch: Sequence[datetime], tx: Transaction) -> set[datetime]:
         name = row.deployed.schedule

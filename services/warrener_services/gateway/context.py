@@ -1,9 +1,4 @@
-"""The gateway, as every route sees it, and the state of the parts behind it.
-
-Answers that hold for a moment: all callers within it get the same answer, and only one looks at a time.
-
-The state of the events that flow through one gateway: in from sources, and out to watchers.
-"""
+"""The dependencies and in-memory state that all routes of one gateway process share."""
 
 from __future__ import annotations
 
@@ -44,17 +39,23 @@ from warrener_services.gateway.submissions.writer import BacklogLimiter, Submiss
 
 @dataclass(slots=True)
 class SourceRateLimit:
-    """The intake of one source. It has one turn at a time, so it cannot crowd out another one."""
+    """The ingestion state of one event source.
+
+    The lock allows each source only one write at a time, so that it cannot crowd out other sources.
+    """
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: int = 0
     available_at_s: float = 0.0
-    """When its rate has made up for the events so far, on the loop's clock."""
+    """The event loop time at which the source's rate limit has paid off all events received so far."""
 
 
 @dataclass(slots=True)
 class EventStreamState:
-    """`changed`: sources or subscriptions have changed. `listeners`: the requests that wait for events."""
+    """The state of the event sources and subscriptions in one gateway.
+
+    `changed` is set when sources or subscriptions change. `listeners` counts the requests that are waiting for events.
+    """
 
     source_limits: dict[str, SourceRateLimit] = field(default_factory=lambda: defaultdict(SourceRateLimit))
     changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -66,16 +67,16 @@ T = TypeVar("T")
 
 
 class TtlCache(Generic[T]):
-    """The last answer to an expensive question."""
+    """Caches the result of an expensive call for a short time. Only one caller at a time refreshes it."""
 
     def __init__(self, ttl_s: Callable[[T], float]) -> None:
-        """`fresh_s` returns how many seconds an answer holds."""
+        """Create an empty cache. `ttl_s` returns the number of seconds for which a given value stays valid."""
         self._ttl_s = ttl_s
         self._cached: tuple[float, T] | None = None
         self._lock = asyncio.Lock()
 
     async def __call__(self, load: Callable[[], Awaitable[T]]) -> T:
-        """Return the last answer while it holds; otherwise look."""
+        """Return the cached value if it is still valid, and otherwise call `load` to refresh it."""
         clock = asyncio.get_running_loop().time
         async with self._lock:
             if self._cached is None or clock() >= self._cached[0]:
@@ -88,17 +89,17 @@ log = structlog.get_logger(__name__)
 
 
 PROPAGATION_DELAY_S = 1.2
-"""Schedulers read the words of admins once a second."""
+"""The time for an administrator's change to reach the schedulers, which poll for changes once per second."""
 _WAKE_TIMEOUT_S = 5.0
 _WAKE_INTERVAL_S = 0.01
-"""The time between two wake-ups: a scheduler takes up many runs in one tick for little more than one."""
+"""The minimum time between wakeups. A scheduler starts many runs in one tick almost as cheaply as one."""
 
 
 @dataclass(slots=True)
 class GatewayContext:
-    """The parts that every route works with.
+    """The dependencies that every route uses.
 
-    Until `open` has found the store, requests that need it get the answer to come again.
+    Until `open` has connected to the database, requests that need it fail with an error that asks the client to retry.
     """
 
     store: Store
@@ -113,23 +114,23 @@ class GatewayContext:
         default_factory=lambda: BacklogLimiter(lambda: Settings.model_fields["backlog"].default)
     )
     shards: int | None = None
-    """How many shards the deployment has; known once the store is there."""
+    """The installation's number of shards, or `None` until the database has been reached."""
     apply_config: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
-    """Applies the configuration to this process: programs beside the gateway may have no agent to hear of it."""
+    """Applies the live configuration to this process, whose other services may have no Serf agent to receive it."""
     submission_writer: SubmissionWriter = field(init=False)
     store_health: TtlCache[bool] = field(default_factory=lambda: TtlCache(lambda there: 0.1 + 0.9 * there))
-    """How long the state of the store counts: a second while it is there, a tenth of one while it is away."""
+    """The cached database health. It is kept for 1 s if the database is available, and for 0.1 s if it is not."""
     broker_health: TtlCache[str] = field(default_factory=lambda: TtlCache(lambda _trouble: 1.0))
-    """The state of the parts is shared, because any client may ask for the gateway's health, at any rate."""
+    """The cached broker error. Health is cached because any client can request it at any rate."""
     package_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Packs are checked one at a time, because each is in memory for that."""
+    """Ensures that only one code package is validated at a time, because validation loads it into memory."""
     _targets_cache: TtlCache[ActiveTargets] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
     _known_targets: ActiveTargets = NO_ACTIVE_TARGETS
     open_runs: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     _scheduling: ActivePolicy = field(default_factory=ActivePolicy)
     secrets: Path = Path("/nonexistent")
     hosts: Sequence[str] = ()
-    """The folder of secrets, and the hosts with private addresses that webhooks may have."""
+    """The hosts with private addresses that webhooks are allowed to use. `secrets` is the directory of secrets."""
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventStreamState = field(default_factory=EventStreamState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -141,7 +142,7 @@ class GatewayContext:
         self.submission_writer = SubmissionWriter(self.store)
 
     async def open(self, *, shards: int) -> None:
-        """Wait for the store and its clock, and then go by that clock: it stamps each accepted run."""
+        """Wait for the database, then stay synchronized with its clock, which timestamps every accepted run."""
         installation = await migrate_when_available(self.store, shards=shards)
         await self.clock.sync_with_retry()
         self.shards = installation.shards
@@ -149,20 +150,21 @@ class GatewayContext:
         await self.clock.sync_forever()
 
     def get_shard_count(self) -> int:
-        """Return the number of shards; raises StoreUnavailable before the store is there."""
+        """Return the number of shards. Raise `StoreUnavailableError` if the database has not been reached yet."""
         if self.shards is None:
             raise StoreUnavailableError("the gateway has not reached its database yet; repeat in a moment")
         return self.shards
 
     async def reload_config(self) -> None:
-        """Apply the configuration for all programs."""
+        """Read the installation-wide live configuration and apply it to this process."""
         rows = await self.store.read(lambda tx: tx.configuration.list_all())
         self.apply_config(get_setting_values(rows))
 
     async def get_admin_files(self) -> AdminFiles:
-        """Return the files of admins, as they were within the last second.
+        """Return the targets file and the scheduling policy, cached for up to one second.
 
-        If one cannot be read, the last one serves: schedulers judge each run anyway.
+        If a file cannot be read, its last known version is used. This is safe because the schedulers check each run
+        again.
         """
 
         async def load() -> ActiveTargets:
@@ -177,7 +179,7 @@ class GatewayContext:
         return AdminFiles((await self._targets_cache(load)).config, self._scheduling.policy)
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
-        """Return what makes the outlook of this moment within a transaction."""
+        """Return a function that creates a `PlacementExplainer` for the current time from a transaction."""
         policy, now = (await self.get_admin_files()).scheduling, self.clock.now()
         workers = self.worker_registry.list_workers(now)
         return lambda tx: PlacementExplainer(
@@ -185,7 +187,7 @@ class GatewayContext:
         )
 
     def invalidate_admin_files(self) -> None:
-        """Read the files of admins again for the next submission."""
+        """Make the next submission reload the targets file and the scheduling policy."""
         self._targets_cache = TtlCache(lambda _active: 1.0)
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
@@ -197,7 +199,10 @@ class GatewayContext:
         return await self.store.transact(work)
 
     async def write_journal(self, work: Callable[[EventJournal], T]) -> T:
-        """Take a turn at the journal, and wake the dispatcher. Only one waits for its lock, with one connection."""
+        """Run `work` with the event journal locked, then wake the event processor.
+
+        A local lock ensures that only one request, and so only one database connection, waits for the journal's lock.
+        """
 
         def transact(tx: Transaction) -> T:
             with open_journal(tx, self.clock.now()) as journal:
@@ -210,12 +215,12 @@ class GatewayContext:
         return result
 
     def wake(self, shards: set[int]) -> None:
-        """Tell the owners of these shards, soon and without waiting; they look by themselves too."""
+        """Queue a wakeup for the leaders of these shards, without waiting. The leaders also poll, so it may be lost."""
         self._shards_to_wake |= shards
         self._wake_requested.set()
 
     async def publish_wakeups(self) -> None:
-        """Publish the collected wake-ups, until cancelled."""
+        """Publish the queued wakeups in batches until cancelled."""
         while True:
             await self._wake_requested.wait()
             self._wake_requested.clear()

@@ -1,8 +1,6 @@
-"""Deploying: a workflow gets its next version. Runs keep the version that they began with.
+"""Deploy workflows, trigger their runs, and build the views of their schedules, occurrences and backfills.
 
-The views of deployed workflows, fires and backfills.
-
-A deployed workflow by its name, and the check of a run of it.
+Each deployment of a changed workflow creates a new version. A run keeps the version with which it started.
 """
 
 from __future__ import annotations
@@ -84,7 +82,7 @@ _MAX_SUGGESTION_CANDIDATES = 300
 
 
 def get_deployment(tx: Transaction, name: str) -> ScheduleRow:
-    """Return a workflow that is deployed, or was; raises NotFound."""
+    """Return a workflow that is deployed or was deployed earlier. Raise `NotFoundError` if there is none."""
     if (row := tx.schedules.load([name]).get(name)) is not None:
         return row
     project, _, workflow = name.partition("/")
@@ -96,7 +94,12 @@ def get_deployment(tx: Transaction, name: str) -> ScheduleRow:
 
 
 def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
-    """Return a workflow with a schedule; raises NotFound, and Conflict."""
+    """Return a deployed workflow that has a schedule.
+
+    Raises:
+        NotFoundError: If the workflow was never deployed.
+        ConflictError: If it has no schedule.
+    """
     row = get_deployment(tx, name)
     if row.deployed.rule is None:
         raise ConflictError(
@@ -106,13 +109,13 @@ def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
 
 
 def load_deployed_definition(tx: Transaction, deployed: DeploymentRow) -> Json:
-    """Return the definition of a version; None for one that has removed its workflow."""
+    """Return the definition of a deployed version, or `None` if that version removed the workflow."""
     text = deployed.digest and tx.runs.get_definition(deployed.digest)
     return json.loads(text) if text else None
 
 
 def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
-    """Have the owner of a schedule look at it, once this transaction is committed."""
+    """Make the leader of the schedule's shard reload the schedule after this transaction commits."""
     tx.write(ChangeSet(schedule_refreshes=[(row.shard, row.name)]))
 
 
@@ -124,7 +127,11 @@ async def validate_scheduled_run(
     logical_time: datetime,
     **extra: Any,
 ) -> list[str]:
-    """Check the run of a logical time like a submission; return warnings, and raise InvalidWorkflow."""
+    """Validate the run for a logical time as if it were submitted, and return any warnings.
+
+    Raises:
+        InvalidWorkflowError: If the run would be rejected.
+    """
     submission = await _validate_run(gateway, caller, deployed, logical_time, {}, workflow=definition, **extra)
     if violations := await find_policy_violations(gateway, submission):
         raise InvalidWorkflowError(violations)
@@ -132,7 +139,11 @@ async def validate_scheduled_run(
 
 
 async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, request: TriggerRequest) -> SubmittedRun:
-    """Start a run whose logical time is now. It is committed with its fire, and waits if `overlap` has no room."""
+    """Start a run of a deployed workflow, with the current time as its logical time.
+
+    The run is committed together with its occurrence. It waits if the schedule's `overlap` policy does not allow
+    another active run.
+    """
     deployed, now = (await gateway.read(lambda tx: get_deployment(tx, name))).deployed, gateway.clock.now()
     if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
         raise ConflictError(f"{deployed.workflow} was removed by {format_name(deployed.by)}; deploy it again")
@@ -141,7 +152,7 @@ async def trigger_run(gateway: GatewayContext, caller: Caller, name: str, reques
         gateway, caller, deployed, logical_time, request.params, workflow=definition, key=request.key
     )
     (run,) = submission.rows
-    run.origin = SCHEDULE_ORIGIN  # later fires see it as their own
+    run.origin = SCHEDULE_ORIGIN  # Later occurrences then count this run as one of the schedule's runs.
     schedule = None if deployed.rule is None else load_schedule(deployed.rule)
     if schedule is not None and schedule.max_active is not None:
         run.waits_for = "origin"
@@ -178,7 +189,7 @@ _OVERDUE_AFTER = timedelta(seconds=10)
 
 
 def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleView:
-    """Show a deployed workflow with its next fires."""
+    """Build the view of a deployed workflow, including its next `count` occurrences."""
     deployed = row.deployed
     view = ScheduleView(
         workflow=deployed.workflow, project=deployed.project, version=deployed.version, owner=deployed.owner,
@@ -187,7 +198,8 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
     if (schedule := try_load_schedule(deployed.rule)) is None:
         return view
     cursor = max(row.cursor, deployed.since)
-    latest = schedule.timetable.seek(now, SearchDirection.EARLIER)  # its jitter may still hold it back
+    # Because of its jitter, this occurrence may not be due yet.
+    latest = schedule.timetable.seek(now, SearchDirection.EARLIER)
     is_held = latest is not None and schedule.get_due_time(row.name, latest) > now
     times = islice(schedule.timetable.iter_times(max(cursor, (latest if latest and is_held else now) - EPSILON)), count)
     upcoming = [
@@ -207,7 +219,7 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
 
 
 def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
-    """Return the fields that only the view of a single workflow has."""
+    """Load the additional fields for the detail view of one deployed workflow."""
     return {
         "definition": load_deployed_definition(tx, row.deployed),
         "versions": build_views(
@@ -222,7 +234,7 @@ def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
 
 
 def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> BackfillView:
-    """Show a backfill; `ends` counts its runs by their states."""
+    """Build the view of a backfill. `run_counts` maps run states to the number of its runs in each."""
     schedule = try_load_schedule(row.deployed.rule)
     return BackfillView(
         id=row.id, workflow=row.deployed.workflow, version=row.deployed.version,
@@ -235,7 +247,10 @@ def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> Back
 
 
 def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> OccurrencePage:
-    """Show a part of the ledger. Fires and folded days end at the same moment, where the next page goes on."""
+    """Build one page of a schedule's history.
+
+    The occurrences and the compacted days are cut off at the same time, from which the next page continues.
+    """
     occurrences, days = (
         tx.occurrences.list_history(name, before, limit),
         tx.occurrences.list_compacted_days(name, before, limit),
@@ -269,7 +284,7 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
 
 
 _MAX_DEFINITION_CHARS = 256 * 1024
-"""A scheduler reads the definition within a tick."""
+"""The size is limited because a scheduler parses the definition within a tick."""
 _TOO_LARGE = (
     f"workflow: it is too large to be deployed: {_MAX_DEFINITION_CHARS:,} characters of JSON are taken, "
     "with a few thousand"
@@ -282,7 +297,12 @@ _get_content = attrgetter("digest", "owner", "rule")
 async def deploy_workflow(
     gateway: GatewayContext, caller: Caller, project: str, request: DeployRequest
 ) -> DeployResponse:
-    """Let a workflow hold under its name; the same one again changes nothing. Raises InvalidWorkflow, Conflict."""
+    """Deploy a workflow under its name. Deploying an unchanged workflow has no effect.
+
+    Raises:
+        InvalidWorkflowError: If the workflow is invalid.
+        ConflictError: If someone else has deployed another version in the meantime.
+    """
     definition = await asyncio.to_thread(_parse_with_cpu_limit, request.workflow, gateway.cpu_clock)
     name, now = build_schedule_name(project, definition.name), gateway.clock.now()
     old = (await gateway.read(lambda tx: tx.schedules.load([name]))).get(name)
@@ -323,7 +343,11 @@ async def deploy_workflow(
 
 
 def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
-    """End the schedule and the backfills of a workflow by a version without a definition; raises NotFound."""
+    """Remove a workflow by deploying an empty version, which stops its schedule and cancels its backfills.
+
+    Raises:
+        NotFoundError: If the workflow was never deployed.
+    """
     tx, now = journal.tx, journal.now
     tx.schedules.set_paused(name, None, "")
     row = get_deployment(tx, name)
@@ -369,7 +393,7 @@ def _build_next_version(
 async def _validate_next_run(
     gateway: GatewayContext, caller: Caller, version: DeploymentRow, definition: WorkflowDefinition
 ) -> list[str]:
-    """Check the next run of a version, so that a mistake shows now and not at night; return the warnings."""
+    """Validate the next scheduled run, so that errors surface now rather than when it is due. Return any warnings."""
     if version.rule is None:
         return []
     schedule = await asyncio.to_thread(load_schedule, version.rule)

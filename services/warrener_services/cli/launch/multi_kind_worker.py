@@ -1,4 +1,4 @@
-"""`warrener serve worker`: several kinds in one process, on one budget of slots."""
+"""Implement `warrener serve worker`, which runs several kinds of workers in one process with shared slots."""
 
 from __future__ import annotations
 
@@ -29,7 +29,13 @@ WorkerEntryPoint = Callable[[Settings, Broker, MultiKindWorker], Awaitable[None]
 
 
 def parse_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
-    """Read `env,stage:1-4,job:2` and the lanes of apps; raises InvalidSettings."""
+    """Parse a `--kinds` value such as `env,stage:1-4,job:2` into the slot bounds of each task queue.
+
+    Apps that the value does not mention are added with default bounds.
+
+    Raises:
+        InvalidSettingsError: If the value is invalid.
+    """
     task_queues: dict[str, SlotBounds] = {}
     for part in filter(None, (entry.strip() for entry in text.split(","))):
         match = _KIND_PATTERN.fullmatch(part)
@@ -56,7 +62,7 @@ def parse_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
 
 
 def _count_total_slots(settings: Settings, task_queues: Mapping[str, SlotBounds]) -> int:
-    """Return the slots of the whole process: the set number, or enough for every kind."""
+    """Return the slots of the whole process: the configured number, or else at least the sum of all minimums."""
     minimum = sum(bounds.minimum for bounds in task_queues.values())
     return settings.slots if "slots" in settings.model_fields_set else max(settings.slots, minimum)
 
@@ -71,7 +77,11 @@ def _parse_bounds(minimum: str | None, maximum: str | None) -> SlotBounds:
 def create_multi_kind_worker(
     kinds: str, app: Sequence[str], settle: timedelta, settings: Settings
 ) -> Callable[[], Awaitable[None]]:
-    """Check everything, and return the function that runs the kinds until cancelled. Raises InvalidSettings."""
+    """Validate the options, and return a function that runs all kinds of workers until cancelled.
+
+    Raises:
+        InvalidSettingsError: If an option is invalid or an app cannot be loaded.
+    """
     apps = load_apps(app)
     task_queues = parse_kinds(kinds, [worker.app for worker in apps])
     multi_worker = MultiKindWorker(
@@ -89,7 +99,7 @@ def create_multi_kind_worker(
                 for number, (task_queue, serve) in enumerate(entry_points.items()):
                     kind_settings = _derive_kind_settings(settings, task_queue, first=number == 0)
                     kind_tasks.create_task(_run_kind(serve, kind_settings, broker, multi_worker), name=task_queue)
-            rebalancer.cancel()  # all have ended, because they were drained
+            rebalancer.cancel()  # All kinds have exited because they were drained.
 
     return run
 
@@ -106,7 +116,7 @@ def _get_entry_point(task_queue: str, apps: Sequence[Worker]) -> WorkerEntryPoin
 
 
 def _derive_kind_settings(settings: Settings, task_queue: str, *, first: bool) -> Settings:
-    """Give each kind a worker's name of its own; the address of the program's health belongs to the first."""
+    """Return the settings for one kind, with its own worker name. Only the first kind serves the health endpoint."""
     changed: dict[str, object] = {}
     if settings.worker:
         kind = task_queue.replace(".", "-")

@@ -1,6 +1,6 @@
-"""`warrener up`: every program in one process, over the in-process broker and SQLite.
+"""Implement `warrener up`, which runs all services in one process with the in-process broker and SQLite.
 
-The end of the last `warrener up`: whether it was planned, and if not, which attempts it had in hand.
+If the previous `warrener up` did not shut down cleanly, the attempts that it interrupted are listed at startup.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _MAX_LISTED_ATTEMPTS = 5
 
 
 def describe_unclean_shutdown(site: SiteLayout) -> list[str]:
-    """Return the sentence about an `up` that was ended by force, or by one of its tasks."""
+    """Return the lines that report that the previous `warrener up` was killed, possibly by one of its own tasks."""
     tasks = _list_interrupted_attempts(site)
     if not tasks:
         return ["The last `warrener up` here ended without a goodbye; it had nothing in hand."]
@@ -57,7 +57,10 @@ def describe_unclean_shutdown(site: SiteLayout) -> list[str]:
 
 
 def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
-    """Name the attempts that the last life of each worker left; its notes may still have those of earlier deaths."""
+    """Return the names of the tasks that the latest instance of each worker left unfinished.
+
+    A worker's records may also contain attempts from earlier crashes, which are ignored.
+    """
     names: dict[str, None] = {}
     for directory in sorted((site.root / "spool").glob("*/")):
         found = read_interrupted_attempts(directory)
@@ -76,7 +79,11 @@ _READY_TIMEOUT_S = 15.0
 
 
 def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
-    """Run everything until Ctrl-C; return the exit code. Raises InvalidSettings."""
+    """Run all services until Ctrl-C, and return the exit code.
+
+    Raises:
+        InvalidSettingsError: If the settings are invalid or the state directory is in use.
+    """
     settings = _load_local_settings(slots, state, verbose=verbose)
     apps, external_systems = load_apps(app), load_external_executors(settings)
     for name in {item.app for item in apps} & {item.name for item in external_systems}:
@@ -95,7 +102,7 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
 
 
 def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
-    """Read the environment, and overrule the settings that would need servers."""
+    """Read the settings from the environment, overriding those that would require external servers."""
     overrides: dict[str, object] = {
         "broker": BROKER,
         "gossip": "static://",
@@ -121,9 +128,10 @@ def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool
 
 @contextmanager
 def _lock_state_dir(state: Path) -> Iterator[bool]:
-    """Hold the folder of state, and return whether the last `up` there ended as planned.
+    """Lock the state directory, and yield whether the previous `warrener up` there shut down cleanly.
 
-    Raises InvalidSettings if another one works there.
+    Raises:
+        InvalidSettingsError: If the directory is not writable, or another `warrener up` is using it.
     """
     path = state / UP_LOCK
     try:
@@ -160,11 +168,13 @@ def _overwrite(file: TextIO, text: str) -> None:
 async def _run_services(
     settings: Settings, apps: Sequence[Worker], external_systems: Sequence[ExternalJobExecutor]
 ) -> None:
-    """Run the programs. At the end the workers stop first, so that schedulers hear their last reports."""
-    without_health = settings.model_copy(update={"health": OFF})  # all programs of a process share its health
+    """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
+    # The process has one health endpoint for all services.
+    without_health = settings.model_copy(update={"health": OFF})
     check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(external_systems))
     async with (
-        open_broker(BROKER, name="up") as broker,  # the broker lives while programs come and go
+        # This connection keeps the in-process broker alive while services start and stop.
+        open_broker(BROKER, name="up") as broker,
         monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
         asyncio.TaskGroup() as services,
     ):
@@ -180,25 +190,26 @@ async def _run_services(
             try:
                 await asyncio.get_running_loop().create_future()
             except asyncio.CancelledError:
-                if not any(task.done() for task in tasks):  # otherwise one has failed, and its error is told
+                # Otherwise, a service has failed and its error is printed instead.
+                if not any(task.done() for task in tasks):
                     print_line("\nStopping; running tasks have a moment to end. Ctrl-C again ends it at once.")
                 raise
 
 
 async def _run_service(service: str, settings: Settings) -> None:
-    """Run a program; each has a connection of its own to the one broker of this process."""
+    """Run one service, which opens its own connection to the shared in-process broker."""
     await import_module(f"warrener_services.{service}.__main__").run(settings)
 
 
-# ── the greeting ────────────────────────────────────────────────────────────────────────────────────────────────
+# Startup banner
 
 
 async def _print_banner_when_ready(settings: Settings, apps: Sequence[Worker], external_systems: Sequence[str]) -> None:
-    """Say where the gateway listens and what to type next, once it works."""
+    """Wait until the gateway and the workers are ready, then print the gateway's address and the next steps."""
     expected = len(_WORKERS) + len(apps) + len(external_systems)
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
-            while not await _is_ready(client, expected):  # noqa: ASYNC110 - what is waited for lives behind a socket
+            while not await _is_ready(client, expected):  # noqa: ASYNC110 - the gateway can only be polled
                 await asyncio.sleep(_READY_POLL_S)
     except TimeoutError:
         print_stderr("Not everything has started yet; --verbose shows what the programs say.")
@@ -222,7 +233,7 @@ async def _is_ready(client: AsyncClient, expected: int) -> bool:
 
 
 def format_banner(settings: Settings, apps: Sequence[Worker], external_systems: Sequence[str] = ()) -> list[str]:
-    """Write the screen of a started `up`."""
+    """Return the lines of the startup banner."""
     slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
     is_custom_dir = settings.state not in (default, Path(os.environ.get("WARRENER_STATE", default)))

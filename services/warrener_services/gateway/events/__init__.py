@@ -1,1 +1,1 @@
-"""The gateway's side of the dispatcher: data sets, sources, answers and subscriptions."""
+"""The gateway's part of event processing: sources, triggers, callbacks for deferred tasks, and subscriptions."""

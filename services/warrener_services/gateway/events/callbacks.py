@@ -1,4 +1,7 @@
-"""The answers to deferred tasks. A token names one try of one task, and can do nothing else."""
+"""Handle callbacks that complete deferred tasks.
+
+A callback token identifies one try of one task, and grants no other access.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ DEFER_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
 
 
 def validate_output_json(value: Json, label: str) -> Json:
-    """Return a value that can be the output of a task; raises Refused."""
+    """Return the value if it is valid as a task's output, and otherwise raise `InvalidRequestError`."""
     try:
         return validate_output(value)
     except ValueError as error:
@@ -32,18 +35,18 @@ def validate_output_json(value: Json, label: str) -> Json:
 
 
 async def check_token(gateway: GatewayContext, token: str) -> None:
-    """Raise NotFound for the token of a stranger, who never waits for the lock."""
+    """Raise `NotFoundError` for an unknown token. This check keeps unauthorized callers away from the journal lock."""
     await gateway.read(lambda tx: _find_task_by_token(tx, token))
 
 
 async def handle_callback(gateway: GatewayContext, token: str, request: CallbackRequest) -> CallbackResponse:
-    """Keep the first answer for a token; raises NotFound."""
+    """Store the first callback for a token and ignore repeats. Raise `NotFoundError` if the token is unknown."""
     body = dump_json({"output": validate_output_json(request.output, "output"), "error": request.error})
     return await gateway.write_journal(partial(_store_callback, token, body))
 
 
 def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
-    """Return the task of a token, and whether the try of that token goes on."""
+    """Return the task that a token belongs to, and whether the token's try is still in progress."""
     found = DEFER_TOKEN.fullmatch(token)
     for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
         passed = json.loads(row.section).get("passed", {}) if row.templated else {}

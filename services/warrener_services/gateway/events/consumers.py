@@ -1,4 +1,4 @@
-"""Triggers and sources for people: their state, their decisions, and their dead letters."""
+"""Inspect and manage event consumers (triggers and sources), their deliveries and their dead letters."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ _PREVIEW_CHARS = 300
 
 
 def build_consumer_name(consumer_type: ConsumerType, project: str, name: str) -> str:
-    """Return the name by which the store knows a consumer."""
+    """Return the name under which a consumer is stored in the database."""
     return format_source_topic(name) if consumer_type == "source" else format_topic("trigger", project, name)
 
 
 def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
-    """Return a consumer; raises NotFound."""
+    """Return a consumer's row. Raise `NotFoundError` if it does not exist."""
     if (row := rows.consumers.get_one(name)) is not None:
         return row
     consumer_type = name.partition(":")[0]
@@ -57,7 +57,7 @@ def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
 
 
 def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
-    """Return a consumer for clients."""
+    """Build the API view of a consumer, including its lag and its delivery counts."""
     links = rows.links.list_where_in("name", [row.name], role="consumes")
     lag = sum(
         rows.entries.count(MAX_RESPONSE_ITEMS, after=max(row.offset, item.since), topic=item.topic) for item in links
@@ -81,7 +81,7 @@ def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
 def list_deliveries(
     rows: EventQueries, name: str, outcome: str | None, before: int | None, limit: int
 ) -> list[DeliveryView]:
-    """Return the latest decisions of a consumer; raises NotFound."""
+    """Return a consumer's most recent deliveries. Raise `NotFoundError` if the consumer does not exist."""
     filters = {"consumer": get_consumer(rows, name).name} | ({} if outcome is None else {"outcome": outcome})
     found = []
     for item in rows.deliveries.find(limit, after=before, backwards=True, **filters):
@@ -99,7 +99,11 @@ def list_deliveries(
 
 
 def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, request: ConsumerActionRequest) -> int:
-    """Do what a person wants of a consumer; return how much has changed. Raises NotFound."""
+    """Pause or resume a consumer, or replay or discard its dead letters. Return the number of changes.
+
+    Raises:
+        NotFoundError: If the consumer or one of the requested dead letters does not exist.
+    """
     rows, old = journal.rows, get_consumer(journal.rows, name)
     row = old._replace(paused_at={"pause": old.paused_at or journal.now, "resume": None}.get(action, old.paused_at))
     rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
@@ -125,7 +129,7 @@ def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, r
 def apply_sources(
     journal: EventJournal, rules: Mapping[str, Json], request: ApplySourcesRequest
 ) -> ApplySourcesResponse:
-    """Let sources hold; raises Conflict if there would be too many."""
+    """Create or update event sources. Raise `ConflictError` if that would exceed the maximum number of sources."""
     old = {
         get_display_name(item.name): json.loads(item.rule)
         for item in journal.rows.consumers.find(MAX_SOURCES, sort="source")
@@ -145,7 +149,7 @@ def apply_sources(
 
 
 def _check_source_workflow(tx: Transaction, rule: Json) -> Sequence[str]:
-    """Return why a source cannot run its workflow."""
+    """Return the problems that would prevent a source from starting its workflow."""
     if (run := rule["map"].get("run")) is None:
         return []
     for row in tx.schedules.load([build_schedule_name(rule["project"], run)]).values():
@@ -158,7 +162,12 @@ def _check_source_workflow(tx: Transaction, rule: Json) -> Sequence[str]:
 
 
 def remove_source(journal: EventJournal, source: str) -> None:
-    """Remove a source; raises NotFound, and Conflict if events would be lost."""
+    """Remove an event source.
+
+    Raises:
+        NotFoundError: If the source does not exist.
+        ConflictError: If it still has unprocessed events or dead letters, which would be lost.
+    """
     view = build_consumer_view(journal.rows, get_consumer(journal.rows, format_source_topic(source)))
     if remaining := view.behind + sum(
         view.counts.get(item, 0) for item in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)

@@ -1,6 +1,7 @@
-"""Events come in by AMQP, REST and webhooks. Each is stored as it came before it is acknowledged.
+"""Ingest events from AMQP, the REST API and webhooks.
 
-A source that is too fast, or too far behind, waits in its own queue or gets the answer 429.
+Each event is stored unchanged before it is acknowledged. If a source exceeds its rate limit or its backlog limit, AMQP
+events wait in the source's own queue, and HTTP requests get status 429.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _BAD_SIGNATURE_MESSAGE = (
 
 
 class RawEvent(NamedTuple):
-    """An event as it came. A source takes each `id` once, for as long as the journal has it."""
+    """An event as it was received. A source ignores a repeated `id` while the journal still has the original."""
 
     body: bytes
     id: str | None
@@ -56,7 +57,13 @@ class RawEvent(NamedTuple):
 async def store_events(
     gateway: GatewayContext, source: str, events: Sequence[RawEvent], *, enforce_size: bool = True
 ) -> StoredEventsResponse:
-    """Commit events. Raises NotFound, Overloaded, and with `may_refuse` Refused for one that is too large."""
+    """Commit events from a source to the journal.
+
+    Raises:
+        NotFoundError: If the source does not exist.
+        OverloadedError: If the source exceeds its rate limit or its backlog limit.
+        InvalidRequestError: If `enforce_size` is set and an event is too large.
+    """
     name, clock = format_source_topic(source), asyncio.get_running_loop().time
     rule = json.loads((await gateway.read(lambda tx: get_consumer(tx.events, name))).rule)
     if enforce_size and (size := max(len(item.body) for item in events)) > rule["max_bytes"]:
@@ -115,7 +122,14 @@ def _filter_headers(headers: Mapping[str, str]) -> dict[str, str]:
 async def receive_webhook(
     gateway: GatewayContext, source: str, body: bytes, headers: Mapping[str, str]
 ) -> StoredEventsResponse:
-    """Store a signed event; raises Forged. Anybody may send a copy, so a copy takes neither the lock nor the rate."""
+    """Verify a webhook's signature and store its event.
+
+    Anyone who has seen a request can replay it, so duplicates neither take the journal lock nor count towards the rate
+    limit.
+
+    Raises:
+        ForgedMessageError: If the signature is missing or invalid.
+    """
     event_id = await _verify_webhook(gateway, source, body, headers)
     key = _build_event_key(format_source_topic(source), event_id)
     if stored := await gateway.read(lambda tx: tx.events.entries.list_where_in("key", [key])):
@@ -139,7 +153,7 @@ async def _verify_webhook(gateway: GatewayContext, source: str, body: bytes, hea
 
 
 async def consume_source(gateway: GatewayContext, source: str) -> None:
-    """Store the events of a source's queue, until cancelled."""
+    """Store the events from a source's AMQP queue until cancelled."""
 
     async def handle_batch(deliveries: Sequence[Delivery]) -> None:
         events = [RawEvent(item.body, item.message_id, item.headers) for item in deliveries]

@@ -1,8 +1,8 @@
-"""Pushing the events of a subscription to its webhook or its queue: in order, and at least once.
+"""Manage event subscriptions and deliver their events.
 
-One gateway at a time has a lease on it. The offset moves only after the receiver has taken a page.
-
-Subscriptions, and their events for clients that ask: by pages, or as server-sent events.
+Clients can pull events in pages or as server-sent events. Alternatively, the gateway pushes the events to a webhook or
+an AMQP queue, in order and at least once. A lease ensures that only one gateway pushes a subscription at a time, and
+the offset advances only after the receiver has accepted a page.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _KEEPALIVE_S = 15.0
 
 
 def build_subscription_view(row: SubscriptionRow) -> SubscriptionView:
-    """Return a subscription for clients; the path of a webhook may be a secret."""
+    """Build the API view of a subscription. The path of its webhook URL is hidden, because it may be a secret."""
     rule = json.loads(row.rule)
     if "webhook" in rule:
         rule["webhook"] = "/".join([*rule["webhook"].partition("?")[0].split("/")[:3], "…"])
@@ -52,7 +52,7 @@ def build_subscription_view(row: SubscriptionRow) -> SubscriptionView:
 
 
 def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
-    """Return a subscription; raises NotFound."""
+    """Return a subscription's row. Raise `NotFoundError` if it does not exist."""
     if (row := rows.subscriptions.get_one(name)) is None:
         raise NotFoundError(
             f"there is no subscription {get_display_name(name)}; `warrener subscriptions add` makes one"
@@ -61,7 +61,11 @@ def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
 
 
 def subscribe(journal: EventJournal, project: str, name: str, request: SubscriptionRequest) -> SubscriptionRow:
-    """Make a subscription, or change one, which keeps its events. Raises Conflict if there are too many."""
+    """Create a subscription, or update an existing one while keeping its events.
+
+    Raises:
+        ConflictError: If the installation already has the maximum number of subscriptions.
+    """
     rows, rule = journal.rows.subscriptions, request.model_dump_json(exclude_defaults=True)
     old = rows.get_one(name)
     if old is None and rows.count(MAX_SUBSCRIPTIONS) == MAX_SUBSCRIPTIONS:
@@ -72,7 +76,12 @@ def subscribe(journal: EventJournal, project: str, name: str, request: Subscript
 
 
 def read_event_page(rows: EventQueries, name: str, after: int | None) -> EventPage:
-    """Return the events behind an offset, or the oldest; raises NotFound, and Conflict if some would be missed."""
+    """Return a page of the events after an offset, or of the oldest events if `after` is `None`.
+
+    Raises:
+        NotFoundError: If the subscription does not exist.
+        ConflictError: If the offset has expired or does not exist yet, so that the client would miss events.
+    """
     row = get_subscription(rows, name)
     if after is not None and not row.dropped <= after <= rows.get_last_offset():
         reason = (
@@ -95,7 +104,11 @@ def read_event_page(rows: EventQueries, name: str, after: int | None) -> EventPa
 
 
 async def poll_event_page(gateway: GatewayContext, name: str, after: int | None, wait_s: float) -> EventPage:
-    """Wait for events for a while; raises as `read_event_page` does, and Overloaded."""
+    """Wait up to `wait_s` seconds for events, and return a page like `read_event_page`.
+
+    Raises:
+        OverloadedError: If too many requests are already waiting for events.
+    """
     streams, clock = gateway.streams, asyncio.get_running_loop().time
     if streams.listeners >= _MAX_LISTENERS:
         raise OverloadedError(
@@ -113,7 +126,7 @@ async def poll_event_page(gateway: GatewayContext, name: str, after: int | None,
 
 
 async def stream_events(gateway: GatewayContext, name: str, page: EventPage) -> AsyncIterator[str]:
-    """Yield server-sent events from a first page on. At any trouble it ends, and the client resumes."""
+    """Yield server-sent events, starting with `page`. On any error the stream ends, and the client resumes it."""
     with suppress(InvalidRequestError, UnavailableError):
         while not gateway.streams.closed:
             yield (
@@ -131,7 +144,7 @@ _MAX_BACKOFF_S = 30
 
 
 async def push_forever(gateway: GatewayContext, name: str) -> None:
-    """Push until cancelled."""
+    """Push a subscription's events until cancelled."""
     http = RestrictedHttpClient(gateway.hosts)
     while True:
         try:
@@ -141,7 +154,11 @@ async def push_forever(gateway: GatewayContext, name: str) -> None:
 
 
 async def push_page(gateway: GatewayContext, http: RestrictedHttpClient, name: str) -> float:
-    """Push the next page, if there is one and no other gateway does; return the seconds to rest."""
+    """Push the next page of events, unless there is none or another gateway holds the lease.
+
+    Returns:
+        The number of seconds to wait before the next call.
+    """
 
     def has_events(tx: Transaction) -> bool:
         return bool(tx.events.entries.count(1, after=get_subscription(tx.events, name).offset, topic=name))
@@ -209,7 +226,7 @@ def _record_push_result(name: str, offset: int, error: str, journal: EventJourna
 
 
 def unsubscribe(name: str, journal: EventJournal) -> None:
-    """End a subscription with its alerts; raises NotFound."""
+    """Delete a subscription and resolve its alerts. Raise `NotFoundError` if it does not exist."""
     row = get_subscription(journal.rows, name)
     journal.rows.subscriptions.delete([name])
     _resolve_alerts(journal, row, "was removed")
@@ -218,7 +235,8 @@ def unsubscribe(name: str, journal: EventJournal) -> None:
 def _resolve_alerts(journal: EventJournal, row: SubscriptionRow, message: str) -> None:
     if row.faults >= _ALERT_AFTER_FAULTS:
         journal.add_alert(_build_alert(row, message, resolved=True))
-    if 0 < row.offset <= row.dropped:  # nothing was pushed since events were dropped
+    # Nothing has been pushed since events were dropped, so the data loss alert is still open.
+    if 0 < row.offset <= row.dropped:
         journal.add_alert(_build_alert(row, message, _DATA_LOSS_SUFFIX, resolved=True))
 
 

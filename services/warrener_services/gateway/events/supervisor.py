@@ -1,4 +1,4 @@
-"""Each source has a listener, and each pushed subscription a pusher, for as long as the store has it."""
+"""Run a background task for each event source and each push subscription that exists in the database."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _REFRESH_INTERVAL_S = 2.0
 
 
 async def supervise_event_streams(gateway: GatewayContext) -> None:
-    """Start and stop listeners and pushers, until cancelled."""
+    """Start and stop the tasks as sources and subscriptions change, until cancelled."""
     running: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         while True:

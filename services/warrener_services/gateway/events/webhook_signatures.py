@@ -1,7 +1,8 @@
-"""The signatures of webhooks, in and out. The secret chooses their form, so no sender can fall back to the weaker one.
+"""Sign outgoing webhooks and verify incoming ones with HMAC-SHA256.
 
-A secret `whsec_BASE64` signs an id, a time and the body, after Standard Webhooks (standardwebhooks.com). Any other
-secret signs the body alone, as GitHub does. Both are HMAC-SHA256.
+A secret of the form `whsec_BASE64` signs an ID, a timestamp and the body, as specified by Standard Webhooks
+(standardwebhooks.com). Any other secret signs only the body, as GitHub does. Because the secret determines the scheme,
+a sender cannot downgrade to the weaker one.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _SECONDS = re.compile(r"[0-9]{1,12}")
 
 
 class BodyHmacSigner:
-    """Signs the body alone: for the other sides that know no time."""
+    """Signs only the body, for peers that do not support signed timestamps."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -40,7 +41,7 @@ class BodyHmacSigner:
         return {_BODY_SIGNATURE_HEADERS[0]: self._sign(body)}
 
     def verify(self, body: bytes, headers: Mapping[str, str], _now: datetime) -> str | None:
-        """Return the id by which a webhook counts once; None for a forged one."""
+        """Return the ID for deduplicating the webhook, or `None` if its signature is invalid."""
         given = next(filter(None, map(headers.get, _BODY_SIGNATURE_HEADERS)), "")
         return given if is_same_token(self._sign(body), given) else None
 
@@ -49,7 +50,7 @@ class BodyHmacSigner:
 
 
 class StandardWebhookSigner:
-    """Signs an id and a time with the body."""
+    """Signs an ID and a timestamp together with the body."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -59,9 +60,10 @@ class StandardWebhookSigner:
         return {_ID_HEADER: name, _TIMESTAMP_HEADER: time, _SIGNATURE_HEADER: self._sign(name, time, body)}
 
     def verify(self, body: bytes, headers: Mapping[str, str], now: datetime) -> str | None:
-        """Return the id by which a webhook counts once; None for a forged or an old one."""
+        """Return the ID for deduplicating the webhook, or `None` if its signature is invalid or has expired."""
         name, time = headers.get(_ID_HEADER, ""), headers.get(_TIMESTAMP_HEADER, "")
-        if not name or "." in name:  # with a dot, a part of a signed body could pass for the id and the time
+        # If dots were allowed, part of a signed body could be passed off as the ID and the timestamp.
+        if not name or "." in name:
             return None
         if not _SECONDS.fullmatch(time) or abs(int(time) - now.timestamp()) > _MAX_CLOCK_SKEW_S:
             return None
@@ -78,7 +80,7 @@ class StandardWebhookSigner:
 
 
 async def load_webhook_signer(gateway: GatewayContext, secret: str) -> BodyHmacSigner | StandardWebhookSigner:
-    """Return the key of a secret; raises Refused if this gateway cannot read it."""
+    """Return the signer for a named secret. Raise `InvalidRequestError` if the secret is unreadable or invalid."""
     try:
         value = await asyncio.to_thread(read_secret, secret, gateway.secrets, "gateway")
     except TaskFailedError as error:

@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""Explain what tasks and runs are waiting for (`warrener why`), and predict how a run would execute."""

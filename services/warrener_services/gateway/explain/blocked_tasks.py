@@ -1,6 +1,7 @@
-"""Explanations for tasks that the course of their run holds up: needs, bounds, times, people, items.
+"""Explain why a task is waiting or deferred.
 
-`load_run_context` reads the rows; the sentences are pure.
+The possible reasons include dependencies, concurrency limits, delays, approvals and the items of a map.
+`load_run_context` reads the necessary rows, and the functions that write the explanations do no I/O.
 """
 
 from __future__ import annotations
@@ -36,12 +37,15 @@ from warrener_services.gateway.formatting import (
 )
 
 _MAX_STARTED_TASKS = 10_000
-"""How many tasks are read to tell which group is full."""
+"""The maximum number of started tasks that are read to determine which groups are full."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunContext:
-    """The state of a run around some of its tasks: its full groups, each with the tasks that fill it, and maps."""
+    """The state of a run that is needed to explain some of its tasks.
+
+    `full_groups` maps each group that has reached its concurrency limit to the tasks that occupy it.
+    """
 
     full_groups: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
     maps: Mapping[TaskRef, MapRow] = field(default_factory=dict)
@@ -49,7 +53,7 @@ class RunContext:
     circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
 
     def describe_open_circuit(self, task: TaskRow) -> str | None:
-        """Say that the circuit of a task is open."""
+        """Describe the task's circuit breaker if it is open, and otherwise return `None`."""
         circuit = self.circuits.get(get_circuit_name(task.lane))
         return circuit.describe_blockage() if circuit is not None and circuit.opened_at else None
 
@@ -57,7 +61,7 @@ class RunContext:
         return self.waits.get(f"{format_task_key(task.ref)}/{wait_type}")
 
     def describe_past_waits(self, task: TaskRow) -> str:
-        """Say how the waits of a task have ended, if it has gone on."""
+        """Describe how a task's earlier waits ended, if the task has moved past them."""
         await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (AWAITS_WAIT, CACHE_WAIT))
         if not task.attempt or (task.state is TaskState.DEFERRED and task.cause != DEFERRED_WAIT):
             return ""
@@ -67,7 +71,7 @@ class RunContext:
 
 
 def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunContext:
-    """Read the rows that explain these tasks. Groups are counted by the scheduler's own throttle."""
+    """Load the rows needed to explain these tasks. Groups are counted with the scheduler's own `RunThrottle`."""
     active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.groups else []
     full: dict[str, list[TaskRow]] = {
         group: [] for group in RunThrottle.from_rows(_get_group_limits(run), active).full_groups
@@ -89,7 +93,7 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
 
 
 def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
-    """Return the name of the map that may yet make an item of this name; None if there is no such map."""
+    """Return the name of the map that may still create an item with this name, or `None` if there is none."""
     map_name, bracket, _ = name.partition("[")
     numbers = tx.tasks.get_numbers_by_name(run.id, [name, map_name]) if bracket and name.endswith("]") else {}
     if name in numbers or map_name not in numbers:
@@ -101,14 +105,14 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
     return None if items is not None and items.is_open and items.made >= items.size > 0 else map_name
 
 
-# ── waiting ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Waiting tasks
 
 
-def explain_waiting(  # noqa: PLR0917 - those of `why`
+def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
     task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], attempts: Sequence[AttemptRow], context: RunContext,
     now: datetime,
 ) -> str:  # fmt: skip
-    """Explain a waiting task by the first check that stops it."""
+    """Explain a waiting task by the first condition that blocks it."""
     if run.is_reopening:
         return f"Its run is about to go on; see `warrener why {run.id}`."
     if task.unmet:
@@ -198,7 +202,10 @@ def _explain_throttle(task: TaskRow, run: RunRow, context: RunContext) -> str:
 
 
 def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str:
-    """Name a bound of a task that is reached, that of its group first, with the tasks that have to make room."""
+    """Describe a concurrency limit that the task has reached, and the tasks that occupy it.
+
+    A limit of the task's group takes precedence over the run's limit.
+    """
     group = max((item for item in parse_policy(task.policy).groups if context.full_groups.get(item)), default=None)
     if group is None:
         return ""
@@ -213,11 +220,11 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str
     return f"{bound}, taken by {_format_task_states(context.full_groups[group])}"
 
 
-# ── deferred ────────────────────────────────────────────────────────────────────────────────────────────────────
+# Deferred tasks
 
 
 def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str | None:
-    """Explain a deferred task that waits for the dispatcher; None for any other."""
+    """Explain a deferred task that is waiting for the event processor. Return `None` for any other task."""
     wait = context.get_wait(task, DEFERRED_WAIT if task.cause == FailureCause.CANCELLED else task.cause)
     if wait is None or not wait.is_open or not wait.says:
         return (
@@ -235,7 +242,7 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
 
 
 def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
-    """Explain a task that waits for its items, for a run of its own, or for a person."""
+    """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
     policy, message = parse_policy(task.policy), task.message or ""
     if task.cause == FailureCause.CANCELLED and _get_for_each(task):
         return "It is wanted gone and waits for its items to stop."
@@ -286,7 +293,7 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunCo
 
 
 def _get_for_each(task: TaskRow) -> Mapping[str, Json]:
-    """Return the `for_each` of a map; nothing for other tasks, and for a damaged section."""
+    """Return a map's `for_each` options. They are empty for other tasks, and if the task spec is corrupt."""
     fields: Mapping[str, Json] = {}
     if task.templated and '"for_each"' in task.section:
         with suppress(ValueError):

@@ -1,6 +1,7 @@
-"""The outlook of ready tasks: their pauses, workers, reservations and shares, by the rules that schedulers decide by.
+"""Explain why a ready task has not been placed on a worker, using the same rules as the schedulers.
 
-Reservations and speeds are the schedulers' own words. The rest is computed from the store and from the roll.
+The explanations cover pauses, matching workers, reservations and fair shares. Reservations and worker speeds are taken
+from the schedulers' reports. Everything else is computed from the database and the gateway's list of workers.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ _MAX_DURATION_ROWS = 5_000
 
 
 def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: datetime) -> list[FairShareView]:
-    """Read the use of shares, the largest first. A key is due its part among those that have used the lane of late."""
+    """Return the recent fair-share usage per task queue and key, largest first.
+
+    A key's entitlement is its weight relative to those of all keys that have recently used the task queue.
+    """
     if policy.shares is None:
         return []
     used, totals, weights = (
@@ -78,7 +82,7 @@ def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: dateti
 
 
 class PlacementExplainer:
-    """The fleet and the store at one moment."""
+    """Explains task placement from a snapshot of the workers and the database."""
 
     def __init__(
         self,
@@ -103,7 +107,7 @@ class PlacementExplainer:
         }
 
     def describe_pause(self, names: Iterable[tuple[str, str]]) -> str | None:
-        """Say which of the names of a task is paused; None if none is."""
+        """Describe the first of a task's (scope, name) pairs that is paused. Return `None` if none is paused."""
         pause = next((self._pauses[name] for name in names if name in self._pauses), None)
         if pause is None:
             return None
@@ -113,7 +117,10 @@ class PlacementExplainer:
         )
 
     def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:
-        """Say why a ready task has no place; None for one that every worker could take, if nothing is kept free."""
+        """Explain why a ready task has not been placed.
+
+        Return `None` if any worker could run the task and no capacity is reserved.
+        """
         policy, places = parse_policy(task.policy), self.list_places(task.lane)
         need = parse_scheduling_key(task.profile).need._replace(slots=task.weight)
         site = task.site or (parse_site_name(run.site) if task.lane in SITE_BOUND_QUEUES else "")
@@ -134,7 +141,7 @@ class PlacementExplainer:
         return "; ".join([self.describe_candidates(task.lane, candidate), *reservations, *rounds[:1]])
 
     def describe_reserve_conflict(self, task_queue: TaskQueue, task_slots: int, task_class: str) -> str | None:
-        """Say that a task would fit only into strictly reserved slots; None for any other."""
+        """Explain that a task would fit only by using strictly reserved slots. Return `None` if that is not so."""
         if task_slots == 1 or task_queue not in self.policy.reserves:
             return None
         up = [place for place in self.list_places(task_queue) if self._is_up(place)]
@@ -147,7 +154,7 @@ class PlacementExplainer:
         return f"{message}: add slots, or reserve fewer" if open_slots < task_slots <= slots else None
 
     def describe_queue_position(self, task: TaskRow, run: RunRow) -> str:
-        """Return further sentences on the ready tasks that go before a task, and on the use of its share."""
+        """Return additional sentences about the ready tasks ahead of a task, and about its fair-share usage."""
         ahead = self.tx.tasks.list_ahead_of(task, self._list_competing_queues(task), _MAX_COUNTED_AHEAD)
         if not ahead:
             message = " No ready task is ahead of it."
@@ -163,7 +170,7 @@ class PlacementExplainer:
         return message + (f" {share}." if (share := self.describe_fair_share(task.lane, run)) else "")
 
     def _list_competing_queues(self, task: TaskRow) -> list[TaskQueue]:
-        """Return the lines with ready tasks that may want the same workers as a task."""
+        """Return the non-empty ready queues whose tasks may compete with this task for the same workers."""
         served = (get_kind_queues(TaskKind(worker.kind), worker.apps) for worker in self.workers)
         task_queues = {task.lane}.union(*(value for value in served if task.lane in value))
         return [
@@ -174,14 +181,17 @@ class PlacementExplainer:
         ]
 
     def describe_fair_share(self, task_queue: TaskQueue, run: RunRow) -> str:
-        """Say how much of a lane the share of a run has used; empty without shares, or if nobody else has used any."""
+        """Describe how much of a task queue the run's fair-share key has used.
+
+        The result is empty if fair share is disabled, or if no other key has used the task queue.
+        """
         share = self._shares.get((task_queue, getattr(run, self.policy.shares.by))) if self.policy.shares else None
         if share is None or share.due == 1:
             return ""
         return f"Of {task_queue}, {share.key} used {share.used:.0%} of late, and has a share of {share.due:.0%}"
 
     def _get_placement_methods(self, task_queue: TaskQueue) -> set[str]:
-        """Return how schedulers have placed the tasks of a lane in their last rounds."""
+        """Return the placement methods that the schedulers used for a task queue in their latest rounds."""
         return {
             value.lanes[task_queue].method
             for _, value in self._registry.list_demands(self.now)
@@ -189,7 +199,10 @@ class PlacementExplainer:
         } - {""}
 
     def find_best_worker(self, task_queue: TaskQueue, candidate: PlacementCandidate) -> tuple[str, dict[str, int]]:
-        """Return the cheapest living worker for a task, with the terms of its cost; an empty name without one."""
+        """Return the available worker with the lowest placement cost, and that cost's components in milliseconds.
+
+        The worker's name is empty if no worker matches.
+        """
         matching = [
             place for place in count_mismatches(candidate, self.list_places(task_queue))[1] if self._is_up(place)
         ]
@@ -201,7 +214,7 @@ class PlacementExplainer:
         return min(costs, key=lambda cost: sum(cost[1].values()), default=("", {}))
 
     def _describe_candidates(self, task_queue: TaskQueue, candidate: PlacementCandidate) -> str:
-        """Count the workers of a lane for a task, and say when the first has room."""
+        """Describe how many of a task queue's workers match a task, and when the first of them will have capacity."""
         places = self.list_places(task_queue)
         parts, matching = count_mismatches(candidate, places)
         up = [place for place in matching if self._is_up(place)]
@@ -250,7 +263,7 @@ class PlacementExplainer:
         return f"; that costs {more_s:g} s more than {worker}, for which it waits up to {wait_s:g} s" if wait_s else ""
 
     def _list_reservations(self, task: TaskRow, places: Sequence[PlacementNode]) -> Iterator[str]:
-        """Yield what keeps free room from a task, or for it."""
+        """Yield the reservations and constraints that keep free capacity from the task, or hold capacity for it."""
         policy = parse_policy(task.policy)
         reserved = [
             (item.worker, *self._reserved[WorkerName(item.worker)]) for item in places if item.worker in self._reserved
@@ -284,7 +297,7 @@ class PlacementExplainer:
         return self.by_name[place.worker].state == "up"
 
     def _list_places(self, task_queue: TaskQueue) -> list[PlacementNode]:
-        """Return the workers of a lane, less the room of their attempts."""
+        """Return the workers of a task queue, with their current attempts subtracted from their free capacity."""
         places = {
             known.worker: known
             for known in self._registry.list_places(task_queue, self.now)

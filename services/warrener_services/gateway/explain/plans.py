@@ -1,4 +1,4 @@
-"""The plan of a run: its workers and costs, its times if nothing else ran, and what bounds it."""
+"""Predict how a run would execute: its workers and placement costs, its timing on an idle fleet, and its bottleneck."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _EXTERNAL_WAIT_TEXT = {
 def build_plan_view(
     explainer: PlacementExplainer, definition: WorkflowDefinition, plan: RunPlan, run: RunRow, warnings: Sequence[str]
 ) -> PlanView:
-    """Show how a run would go."""
+    """Build the predicted execution plan of a run."""
     durations_s = [_estimate_duration_s(task, explainer.get_mean_durations_s(plan.name)) for task in plan.tasks]
     spans = _compute_spans(explainer, definition, plan, durations_s)
     visible, limits = plan.tasks[:_MAX_LISTED_TASKS], {item.name: item for item in list_limit_views(explainer.tx)}
@@ -47,7 +47,7 @@ def build_plan_view(
         [*_list_blockers(explainer, task, run, limits), *_describe_external_waits(task, "awaits")] for task in visible
     ]
     stopped = {task.n for task in visible if blockers[task.n] or placed[task.n].get("best") == ""}
-    # The longest path from the beginning is the upward rank of the reversed graph.
+    # The longest path from the start to a task is the task's upward rank in the reversed graph.
     graph = build_successor_lists([task.needs for task in plan.tasks])
     ends_s = compute_upward_ranks(graph, [math.inf if n in stopped else item.added_s for n, item in enumerate(spans)])
     count_child_attempts: Callable[[str], int] = cache(
@@ -68,11 +68,11 @@ def build_plan_view(
         )
         for task in visible
     ]
-    # A task of unknown length takes no time here, so the result is still a lower bound.
+    # A task of unknown duration counts as zero here, so the result is still a lower bound.
     path_s = max(compute_upward_ranks(graph, [_get_finite(item.added_s) or 0.0 for item in spans]))
     bounds = _list_lower_bounds(explainer, plan, [_get_finite(seconds) or 0.0 for seconds in durations_s])
     path = [(path_s, "its longest path")]
-    # The path through a map can be as long as the bound that makes its items wait, which explains more.
+    # The path through a map can tie with the limit that makes its items wait. Prefer the limit, which explains more.
     has_waves = any(item.tail_s for item in spans)
     seconds, reason = max([*bounds, *path] if has_waves else [*path, *bounds], key=itemgetter(0))
     bound = f"It takes at least {format_duration(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
@@ -94,7 +94,7 @@ def build_plan_view(
 
 
 def _describe_external_waits(task: TaskPlan, *fields: str) -> list[str]:
-    """Say how the times of a task depend on the world outside its run."""
+    """Describe how a task's timing depends on events outside its run."""
     data = {**task.section.get("data", {}), **task.section.get("item_data", {})} if task.policy.dispatched else {}
     return [f"{task.name} {_EXTERNAL_WAIT_TEXT[field]}" for field in fields if field in data]
 
@@ -106,11 +106,12 @@ def _estimate_duration_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
 
 
 class _TaskSpan(NamedTuple):
-    """The time of a task with all of its items.
+    """The timing of a task, including all of its items.
 
     Attributes:
-        added_s: How long after the end of its dependencies it ends.
-        tail_s: How long before its end its first item ends. A map that follows it item by item can start then.
+        added_s: The time from the end of its dependencies to its own end.
+        tail_s: The time from the end of its first item to its own end. A map that follows it item by item can start
+            this much earlier.
     """
 
     added_s: float
@@ -120,12 +121,12 @@ class _TaskSpan(NamedTuple):
 def _compute_spans(
     explainer: PlacementExplainer, definition: WorkflowDefinition, plan: RunPlan, durations_s: Sequence[float]
 ) -> list[_TaskSpan]:
-    """Compute the span of each task. A map runs its items in waves, as many at once as its bounds allow."""
+    """Compute the span of each task. A map runs its items in waves, as many at a time as its limits allow."""
     slots = cache(partial(_count_slots, explainer))
     limits = {row.name: row for row in explainer.tx.limits.list_all()}
     spans = [_TaskSpan(seconds) for seconds in durations_s]
     maps = [task for task in plan.tasks if _get_for_each(task) and math.isfinite(durations_s[task.n])]
-    # In a chain, the followed map has to come first, and it has the longer path behind it.
+    # In a chain of maps, each map must be handled before its follower. It has the higher upward rank.
     ranks = compute_upward_ranks([task.needs for task in plan.tasks], [1.0] * len(plan.tasks))
     for task in sorted(maps, key=lambda task: -ranks[task.n]):
         for_each, item_s = _get_for_each(task), durations_s[task.n]
@@ -153,7 +154,7 @@ def _get_for_each(task: TaskPlan) -> Mapping[str, Any]:
 
 
 def _count_items(plan: RunPlan, task: TaskPlan) -> int:
-    """Return how many times a task runs; 1 if that is not known yet."""
+    """Return the number of items of a task, or 1 if it is not a map or its size is not known yet."""
     for_each = _get_for_each(task)
     return int((_get_for_each(plan.tasks[for_each["first"]]) if "first" in for_each else for_each).get("size", 1))
 
@@ -178,7 +179,7 @@ def _get_finite(seconds: float) -> float | None:
 
 
 def _count_max_attempts(task: TaskPlan, count_child_attempts: Callable[[str], int]) -> int:
-    """Return the most tries of a task; those within the workflow that it runs multiply."""
+    """Return the maximum number of tries of a task, multiplied by those within any child workflow that it runs."""
     inner = (
         count_child_attempts(task.section.get("template", task.section)["name"])
         if task.kind is TaskKind.WORKFLOW
@@ -210,7 +211,7 @@ def _describe_placement(
 def _list_lower_bounds(
     explainer: PlacementExplainer, plan: RunPlan, durations_s: Sequence[float]
 ) -> Iterator[tuple[float, str]]:
-    """Yield the least times of a run by the slots of each lane, and by each limit and rate."""
+    """Yield lower bounds on a run's duration, with reasons, from each task queue's slots and each limit and rate."""
     work, taken, starts = defaultdict[TaskQueue, float](float), defaultdict[str, float](float), Counter[str]()
     for task in plan.tasks:
         items = _count_items(plan, task)
@@ -232,7 +233,7 @@ def _list_lower_bounds(
 def _list_blockers(
     explainer: PlacementExplainer, task: TaskPlan, run: RunRow, limits: Mapping[str, LimitView]
 ) -> Iterator[str]:
-    """Yield what would keep a task from starting now, besides its workers."""
+    """Yield the reasons, other than a lack of workers, why a task could not start now."""
     uses = parse_limit_uses(parse_queue_limits(task.task_queue))
     names = {"workflow": run.workflow, "class": task.policy.task_class, "kind": task.kind, "owner": run.owner}
     if paused := explainer.describe_pause(
@@ -249,7 +250,7 @@ def _list_blockers(
 
 
 def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) -> Iterator[str]:
-    """Yield what may hold a run up beside its own work."""
+    """Yield warnings about things other than a run's own work that may delay it."""
     for task_queue in sorted({parse_task_queue(task.task_queue) for task in plan.tasks}):
         if share := explainer.describe_fair_share(task_queue, run):
             yield share
