@@ -122,7 +122,7 @@ async def open_local_source(file: ConfinedPath, name: str, to: ConfinedPath | No
                 partial(_iter_chunks, descriptor),
                 size_bytes=file_stat.st_size,
                 stored_bytes=file_stat.st_blocks * 512,
-                mode=file_stat.st_mode & 0o777 | 0o600,  # a script stays executable; its owner can replace it
+                mode=file_stat.st_mode & 0o777 | 0o600,  # Scripts stay executable, and the owner can replace them.
                 mtime_s=int(file_stat.st_mtime),
             )
     except OSError as error:

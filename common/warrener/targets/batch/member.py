@@ -16,7 +16,7 @@ import os
 import sys
 import time
 
-# It runs without warrener, like the runner.
+# Like the runner, this script must not import warrener.
 # ruff: noqa: PTH108, PTH109, PTH110, PTH116, PTH118, PTH119, PTH120, PTH123, S606
 
 SECRETS_TIMEOUT_S = 600.0
