@@ -59,7 +59,7 @@ class InMemory:
     def find_started_id(self, name: str) -> str | None:
         return self.begun.get(name)
 
-    def make(self, attempts: Collection[AttemptSubmission]) -> StoredBatch:
+    def create(self, attempts: Collection[AttemptSubmission]) -> StoredBatch:
         self.sizes.append(len(attempts))
         name = f"wr{len(self.sizes):012}"
         members = [attempt.directory.name for attempt in attempts]
@@ -137,7 +137,7 @@ async def test_one_that_comes_alone_is_submitted_at_once() -> None:
 async def test_batches_whose_jobs_have_begun_are_confirmed_while_the_batch_system_is_silent() -> None:
     reach, directories = ScriptedCommandRunner(lambda _, __: CommandResult(None)), InMemory()
     to = submitter(reach, directories, lambda: JobCounts(0, 0))
-    late, earlier, behind = (directories.make([attempt(number)]) for number in range(3))
+    late, earlier, behind = (directories.create([attempt(number)]) for number in range(3))
     confirming = asyncio.create_task(to.confirm(late))
     await asyncio.sleep(100)
     directories.begun[earlier.batch.name] = "8"

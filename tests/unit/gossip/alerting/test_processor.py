@@ -61,7 +61,7 @@ class FakeMailChannel:
         self.mails: list[tuple[float, EmailMessage]] = []
         self.act: Callable[[EmailMessage], Awaitable[SendResult]] = lambda _: took()
 
-    async def hand_over(self, mail: EmailMessage, recipient: str) -> SendResult:
+    async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
         self.mails.append((asyncio.get_running_loop().time(), mail))
         return await self.act(mail)
 
