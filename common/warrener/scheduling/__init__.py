@@ -1,20 +1,18 @@
-"""The rules of scheduling: pure functions of rows, numbers and moments.
+"""The scheduling rules, as pure functions without I/O, clocks or asyncio.
 
-No I/O, no clock, no asyncio.
-
-ordering.py     the order of ready tasks: level, deadline, path, age; and the floor
-shares.py       fair shares of a lane among owners or projects
-profiles.py     the ready tasks that can stand in one line
-upward_rank.py  the longest expected path from a task to the end of its run
-credit.py       how many tasks a scheduler releases, in which bundles
-limits.py       how much work may go on at a time under one name
-joins.py        whether a task runs, by the ends of the tasks that it needs
-maps.py         when the next items of a map begin, and how the map ends
-behind.py       everything behind some tasks of a graph
-retries.py      whether a failed task is tried again, and when
-progress.py     how far an attempt is by its own words, and when it will probably end
-alerts.py       the alerts that admins get
-time/           when work starts: cron lines, calendars, changes of clocks, missed fires
-placing/        which worker gets a task
-fleet/          the members of a fleet: who is alive, who takes which part, who gets less work
+- `ordering.py`: the order of ready tasks, priority ageing, starvation protection and fair share.
+- `scheduling_key.py`: the key that groups ready tasks into ready queues.
+- `graph.py`: critical paths and reachability in a task graph.
+- `credit.py`: how many tasks a scheduler dispatches, and in what batch sizes.
+- `limits.py`: named concurrency limits and rate limits.
+- `joins.py`: whether a task runs, given the results of its dependencies.
+- `maps.py`: when a map starts more items, and whether it succeeds.
+- `retries.py`: whether and when a failed task is retried.
+- `circuits.py`: circuit breakers for unavailable targets.
+- `partitions.py`: data set paths and version states.
+- `progress.py`: progress reports and estimates of the remaining time.
+- `alerts.py`: alert kinds, and the sanitizing of alert text.
+- `timetables/`: cron expressions, intervals, time windows and deadlines.
+- `placement/`: which worker runs a task.
+- `fleet/`: shard assignment, failover, host quarantine and slot shifting.
 """

@@ -1,13 +1,14 @@
-"""Alerts: their kinds and words, as rules without I/O.
+"""Defines alerts and their kinds, and sanitizes the text that they carry.
 
-    cause ──▶ Alert ──▶ row of `alerts` ──▶ the gossip program's desk: routes, folding ──▶ mail, webhook
+    cause ──▶ Alert ──▶ `alerts` table ──▶ gossip service (routing, grouping) ──▶ email, webhook
 
-A program with a store writes an alert in the transaction of its cause (`Changes.alerts`, in a scheduler `tick.alert`).
-A program without a store sends it as `alert/1` (`warrener.runtime.messaging`). Raising an open alert again only changes
-a count, so no program has to remember its alerts. An alert with `resolved=True` ends the episode; without an episode it has
-no effect.
+A service with database access writes an alert in the same transaction as its cause, through `ChangeSet.alerts` or the
+scheduler's `Tick.alert`. Other services send it as a message with `warrener.runtime.messaging.send_alert`.
 
-A new kind is a line of `AlertKind` and one of `RULES`, and nothing else.
+Raising an alert that is already open only increments a count, so services need not remember their alerts. An alert with
+`resolved=True` closes the incident, and has no effect if none is open.
+
+To add a kind of alert, add one entry to `AlertKind` and one to `ALERT_KIND_INFO`.
 """
 
 from __future__ import annotations
@@ -22,73 +23,87 @@ from warrener.core import credentials
 from warrener.core.ids import DEFAULT_PROJECT
 
 MAX_LINE_LENGTH = 500
-"""The most characters of each line of an alert."""
+"""The maximum number of characters in each single-line field of an alert."""
 
 MAX_EXCERPT_BYTES = 4096
-"""The most bytes of what a task printed that an alert carries."""
+"""The maximum size of the task output that an alert includes."""
 
 MAX_SUBJECT_LENGTH = 200
 
 
 class Severity(StrEnum):
-    """The urgency of an alert. Quiet hours hold back all but critical ones."""
+    """The urgency of an alert. During quiet hours, only critical alerts are sent."""
 
-    CRITICAL = "critical"  # the deployment, or a part of it, does not work
-    ERROR = "error"  # requested work will not come
-    WARNING = "warning"  # one of the above may follow
-    INFO = "info"  # good to know
+    CRITICAL = "critical"  # The installation, or a part of it, is not working.
+    ERROR = "error"  # Requested work will not be done.
+    WARNING = "warning"  # An error or a critical problem may follow.
+    INFO = "info"  # No action is needed.
 
     @property
     def rank(self) -> int:
-        """0 for the most urgent."""
+        """The severity as a sort key, where 0 is the most urgent."""
         return list(Severity).index(self)
 
 
 class AlertKind(StrEnum):
-    """The kinds of alerts. The recovery of each is the same kind with `resolved=True`."""
+    """The kinds of alerts. An alert is resolved by raising the same kind with `resolved=True`."""
 
-    MEMBER_FAILED = "member-failed"  # gossip: a host died or cannot be reached; over: it is back, or out of the pool
-    MEMBER_LEFT = "member-left"  # gossip: a host left as planned; over: it joined again
-    MEMBER_FLAPPING = "member-flapping"  # gossip: a host goes and comes all the time; over: it has been stable
-    WORKER_LOST = "worker-lost"  # a worker fell silent while its host lives, as far as is known; over: it is back
-    TASK_FAILED = "task-failed"  # a task failed for good; over: it was given another go
-    START_TIMEOUT = "grace-missed"  # no worker could start a task in its grace; over: it was given another go
-    DEADLINE_MISSED = "deadline-missed"  # a result was not there when it was due; over: it came
-    DEADLINE_AT_RISK = "deadline-foreseen"  # the expected path of a run no longer fits; over: the run has ended
-    SCHEDULE_LAGGING = "schedule-trouble"  # fires are lost, or held back too long; over: the schedule keeps up again
-    WAIT_STUCK = "wait-stuck"  # half the timeout of a wait has passed; over: the wait has ended
-    DATA_STALE = "data-stale"  # a data set has had no usable version for too long; over: it has one
-    DATA_CHECK = "data-check"  # a check of a version has failed; over: a later one is sound
-    DEAD_LETTER = "dead-letter"  # a trigger or a source could not take an event; over: they are replayed
-    CIRCUIT_OPEN = "circuit-open"  # a target is down, and its tasks wait; over: it answers again
-    WATCHER_DOWN = "watcher-down"  # the events of a subscription cannot be pushed; over: they can
-    RUN_STUCK = "run-stuck"  # a run has made no progress for long; over: it moves again, or ended
-    NO_MATCH = "no-match"  # no known worker could do some ready tasks; over: one could, or they are gone
-    RESERVE_BROKEN = "reserve-broken"  # other classes fill strictly reserved slots; over: they have left them
-    TASK_POISON = "task-poison"  # workers die of a task; over: it was let out of quarantine
-    HOST_QUARANTINED = "host-set-aside"  # a host gets no more work because of its failures; over: it gets work again
-    SITE_SPLIT = "site-torn"  # hosts that name one site do not share its folder; over: they do
-    MESSAGE_DEAD_LETTERED = "message-parked"  # a message was parked; over: it was replayed or dropped
-    ROW_QUARANTINED = "row-aside"  # a scheduler cannot work with a row, or a large run; over: never by itself
-    CPU_LIMIT = "cpu-limit"  # one step of a workflow used too much of a scheduler's CPU time; over: never by itself
-    BACKLOG = "backlog"  # more waits than should; over: half of that or less
-    AUTOSCALER_ERROR = "workers-trouble"  # workers cannot be started or stopped as wanted; over: they can
-    BROKER_UNAVAILABLE = "broker-trouble"  # over: it is back
-    STORE_UNAVAILABLE = "store-trouble"  # over: it is back
-    MEMBERSHIP_UNAVAILABLE = "gossip-trouble"  # the Serf agent; over: it is back
-    CLOCK_SKEW = "clock-trouble"  # the clock of a scheduler's host is wrong, or was; over: it is right
-    TEST = "test"  # `warrener alerts test`
-    RUN_ENDED = "run-ended"  # a run with `notify` has succeeded, or was cancelled
-    RUN_FAILED = "run-failed"  # a run with `notify` has failed
+    # Gossip reports a host as dead or unreachable. Resolved when it returns or is removed from the pool.
+    MEMBER_FAILED = "member-failed"
+    MEMBER_LEFT = "member-left"  # Gossip reports that a host left gracefully. Resolved when it rejoins.
+    # Gossip reports that a host keeps failing and returning. Resolved when it is stable.
+    MEMBER_FLAPPING = "member-flapping"
+    # A worker went silent although its host appears to be alive. Resolved when the worker is back.
+    WORKER_LOST = "worker-lost"
+    TASK_FAILED = "task-failed"  # A task failed permanently. Resolved when it is retried.
+    # No worker started a task within its start timeout. Resolved when the task is retried.
+    START_TIMEOUT = "grace-missed"
+    DEADLINE_MISSED = "deadline-missed"  # A task did not finish by its deadline. Resolved when its result arrives.
+    # A run's critical path is expected to miss a deadline. Resolved when the run finishes.
+    DEADLINE_AT_RISK = "deadline-foreseen"
+    # A schedule is dropping or delaying occurrences. Resolved when it catches up.
+    SCHEDULE_LAGGING = "schedule-trouble"
+    WAIT_STUCK = "wait-stuck"  # A wait has used half of its timeout. Resolved when the wait ends.
+    DATA_STALE = "data-stale"  # A data set has had no usable version for too long. Resolved when it has one.
+    DATA_CHECK = "data-check"  # A data set version failed a quality check. Resolved when a later version passes.
+    # A trigger or an event source could not process an event. Resolved when the events are replayed.
+    DEAD_LETTER = "dead-letter"
+    # A target is down, and its tasks are waiting. Resolved when the target responds again.
+    CIRCUIT_OPEN = "circuit-open"
+    # The events of a subscription cannot be delivered. Resolved when delivery works again.
+    WATCHER_DOWN = "watcher-down"
+    RUN_STUCK = "run-stuck"  # A run has made no progress for a long time. Resolved when it makes progress or finishes.
+    # No known worker can run some ready tasks. Resolved when one can, or when the tasks are gone.
+    NO_MATCH = "no-match"
+    # Other classes are using strictly reserved slots. Resolved when they have released them.
+    RESERVE_BROKEN = "reserve-broken"
+    TASK_POISON = "task-poison"  # A task keeps crashing workers. Resolved when the task is released from quarantine.
+    # A host gets no work because of repeated failures. Resolved when it gets work again.
+    HOST_QUARANTINED = "host-set-aside"
+    SITE_SPLIT = "site-torn"  # Hosts with the same site name do not share a directory. Resolved when they do.
+    # A broker message became a dead letter. Resolved when it is replayed or dropped.
+    MESSAGE_DEAD_LETTERED = "message-parked"
+    ROW_QUARANTINED = "row-aside"  # A scheduler cannot process a row or a large run. Never resolved automatically.
+    # A workflow used too much of a scheduler's CPU time in one step. Never resolved automatically.
+    CPU_LIMIT = "cpu-limit"
+    BACKLOG = "backlog"  # A backlog exceeds its threshold. Resolved when it falls to half of the threshold or less.
+    AUTOSCALER_ERROR = "workers-trouble"  # Workers cannot be started or stopped as required. Resolved when they can.
+    BROKER_UNAVAILABLE = "broker-trouble"  # Resolved when the broker is available again.
+    STORE_UNAVAILABLE = "store-trouble"  # Resolved when the database is available again.
+    MEMBERSHIP_UNAVAILABLE = "gossip-trouble"  # Resolved when the Serf agent is available again.
+    CLOCK_SKEW = "clock-trouble"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
+    TEST = "test"  # Raised by `warrener alerts test`.
+    RUN_ENDED = "run-ended"  # A run with `notify` has succeeded or was cancelled.
+    RUN_FAILED = "run-failed"  # A run with `notify` has failed.
 
 
 OWNER_ALERT_KINDS = frozenset({AlertKind.RUN_ENDED, AlertKind.RUN_FAILED})
-"""The kinds for the owner of a run: a route takes them only by name. They are over at once."""
+"""The kinds that notify a run's owner. They are resolved immediately, and a route must name them to match them."""
 
 
 @dataclass(frozen=True, slots=True)
 class AlertKindInfo:
-    """The rule of a kind: its severity, the words for one alert and for many, and those for its end."""
+    """The default severity of an alert kind, and its labels for one alert, for several, and for the resolution."""
 
     severity: Severity
     singular: str
@@ -146,20 +161,30 @@ _UNKNOWN_KIND_INFO = AlertKindInfo(_E, "alert", "alerts", "over")
 
 
 def get_alert_kind_info(kind: str) -> AlertKindInfo:
-    """Return the rule of a kind; kinds of a newer program have a default."""
+    """Return the severity and labels of an alert kind, or defaults if the kind is from a newer version."""
     return ALERT_KIND_INFO.get(kind, _UNKNOWN_KIND_INFO)
 
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """An alert for admins, or, with `over`, its end.
+    """An alert for administrators, or the resolution of one.
 
-    `subject` is a `RUN/TASK`, a member or a queue; with the kind it names the episode. `text` is one sentence; `cause`
-    the probable cause, `look` a command to look further, `excerpt` the end of the log. `severity` is the kind's unless
-    given.
+    All text is sanitized and truncated, and secrets are redacted. A newline in a task's name can therefore neither
+    forge an email header nor prevent the alert from being sent.
 
-    All texts become clean, redacted lines of bounded length: a new line in a task's name can neither forge a header of
-    a mail nor keep the alert from being told.
+    Attributes:
+        kind: An `AlertKind` value.
+        subject: What the alert is about, such as `RUN/TASK`, a host or a queue. The kind and the subject identify the
+            incident.
+        text: One sentence that describes the problem.
+        severity: The severity, which defaults to that of the kind.
+        site: The affected site, if any.
+        owner: The owner of the affected work, if any.
+        cause: The probable cause.
+        suggested_command: A command with which to investigate.
+        excerpt: The end of the task's log.
+        resolved: Whether this alert closes the incident.
+        project: The affected project.
     """
 
     kind: str
@@ -192,32 +217,32 @@ class Alert:
 
     @property
     def effective_severity(self) -> Severity:
-        """The severity, which there always is."""
+        """The severity, which is never None after initialization."""
         assert self.severity is not None
         return self.severity
 
     @property
     def incident(self) -> str:
-        """The key of its episode."""
+        """The key of the incident that this alert belongs to."""
         return build_incident_key(self.kind, self.subject)
 
 
 def build_incident_key(kind: str, subject: str) -> str:
-    """Return the key of an episode."""
+    """Return the key that identifies the incident with this kind and subject."""
     return f"{kind}:{subject}"
 
 
-# ── text from outside ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Sanitizing untrusted text ────────────────────────────────────────────────────────────────────────────────────
 
 
-# Every pattern here is linear in what others chose: each repetition either ends where the next part begins, or keeps
-# what it took (`++`, `*+`), which no group may: Python before 3.11.5 then loses a part of it. A secret is recognised by
-# its last letters before the value, so no search looks back.
+# These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part
+# begins or is possessive (`++`, `*+`). Groups must not be possessive, because Python before 3.11.5 then loses part of
+# the match. A secret is recognised by the characters just before its value, so no pattern scans backwards.
 _ESCAPE_SEQUENCES = re.compile(
     r"\x1b(?:\[[0-?]*+[ -/]*+[@-~]|[\]PX^_][^\x07\x1b\n]*+(?:\x07|\x1b\\)?|[ -/]*+[0-~])|\x9b[0-?]*+[ -/]*+[@-~]"
 )
-# Controls, signs that turn the direction of writing, invisible ones (but joiners: some scripts need them), and lone
-# surrogates, which no encoding takes.
+# Control characters, bidirectional overrides, invisible characters (except joiners, which some scripts need), and lone
+# surrogates, which cannot be encoded.
 _UNSAFE_CHARACTERS = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u202a-\u202e\u2060-\u2069\ufeff\ud800-\udfff]"
 )
@@ -238,18 +263,18 @@ _SECRET_MARKERS = (
     "password", "passwd", "secret", "token", "key", "://", "bearer", "basic", "akia", "ghp_", "gho_", "ghu_", "ghs_",
     "ghr_", "glpat-", "xox", "eyj",
 )  # fmt: skip
-"""One of these is in every text that holds a secret; most texts have none, and need no search."""
+"""Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
 _REDACTION = "***"
 
 
 def strip_control_characters(text: str) -> str:
-    """Remove characters that would steer a terminal or confuse a mail; new lines and tabs stay."""
+    """Remove characters that could control a terminal or corrupt an email. Newlines and tabs are kept."""
     text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\u2028", "\n").replace("\u2029", "\n")
     return _UNSAFE_CHARACTERS.sub("", _ESCAPE_SEQUENCES.sub("", text) if "\x1b" in text or "\x9b" in text else text)
 
 
 def to_single_line(text: str, max_length: int) -> str:
-    """Squeeze a text to one clean line."""
+    """Collapse text into one line without control characters, truncated to `max_length` characters."""
     if text.isascii() and text.isprintable() and len(text) <= max_length and "  " not in text:
         return text.strip()
     line = " ".join(strip_control_characters(text[: 4 * max_length]).split())
@@ -257,7 +282,7 @@ def to_single_line(text: str, max_length: int) -> str:
 
 
 def redact_secrets(text: str) -> str:
-    """Hide text that looks like a password, token or key."""
+    """Replace anything that looks like a password, token or key with `***`."""
     lowered = text.casefold()
     return _SECRET_PATTERN.sub(_redact_match, text) if any(marker in lowered for marker in _SECRET_MARKERS) else text
 
@@ -270,15 +295,16 @@ def _redact_match(found: re.Match[str]) -> str:
 
 
 def _take_tail(text: str) -> str:
-    """Keep the last lines of a text before any search in it: twice the room of an excerpt."""
+    """Return the last lines of a text, up to twice the size of an excerpt, to limit the cost of sanitizing it."""
     if len(text) <= 2 * MAX_EXCERPT_BYTES:
         return text
     tail = text[-2 * MAX_EXCERPT_BYTES :]
-    return tail.partition("\n")[2] or tail  # half a line may be half a password
+    # Drop the partial first line, which could hold part of a password that redaction would miss.
+    return tail.partition("\n")[2] or tail
 
 
 def truncate_to_tail(text: str, max_bytes: int = MAX_EXCERPT_BYTES) -> str:
-    """Keep the end of a clean text, within so many bytes of UTF-8."""
+    """Return the end of a sanitized text, limited to `max_bytes` of UTF-8."""
     raw = text.encode()
     if len(raw) <= max_bytes:
         return text

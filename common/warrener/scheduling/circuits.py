@@ -1,4 +1,4 @@
-"""Circuits: after some faults in a row a target gets no work but probes, at growing distances."""
+"""Circuit breakers: after several consecutive faults, a target receives only probes, with exponential backoff."""
 
 from __future__ import annotations
 
@@ -13,21 +13,24 @@ CIRCUIT_NAME_PATTERN = r"^(target|framework|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200
 
 
 class Circuit(NamedTuple):
-    """The circuit of a target with faults; a sound one has no row. One that a person has opened has no `try_at`."""
+    """The circuit breaker of a target that has had faults. A healthy target has no row.
+
+    A circuit that an operator opened manually has no `next_try_at`, and is never probed.
+    """
 
     name: str
     at: datetime
-    """The time of its last fault."""
+    """The time of the latest fault."""
     reason: str = ""
     faults: int = 0
     opened_at: datetime | None = None
     next_try_at: datetime | None = None
     probes: int = 0
     prober: int | None = None
-    """The shard whose owner may send the last probe."""
+    """The shard whose leader is allowed to send the latest probe."""
 
     def record_fault(self, reason: str, now: datetime) -> Circuit:
-        """Count a fault. One that comes long after the last begins a new row of them."""
+        """Return the circuit after another fault. A fault long after the previous one restarts the count."""
         if self.opened_at is not None:
             return self if self.next_try_at is None else self._replace(at=now, reason=reason)
         faults = 1 + self.faults * (now - self.at <= MAX_PROBE_DELAY)
@@ -40,7 +43,7 @@ class Circuit(NamedTuple):
         )
 
     def can_probe(self, now: datetime) -> bool:
-        """Tell whether it is time for a probe; it is, too, if the clock was set back."""
+        """Return whether a probe is due. It is also due if the clock was set back."""
         return self.next_try_at is not None and not now < self.next_try_at <= now + MAX_PROBE_DELAY
 
     def record_probe(self, prober: int | None, now: datetime) -> Circuit:
@@ -48,7 +51,7 @@ class Circuit(NamedTuple):
         return self._replace(probes=self.probes + 1, prober=prober, next_try_at=now + delay)
 
     def describe_blockage(self) -> str:
-        """Say why work waits for an open circuit."""
+        """Return a message that explains why tasks are waiting for this open circuit."""
         next_step = (
             f"next try {self.next_try_at:%H:%M:%S} UTC"
             if self.next_try_at
@@ -58,6 +61,9 @@ class Circuit(NamedTuple):
 
 
 def get_circuit_name(task_queue: str) -> str | None:
-    """Return the circuit of a lane. Every app counts as a framework; `env` and `stage` have none."""
+    """Return the name of a task queue's circuit, or None for the `env` and `stage` queues.
+
+    The queue of any Python app has a `framework:` circuit.
+    """
     app, target = get_queue_app(task_queue), get_queue_target(task_queue)
     return f"framework:{app}" if app else target and f"target:{target}"

@@ -1,7 +1,8 @@
-"""Credit: how many tasks a scheduler releases, and in which bundles. Pure rules.
+"""Credit-based flow control: how many tasks a scheduler dispatches, and in what batch sizes.
 
-Queues stay short. A lane gets as many orders as its free slots can start, plus what it completes in `AHEAD`, so that no
-worker waits for the scheduler and no urgent task waits behind a long queue.
+Broker queues are kept short. A task queue receives as many dispatches as its free slots can start, plus as many as it
+completes in `PREFETCH_WINDOW`. Workers therefore never wait for the scheduler, and an urgent task never waits behind a
+long queue.
 """
 
 from __future__ import annotations
@@ -12,41 +13,50 @@ from datetime import timedelta
 from typing import NamedTuple
 
 PREFETCH_WINDOW = timedelta(milliseconds=200)
-"""How much work lies in a queue beyond the free slots: more than the way there and back takes under load."""
+"""How much work is queued beyond the free slots. It exceeds the round trip to the scheduler under load."""
 
 FREE_SOON_WINDOW = timedelta(milliseconds=50)
-"""A slot that will be free this soon counts as free: an order may be on its way for that long."""
+"""A slot that will be free within this time counts as free, because a dispatch can take this long to arrive."""
 
 MAX_BATCH_SIZE = 50
-"""How many light orders one message carries at most: more gains little and delays the urgent."""
+"""The maximum number of short calls per dispatch message. Larger batches gain little and delay urgent tasks."""
 
 BRIEF_BATCH_DURATION = timedelta(milliseconds=2)
-"""Calls that take no longer than this together go to a worker in one message: a second one costs more than it saves."""
+"""Calls with at most this total run time go to a worker in one message, because a second would cost more than it saves.
+"""
 
 LONG_TASK_DURATION = timedelta(milliseconds=50)
-"""A task with an expected run time above this travels alone, and waits at the scheduler until a slot is free, or should
-be so `SOON`. Calls without a history travel alone too, if calls take longer on average."""
+"""A task that is expected to run longer than this is never batched or prefetched.
+
+It waits in the scheduler until a slot is free or should be within `FREE_SOON_WINDOW`. Calls without a history are not
+batched either if the task queue's mean run time exceeds this value.
+"""
 
 _RATE_WINDOW_S = 0.5
 
 
 class DispatchCredit(NamedTuple):
-    """Up to how many more slots' worth of orders a lane gets tasks now."""
+    """The number of additional slots that may be dispatched to a task queue now, for three categories of tasks."""
 
     total: int
-    """All tasks: for the free slots, and ahead of them."""
+    """The credit for ordinary tasks: the free slots plus the prefetch."""
     long: int
-    """Tasks that take long: for the slots that are free, or should be in a moment."""
+    """The credit for long tasks: the slots that are free or about to be."""
     free: int
-    """Tasks that must not wait in a queue: for the free slots alone."""
+    """The credit for tasks that must not wait in a broker queue: the free slots only."""
 
 
 def compute_credit(
     *, slots: int, in_flight: int, per_second: float, max_prefetch: float = math.inf, ending_soon: float = math.inf
 ) -> DispatchCredit:
-    """Return the credit of a lane: never negative, and none without workers.
+    """Return the credit of a task queue, which is never negative and is zero if there are no workers.
 
-    `most_ahead` bounds what is ordered ahead of free slots. `ending`: how many tasks should end in a moment.
+    Args:
+        slots: The number of slots available to this scheduler.
+        in_flight: The number of slots that its in-flight tasks use.
+        per_second: The rate at which tasks complete.
+        max_prefetch: The maximum number of slots to dispatch beyond the free ones.
+        ending_soon: The number of tasks that are expected to finish in a moment.
     """
     if slots <= 0:
         return DispatchCredit(0, 0, 0)
@@ -56,15 +66,15 @@ def compute_credit(
 
 
 def divide_slots(slots: int, demands: Mapping[str, int]) -> dict[str, int]:
-    """Share the slots of a lane by the demand of each scheduler; each one with work gets at least one slot.
+    """Divide a task queue's slots among the schedulers in proportion to their demand.
 
-    A scheduler that is alone with its work gets all slots. Apart from that least slot, the sum of all shares is
-    `slots`, if all schedulers know the same demands.
+    Every scheduler with work gets at least one slot, and the only scheduler with work gets all of them. Apart from that
+    minimum, the shares add up to `slots`, provided that all schedulers use the same demands.
     """
     total_demand = sum(demands.values())
     assigned: dict[str, int] = {}
     before = 0
-    for name in sorted(demands):  # the fractions add up as they go, so that none gets lost
+    for name in sorted(demands):  # Round the running total instead of each share, so that no fraction is lost.
         after = before + demands[name]
         share = slots * after // total_demand - slots * before // total_demand if total_demand else 0
         assigned[name] = max(min(1, demands[name], slots), share)
@@ -73,9 +83,9 @@ def divide_slots(slots: int, demands: Mapping[str, int]) -> dict[str, int]:
 
 
 def weight_demands(slots: int, demands: Mapping[str, int], weights: Mapping[str, float]) -> dict[str, int]:
-    """Return the demands of schedulers as fair shares cut them, in hundredths of slots: weighted max-min fairness.
+    """Cap the schedulers' demands by weighted max-min fairness, and return them in hundredths of a slot.
 
-    A scheduler without a weight has nothing waiting, and keeps what it has.
+    A scheduler with weight zero has no waiting tasks, and keeps the slots that it is using.
     """
     remaining, weight, weighted_demands = float(slots), sum(weights.values()), dict[str, int]()
     for name in sorted(demands, key=lambda name: (weights[name] and demands[name] / weights[name], name)):
@@ -88,7 +98,14 @@ def weight_demands(slots: int, demands: Mapping[str, int], weights: Mapping[str,
 
 
 class ReserveAllocation(NamedTuple):
-    """A scheduler's stake in the slots beside a strict reserve, as it has told the others."""
+    """A scheduler's use of the unreserved slots of a queue with a strict reserve, from its published demand.
+
+    Attributes:
+        share: The number of unreserved slots that the scheduler is entitled to.
+        taken: The number of unreserved slots that it is using.
+        idle_since_s: The timestamp since which it has had ready tasks but no unreserved slot in use, or infinity.
+        next_slots: While it is idle, the maximum number of slots that its next task needs.
+    """
 
     share: int
     taken: int
@@ -97,16 +114,21 @@ class ReserveAllocation(NamedTuple):
 
 
 def choose_next_scheduler(allocations: Mapping[str, ReserveAllocation]) -> str | None:
-    """Return the only scheduler that may order, the one idle longest, while a task is heavier than its share."""
+    """Return the only scheduler that may dispatch, or None if all may.
+
+    If any scheduler's next task is larger than its share, the schedulers take turns, starting with the one that has
+    been idle for longest.
+    """
     if all(allocation.next_slots <= allocation.share for allocation in allocations.values()):
         return None
     return min(allocations, key=lambda name: (allocations[name].idle_since_s, name))
 
 
 def divide_strict_slots(slots: int, allocations: Mapping[str, ReserveAllocation]) -> dict[str, int]:
-    """Return how many slots each scheduler may have, so that no free slot is given twice.
+    """Return how many slots each scheduler may use, such that no free slot is assigned twice.
 
-    While some have more than their share, the free slots go to the others by what they lack.
+    While some schedulers exceed their share, the free slots are divided among the others in proportion to their
+    deficit.
     """
     deficits = {name: max(0, allocation.share - allocation.taken) for name, allocation in allocations.items()}
     free, total_deficit, assigned = (
@@ -122,21 +144,26 @@ def divide_strict_slots(slots: int, allocations: Mapping[str, ReserveAllocation]
 
 
 def smooth_rate(rate: float, completed: int, elapsed_s: float) -> float:
-    """Return the completions per second after `completed` more in `elapsed_s`: an exponential mean over 0.5 s."""
+    """Return the completion rate after `completed` more tasks in `elapsed_s`, as an exponential average over 0.5 s."""
     if elapsed_s <= 0:
         return rate + completed / _RATE_WINDOW_S
-    decay = -math.expm1(-elapsed_s / _RATE_WINDOW_S)  # exact also for the shortest of times
+    decay = -math.expm1(-elapsed_s / _RATE_WINDOW_S)  # `expm1` stays accurate for very short intervals.
     return rate * (1 - decay) + completed * (decay / elapsed_s)
 
 
 def compute_batch_size(*, dispatches: int, workers: int, mean: timedelta, has_history: bool) -> int:
-    """Return how many light orders of one lane travel in a message.
+    """Return how many short calls of one task queue to put in each dispatch message.
 
-    `mean`: how long one takes, 0 if unknown; `are_known`: whether each of these calls has a history.
+    An idle queue gets one call per message. As the backlog grows, batches are sized so that each worker gets two
+    messages, up to `MAX_BATCH_SIZE` calls each. A batch holds at most `FREE_SOON_WINDOW` of work, because its last call
+    waits for the others. Calls with a history that together finish within `BRIEF_BATCH_DURATION` share one message.
+    Long calls are never batched.
 
-    An idle lane gets one. As the backlog grows, every worker gets the orders of two messages, up to `MAX_BATCH_SIZE`, and
-    not more work than fits into `SOON`, because the last call of a bundle waits for the others. Known
-    calls that are over within `BRIEF` together travel in one message. Long calls are never bundled.
+    Args:
+        dispatches: The number of calls to send.
+        workers: The number of workers that consume from the task queue.
+        mean: The mean run time of a call, or zero if it is unknown.
+        has_history: Whether every one of these calls has a run time history.
     """
     if mean > LONG_TASK_DURATION:
         return 1

@@ -1,13 +1,12 @@
-"""The longest expected path from each task to the end of its run: the upward rank of HEFT.
+"""Algorithms on task graphs: critical paths and reachability.
 
-Topcuoglu, Hariri and Wu, "Performance-effective and low-complexity task scheduling for heterogeneous computing", IEEE
-Transactions on Parallel and Distributed Systems 13 (3), 2002, formula 4, without costs of communication:
+A task's critical path is the longest expected path from its start to the end of its run. This is the upward rank of
+HEFT without communication costs (Topcuoglu, Hariri and Wu, "Performance-effective and low-complexity task scheduling
+for heterogeneous computing", IEEE Transactions on Parallel and Distributed Systems 13(3), 2002, formula 4):
 
-    rank(t) = expected(t) + max(rank(s) for every s that needs t)
+    rank(t) = expected(t) + max(rank(s) for every successor s of t)
 
-To start the ready task of the highest rank first keeps the critical path busy.
-
-Everything behind some tasks of a graph.
+Starting the ready task with the highest rank first keeps the run's critical path moving.
 """
 
 from __future__ import annotations
@@ -17,12 +16,14 @@ from typing import TypeVar
 
 
 def compute_upward_ranks(needs: Sequence[Sequence[int]], expected_s: Sequence[float]) -> list[float]:
-    """Return the rank of each task, in seconds; `needs[t]` are the numbers of the tasks that t needs, without circles.
+    """Return the upward rank of each task in seconds, in time linear in the number of tasks and edges.
 
-    It takes time in proportion to tasks and needs.
+    Args:
+        needs: For each task number, the numbers of its dependencies. The graph must have no cycles.
+        expected_s: The expected run time of each task.
     """
-    downstream_s = [0.0] * len(needs)  # the longest path of those that need it, as far as it is known
-    unranked_successors = [0] * len(needs)  # how many that need it have no rank yet
+    downstream_s = [0.0] * len(needs)  # The highest rank among each task's successors so far.
+    unranked_successors = [0] * len(needs)  # How many of each task's successors have no rank yet.
     for task_needs in needs:
         for upstream in task_needs:
             unranked_successors[upstream] += 1
@@ -43,7 +44,7 @@ T = TypeVar("T", int, str)
 
 
 def find_downstream(start: Iterable[T], get_successors: Callable[[T], Iterable[T]]) -> set[T]:
-    """Return these tasks and all that can be reached from them; `behind` tells what follows one directly."""
+    """Return the start tasks and all tasks that can be reached from them through `get_successors`."""
     found, pending = set[T](), list(start)
     while pending:
         n = pending.pop()
@@ -54,7 +55,7 @@ def find_downstream(start: Iterable[T], get_successors: Callable[[T], Iterable[T
 
 
 def build_successor_lists(needs: Sequence[Sequence[int]]) -> list[list[int]]:
-    """Turn the needs of each task, by number, into its successors."""
+    """Convert each task's list of dependencies into each task's list of successors."""
     successors: list[list[int]] = [[] for _ in needs]
     for n, task_needs in enumerate(needs):
         for need in task_needs:

@@ -1,11 +1,11 @@
-"""Joins: whether a task runs, by the ends of the tasks that it needs.
+"""Joins decide whether a task runs, given the results of its dependencies, like Airflow's trigger rules.
 
-An edge leads from a task to one that needs it, and has a condition. Once the first of them is final, the edge is
-*kept*, *void* (the run went another way) or *broken*: the table `EDGES` says which. The join of a task turns the
-verdicts on its edges into a fate: the table `JOINS`.
+Each dependency edge has a condition. When the upstream task finishes, the edge gets a verdict from `EDGE_VERDICTS`. The
+edge is *satisfied*, *void* (the run took another branch) or *broken*. The task's join mode then turns the verdicts into
+a decision to run, skip or fail the task, according to `JOIN_RULES`.
 
-So a skip travels on through `all_succeeded`, and stops at a join that tolerates it. Only `any` lets a task run before
-all of its needs are final. `scripts/generate` documents both tables.
+A skip therefore propagates through `all_succeeded` joins, and stops at a join that tolerates it. Only `any` lets a task
+run before all of its dependencies have finished. `scripts/generate` renders both tables for the documentation.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from warrener.core.task_states import TaskState
 
 
 class EdgeVerdict(IntFlag):
-    """The verdict on an edge whose first task is final. The store keeps those that a join has to remember.
+    """The verdict on an edge whose upstream task has finished.
 
-    A neutral one only keeps the other task waiting.
+    The verdicts that a join needs later are stored in the task's row as a bit mask. A neutral edge only makes the
+    downstream task wait, and does not affect the decision.
     """
 
     NEUTRAL = 0
@@ -30,7 +31,7 @@ class EdgeVerdict(IntFlag):
 
 
 class JoinDecision(StrEnum):
-    """The fate of a task, once its join is decided."""
+    """What happens to a task once its join is decided."""
 
     RUN = "run"
     SKIP = "skip"
@@ -38,7 +39,7 @@ class JoinDecision(StrEnum):
 
 
 class JoinMode(StrEnum):
-    """The joins of a task with several needs."""
+    """The rule by which a task combines the verdicts of its dependencies."""
 
     ALL_SUCCEEDED = "all_succeeded"
     NONE_FAILED = "none_failed"
@@ -49,11 +50,14 @@ class JoinMode(StrEnum):
 S, V = TaskState, EdgeVerdict
 
 ON_SUCCEEDED, ON_CASE = "succeeded", "case"
-"""The condition of an edge that says nothing, and the beginning of one for cases: `case:many,none`."""
+"""The default edge condition, and the prefix of conditions on switch cases, such as `case:many,none`."""
 ON_EACH = "each"
-"""The condition of an edge between maps whose items follow one another."""
+"""The condition of an edge between two maps, where each item depends on the corresponding upstream item."""
 ON_STARTED, ON_FINISHED = "began", "over"
-"""The conditions that no person writes. `BEGAN`: a clean-up follows its task if that began. `OVER`: it only waits."""
+"""Internal conditions that users cannot write.
+
+`ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.
+"""
 
 EDGE_VERDICTS: Mapping[str, Mapping[TaskState, EdgeVerdict]] = {
     ON_SUCCEEDED: {
@@ -73,16 +77,18 @@ EDGE_VERDICTS: Mapping[str, Mapping[TaskState, EdgeVerdict]] = {
         S.SUCCEEDED: V.VOID, S.FAILED: V.VOID, S.EXPIRED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
     ON_CASE: {
-        S.SUCCEEDED: V.SATISFIED,  # if the switch has chosen this case; another case makes the edge void
+        # This applies if the switch chose one of the edge's cases. Otherwise the edge is void.
+        S.SUCCEEDED: V.SATISFIED,
         S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
-    ON_EACH: {  # without items; else the other map begins with the first one
+    # This applies only if the upstream map has no items. Otherwise the downstream map starts with the first item.
+    ON_EACH: {
         S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
     ON_STARTED: {
-        S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.CANCELLED: V.SATISFIED,  # if it had begun
+        S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.CANCELLED: V.SATISFIED,  # Only if the task had started.
         S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
     ON_FINISHED: {
@@ -90,15 +96,17 @@ EDGE_VERDICTS: Mapping[str, Mapping[TaskState, EdgeVerdict]] = {
         S.CANCELLED: V.NEUTRAL, S.UPSTREAM_FAILED: V.NEUTRAL,
     },
 }  # fmt: skip
-"""The verdict on an edge, by its condition and the state in which its first task ended."""
+"""The verdict on an edge, by its condition and the final state of its upstream task."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinRule:
-    """One row of `JOINS`.
+    """The decision rule of one join mode.
 
-    `at_once`: verdicts that decide before all needs are final. `final`: the first of these verdicts that any edge
-    has had decides; without one, `otherwise`.
+    Attributes:
+        immediate: The verdicts that decide the join without waiting for the remaining dependencies.
+        final: The verdicts that decide once all dependencies have finished. The first entry that any edge has wins.
+        otherwise: The decision if no edge has any of those verdicts.
     """
 
     immediate: Mapping[EdgeVerdict, JoinDecision]
@@ -119,8 +127,11 @@ def evaluate_edge(
 ) -> EdgeVerdict:
     """Return the verdict on an edge.
 
-    `condition`: as the store has it, None for `succeeded`. `state`: the final state of the needed task. `chosen`: the
-    case that it has chosen, if it is a switch. `has_begun`: whether it ever worked.
+    Args:
+        condition: The edge's condition as stored in the database. None means `succeeded`.
+        state: The final state of the upstream task.
+        chosen_case: The case that the upstream task chose, if it is a switch.
+        has_started: Whether the upstream task ever started.
     """
     on, _, cases = (condition or ON_SUCCEEDED).partition(":")
     if on == ON_CASE and state is TaskState.SUCCEEDED and chosen_case not in cases.split(","):
@@ -133,10 +144,16 @@ def evaluate_edge(
 def evaluate_join(
     mode: JoinMode, seen: EdgeVerdict, verdict: EdgeVerdict, remaining: int
 ) -> tuple[JoinDecision | None, EdgeVerdict]:
-    """Take in the verdict on one more edge.
+    """Apply the verdict on one more edge to a join.
 
-    `seen`: the verdicts that the join remembers so far. `left`: how many needs are not final yet. Return the fate of
-    the task, None while it is open, and the verdicts to remember.
+    Args:
+        mode: The task's join mode.
+        seen: The verdicts that were stored for the earlier edges.
+        verdict: The verdict on this edge.
+        remaining: The number of dependencies that have not finished yet.
+
+    Returns:
+        The decision, or None if the join is still undecided, and the verdicts to store.
     """
     rule = JOIN_RULES[mode]
     if verdict in rule.immediate:

@@ -1,8 +1,8 @@
-"""Limits: how much work may go on at a time under one name, over all runs and schedulers.
+"""Named concurrency and rate limits, which apply across all runs and schedulers.
 
-A task takes all of its limits when it is ordered, or none, and gives them back with the end of its attempt, or later
-if it keeps them. Each scheduler has a portion of every limit that its tasks name, and uses nothing beyond it. So no two
-schedulers have to ask one another about a task.
+A task acquires all of its limits atomically when it is dispatched. It releases them when its attempt ends, or when the
+task finishes if it retains them. Each scheduler holds an allocation of every limit that its tasks use, and stays within
+it. Schedulers therefore never need to coordinate on individual tasks.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ LIMIT_NAME_PATTERN = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._:-]{0,62}[A-Za-z0-9]
 LIMIT_FAMILY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")
 MAX_LIMIT_VALUE = 1_000_000
 MAX_LIMITS_PER_TASK = 8
-"""How many limits a task may have."""
+"""The maximum number of limits that one task may use."""
 KEEP_FOR_ATTEMPT, KEEP_FOR_TASK = KEEP_SCOPES = "attempt", "task"
 QUOTA_PREFIX = "quota:"
-"""With the name of an owner behind it, the limit of that owner's tasks. Without a quota it has no bound."""
+"""The prefix of the limit on one owner's tasks, followed by the owner's name. It is unlimited unless a quota is set."""
 _MAX_PROBLEMS = 10
 _TOKEN_DRAW_INTERVAL_S = 0.2
 T = TypeVar("T")
 
 
 class LimitUse(NamedTuple):
-    """A limit that a task names, and how much of it the task takes; `keep`: until the end of what."""
+    """A task's use of a limit. `weight` is the amount, and `keep` says whether it is held per attempt or per task."""
 
     name: str
     weight: int
@@ -39,7 +39,7 @@ class LimitUse(NamedTuple):
 
 
 class StartRate(NamedTuple):
-    """A token bucket: so many starts in so many seconds, and `burst` of them at once after a rest."""
+    """A token bucket that allows `starts` task starts every `per_s` seconds, and holds up to `burst` tokens."""
 
     starts: int
     per_s: float
@@ -49,12 +49,16 @@ class StartRate(NamedTuple):
         return f"{self.starts}/{format_duration(self.per_s)}"
 
     def refill(self, tokens: float, elapsed_s: float) -> float:
-        """Return the tokens of a bucket after some time."""
+        """Return the number of tokens in the bucket after `elapsed_s` seconds."""
         return min(self.burst, tokens + max(0.0, elapsed_s) * self.starts / self.per_s)
 
 
 def parse_rate(text: str, burst: int | None = None) -> StartRate:
-    """Read a rate such as `100/1m`; by default its burst is the starts of a second. Raises ValueError."""
+    """Parse a rate such as `100/1m`. The default burst is the number of starts per second, rounded up.
+
+    Raises:
+        ValueError: If the rate is malformed, or the burst is too small to reach it.
+    """
     found = re.fullmatch(r"([1-9][0-9]{0,5})/(.{1,30})", text.strip())
     if found is None:
         raise ValueError(f"{text[:40]!r} is no rate; write starts and a time, such as 100/1m")
@@ -69,10 +73,14 @@ def parse_rate(text: str, burst: int | None = None) -> StartRate:
 
 
 class LimitAllocation(NamedTuple):
-    """The portion of a scheduler.
+    """One scheduler's allocation of a limit.
 
-    `size`: how much of the limit it has. `used`: how much its attempts use. `wanted`: how much its waiting tasks want
-    besides. `heaviest`: how much the heaviest of them takes. `looks`: how often it was too small for that in a row.
+    Attributes:
+        size: The amount of the limit that is allocated to the scheduler.
+        used: The amount that its attempts are using.
+        wanted: The additional amount that its waiting tasks need.
+        max_weight: The largest amount that one of its waiting tasks needs.
+        starved_rounds: The number of consecutive rebalances in which `size` was less than `max_weight`.
     """
 
     size: int = 0
@@ -83,19 +91,19 @@ class LimitAllocation(NamedTuple):
 
     @property
     def is_starved(self) -> bool:
-        """Whether it is too small for a task that waits."""
+        """Whether the allocation is too small for one of the waiting tasks."""
         return self.wanted > 0 and self.size < self.max_weight
 
 
 class LimitShare(NamedTuple):
-    """The size of a portion, and up to how much of it may be used. What is in use beyond `cap` is given back later."""
+    """The new `size` of an allocation, and the `cap` on its use. Usage above `cap` is released as tasks finish."""
 
     size: int
     cap: int
 
 
 def format_limit_uses(uses: Iterable[LimitUse]) -> str:
-    """Write the limits of a task as one word: `licence,tape*2,writer!task`."""
+    """Serialize a task's limits to one string, such as `licence,tape*2,writer!task`."""
     return ",".join(
         name + f"*{weight}" * (weight != 1) + f"!{keep}" * (keep != KEEP_FOR_ATTEMPT)
         for name, weight, keep in sorted(uses)
@@ -104,17 +112,17 @@ def format_limit_uses(uses: Iterable[LimitUse]) -> str:
 
 @lru_cache(maxsize=4096)
 def parse_limit_uses(text: str) -> tuple[LimitUse, ...]:
-    """Read the limits of a task."""
+    """Parse the output of `format_limit_uses`."""
     split_parts = (part.partition("!") for part in text.split(",") if part)
     parts = ((*use.partition("*"), keep) for use, _, keep in split_parts)
     return tuple(LimitUse(name, int(weight or 1), keep or KEEP_FOR_ATTEMPT) for name, _, weight, keep in parts)
 
 
 def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:
-    """Return the entry of a limit.
+    """Return the entry that applies to a limit name, or None if there is none.
 
-    That of `writer:*` holds for each name that begins with `writer:`, if it has none of its own. The longest one
-    counts.
+    An exact match wins. Otherwise the longest matching wildcard applies: for example, `writer:*` matches every name
+    that starts with `writer:`.
     """
     if name in entries:
         return entries[name]
@@ -124,15 +132,15 @@ def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:
 
 
 def get_limit_maximum(name: str, maximums: Mapping[str, int]) -> int | None:
-    """Return the most that may go on under a name; None for an unknown one."""
+    """Return the maximum of a limit, or None if the limit is not defined."""
     maximum = find_limit_entry(name, maximums)
     return MAX_LIMIT_VALUE if maximum is None and name.startswith(QUOTA_PREFIX) else maximum
 
 
 def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> list[str]:
-    """Return a problem for each limit that is unknown, or less than a task takes; of very many only the first ones.
+    """Return an error for each limit that is undefined or smaller than a task's weight, up to a maximum number.
 
-    A limit of 0 is closed for a time, and takes every task.
+    A limit of 0 is only temporarily closed, so it is not an error.
     """
     known = ((use, get_limit_maximum(use.name, maximums)) for use in sorted(uses))
     problems = (
@@ -148,12 +156,20 @@ def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> l
 def compute_limit_share(
     maximum: int, own: LimitAllocation, in_use: int, others: Sequence[LimitAllocation], *, keep_idle_share: bool = False
 ) -> LimitShare:
-    """Return the share that a scheduler should have of a limit from now on; `kept`: how much may be in use already.
+    """Compute a scheduler's new allocation of a limit.
 
-    A portion grows only into what nobody has, and is never smaller than what may be in use. So however the schedulers
-    take turns, their portions are at most `most` together. While others want some of it too, each may use as much of
-    it as its tasks are of all tasks; and each leaves enough for the heaviest task of one that has too little for it. So
-    what cannot be divided goes round. `holds`: an idle portion stays large enough for one task all the same.
+    An allocation grows only into unallocated capacity, and never shrinks below what may be in use. The allocations
+    therefore never exceed `maximum` in total, in whatever order the schedulers rebalance.
+
+    When several schedulers compete, each may use a share in proportion to its demand. Each also leaves enough capacity
+    for the largest task of any starved scheduler, so a limit that is too small to divide rotates among them.
+
+    Args:
+        maximum: The limit's maximum.
+        own: This scheduler's current allocation and demand.
+        in_use: The amount that this scheduler may already be using.
+        others: The allocations of the other schedulers.
+        keep_idle_share: Whether an idle allocation stays large enough for one task, even if others need it.
     """
     free = maximum - sum(other.size for other in others)
     cap = free
@@ -166,7 +182,7 @@ def compute_limit_share(
         elif free < own.max_weight or any(
             other.is_starved and other.starved_rounds > own.starved_rounds + 1 for other in others
         ):
-            cap = 0  # a part of it would help nobody, and others have waited for longer
+            cap = 0  # A partial allocation would be useless, or another scheduler has waited longer.
     if keep_idle_share and not own.used and in_use >= own.max_weight:
         cap = max(cap, own.max_weight)
     cap = max(0, min(cap, free))

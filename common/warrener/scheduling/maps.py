@@ -1,4 +1,4 @@
-"""Maps: when the next items of a task with `for_each` are begun, and how the task ends by them."""
+"""The rules for maps (`for_each` tasks): how many items may start, and whether the map succeeds."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 MAX_MAP_ITEMS = 1_000_000
-"""The most items of one map."""
+"""The maximum number of items in one map."""
 
 MIN_ACTIVE_ITEMS = 100
-"""So many items of a map are begun however long the line of their lane is: its turn is decided in that line."""
+"""A map may have this many active items however long their ready queue is, so that they can compete in that queue."""
 MAX_ITEMS_PER_TICK = 1_000
-"""The most items that one tick begins."""
+"""The maximum number of a map's items that one tick starts."""
 
 
 @dataclass(frozen=True, slots=True)
 class MapPolicy:
-    """The bounds of a map, as its definition says them."""
+    """A map's concurrency limit and failure handling, from its definition."""
 
     max_parallel: int | None = None
     tolerate: int | str = 0
@@ -24,7 +24,7 @@ class MapPolicy:
 
 
 class MapCounts(Protocol):
-    """How many items there are, were begun, have ended, and failed."""
+    """A map's item counts: the total (`size`), and how many were created (`made`), have finished and have failed."""
 
     size: int
     made: int
@@ -33,7 +33,10 @@ class MapCounts(Protocol):
 
 
 def count_startable_items(counts: MapCounts, policy: MapPolicy, *, is_queue_short: bool) -> int:
-    """Return how many more items may be begun now; `is_line_short`: whether the workers might soon want more."""
+    """Return how many more items of a map may start now.
+
+    `is_queue_short` means that the items' ready queue is running low, so workers might soon need more tasks.
+    """
     if is_exhausted(counts, policy):
         return 0
     active = counts.made - counts.ended
@@ -44,17 +47,17 @@ def count_startable_items(counts: MapCounts, policy: MapPolicy, *, is_queue_shor
 
 
 def is_exhausted(counts: MapCounts, policy: MapPolicy) -> bool:
-    """Tell whether no further item is begun."""
+    """Return whether a map will start no more items, because all have started or it is failing fast."""
     return counts.made >= counts.size or (policy.fail_fast and not is_tolerated(counts, policy))
 
 
 def is_tolerated(counts: MapCounts, policy: MapPolicy) -> bool:
-    """Tell whether a map may succeed with its failures so far."""
+    """Return whether a map's failures so far are within its `tolerate` setting."""
     if isinstance(policy.tolerate, str):
         return counts.failed * 100 <= float(policy.tolerate.rstrip("%")) * counts.size
     return counts.failed <= policy.tolerate
 
 
 def parse_map_policy(fields: dict[str, Any]) -> MapPolicy:
-    """Return the bounds of a map, by the fields of its `for_each`."""
+    """Build a map's policy from the fields of its `for_each`."""
     return MapPolicy(fields.get("max_parallel"), fields.get("tolerate", 0), fields.get("on_failure") == "fail_fast")

@@ -1,23 +1,23 @@
-"""The order of ready tasks: pure rules.
+"""The order in which ready tasks are dispatched.
 
-Ready tasks of a lane are ordered by level, share, deadline, queue time, the longest expected path to the end of their
-run (the upward rank of HEFT: Topcuoglu, Hariri and Wu, 2002), and age. The level is 9 − priority: 0 goes first.
+The ready tasks of a task queue are sorted by level, fair-share tag, deadline, queue time, critical path and age. The
+*level* is 9 − priority, so level 0 goes first.
 
-The longest path shortens one run, so it must not decide between runs. It therefore only orders tasks that have the same
-queue time, and `Arrivals` gives tasks the same queue time only if that lets none of them overtake an older task of
-another run.
+**Critical path.** This is the longest expected path to the end of the task's run (the upward rank of HEFT: Topcuoglu,
+Hariri and Wu, 2002). Favouring it shortens a single run, so it must not decide between runs. It therefore only orders
+tasks with the same queue time. `QueueTimeAssigner` gives tasks the same queue time only if none of them can then
+overtake an older task of another run.
 
-Ageing lifts a task by one level for every `STEP` that it has been ready, at most by `MAX_AGEING_LEVELS`: otherwise all tasks
-of a long backlog would stand on the top level. The floor keeps the lower priorities from starving, and also the tasks
-without a deadline.
+**Starvation.** Ageing raises a task by one level for every `AGEING_INTERVAL` that it has been ready. It adds at most
+`MAX_AGEING_LEVELS`, because all tasks of a long backlog would otherwise reach the top level. `StarvationGuard` ensures
+that low priorities, and tasks without a deadline, still get some starts.
 
-Fair shares of a lane: start-time fair queuing (Goyal, Vin and Cheng, 1996) over slot-seconds that decay.
+**Fair share.** Each task queue uses start-time fair queuing (Goyal, Vin and Cheng, 1996) over decaying slot-seconds. A
+*share key* is an owner or a project, and its *tag* is its usage divided by its weight. Within a level, the lowest tag
+goes first. A task is charged its expected slot-seconds when it starts, and the charge is corrected when it finishes. A
+key that was idle restarts at the tag of the waiting keys, so it cannot save up credit.
 
-A key is an owner or a project. Its tag is what it has used, divided by its weight; within a level the least tag goes
-first. A start is charged its expected slot-seconds at once, and corrected at its end. A key that comes back from idle
-begins at the tag of those that wait, so nobody saves up credit.
-
-Urgency: work that others wait for is as urgent as the most urgent of them.
+**Priority inheritance.** Work that other tasks are waiting for is as urgent as the most urgent of those tasks.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from typing import NamedTuple
 from warrener.core.ids import RunId
 
 AGEING_INTERVAL = timedelta(minutes=10)
-"""The wait that lifts a task by one priority."""
+"""The waiting time after which a task is raised by one priority level."""
 
 NEVER = datetime(9999, 1, 1, tzinfo=UTC)
-"""The deadline of a task without one: it sorts behind every other."""
+"""The deadline of a task that has none. It sorts after every real deadline."""
 
 ARRIVAL_WINDOW = timedelta(seconds=1)
-"""Tasks of different runs that become ready within this time can count as equally old."""
+"""Tasks of different runs that become ready within this interval can get the same queue time."""
 
 MAX_AGEING_LEVELS = 2
 DEFAULT_PRIORITY = 4
@@ -47,7 +47,7 @@ BOTTOM_LEVEL = 9
 
 
 class TaskSortKey(NamedTuple):
-    """A task's place in the order; the smallest goes first. The same order as the index `tasks_ready`."""
+    """The sort key of a ready task, where the smallest goes first. It matches the database index `tasks_ready`."""
 
     level: int
     deadline_at: datetime
@@ -60,12 +60,12 @@ class TaskSortKey(NamedTuple):
 
 @dataclass(slots=True)
 class QueueTimeAssigner:
-    """Assigns queue times to the tasks that become ready in one lane.
+    """Assigns queue times to the tasks that become ready in one task queue.
 
-    Consecutive arrivals form a group, and have the time of its first one. A group is open to all runs for
-    `SIMULTANEOUS`. After that it stays open only while all its tasks belong to one run. So a run that has a lane to
-    itself is ordered by its longest paths alone, and no task is overtaken by a task of another run that became ready
-    more than `SIMULTANEOUS` later.
+    Consecutive arrivals form a group, and all get the time of its first task. A group is open to all runs for
+    `ARRIVAL_WINDOW`. After that, it stays open only while all of its tasks belong to one run. A run that has a task
+    queue to itself is therefore ordered purely by critical path, and no task is overtaken by a task of another run that
+    became ready more than `ARRIVAL_WINDOW` later.
     """
 
     _queued_at: datetime = NEVER
@@ -83,7 +83,7 @@ class QueueTimeAssigner:
         return self._queued_at
 
     def assign_lifo(self, now: datetime, max_pass: timedelta) -> datetime:
-        """Return the queue time of a task whose class wants the newest run first. Such a group lasts `max_pass`."""
+        """Return the queue time of a task whose class runs the newest run first. Such a group lasts `max_pass`."""
         self._only_run = None
         if not timedelta() <= now - self._lifo_queued_at < max_pass:
             self._lifo_queued_at = now
@@ -96,24 +96,25 @@ def get_initial_level(priority: int) -> int:
 
 
 def get_aged_level(priority: int, waited: timedelta) -> int:
-    """Return the level after a wait."""
+    """Return the level of a task that has been ready for `waited`, including ageing."""
     return max(TOP_LEVEL, get_initial_level(priority) - min(MAX_AGEING_LEVELS, max(0, waited // AGEING_INTERVAL)))
 
 
 @dataclass(frozen=True, slots=True)
 class StarvationGuard:
-    """The floor of a lane: of each period of starts, one goes to the lowest waiting priority, and one to another.
+    """Keeps the low priorities in a task queue from starving, as set by the policy's `floor`.
 
-    The priorities between have that second start in turn. Starts count only while several priorities wait. The
-    scheduler passes `Profile.tier` as the priority, which puts tasks with a deadline half a priority above the others.
+    In every `period` starts, one goes to the lowest waiting priority, and another goes to the intermediate priorities
+    in rotation. Starts are counted only while several priorities are waiting. The scheduler passes `SchedulingKey.tier`
+    as the priority, which puts tasks with a deadline half a priority above the others.
     """
 
     starts: int = 0
     last_middle_priority: int = sys.maxsize
-    """The priority between that had its turn last."""
+    """The intermediate priority that was served most recently."""
 
     def get_owed_priority(self, waiting: Collection[int], leading: int, period: int) -> int | None:
-        """Return the priority that the next start is owed to; None: it goes by the order, to `leading`."""
+        """Return the priority that is owed the next start, or None if it goes to `leading` as usual."""
         position = (self.starts + 1) % period
         if position == 0:
             return min(waiting)
@@ -125,30 +126,33 @@ class StarvationGuard:
         )
 
     def record_start(self, owed: int | None, period: int) -> StarvationGuard:
-        """Return the floor after a start; `owed`: the answer of `turn` for it."""
+        """Return the guard's state after a start. `owed` is what `get_owed_priority` returned for that start."""
         return StarvationGuard(
             self.starts + 1, owed if owed is not None and (self.starts + 1) % period else self.last_middle_priority
         )
 
 
 FAIR_SHARE_QUANTUM_S = 0.1
-"""The slot-seconds of very short tasks that a key starts in one turn: rows of the same run are cheaper to write."""
+"""The slot-seconds of very short tasks that a share key may start in one turn.
+
+Starting several together is cheaper, because rows of the same run are faster to write.
+"""
 DEFAULT_SHARE_KEY = "*"
-"""Stands for every key without an entry of its own."""
+"""The entry in a table of weights that applies to every share key without its own entry."""
 
 
 def compute_decay(elapsed_s: float, half_life_s: float) -> float:
-    """Return the part of a charge that is left after some time."""
+    """Return the fraction of a charge that remains after `elapsed_s` seconds."""
     return math.pow(0.5, max(0.0, elapsed_s) / half_life_s)
 
 
 def get_share_weight(key: str, weights: Mapping[str, float]) -> float:
-    """Return the weight of a key; 1 unless it is given."""
+    """Return the weight of a share key, which defaults to 1."""
     return weights.get(key) or weights.get(DEFAULT_SHARE_KEY, 1.0)
 
 
 class Urgency(NamedTuple):
-    """The three figures that order ready tasks. `path_s`: the expected seconds to the end of the work."""
+    """The three values that determine how urgent a task is. `path_s` is its critical path in seconds."""
 
     priority: int
     deadline_at: datetime
@@ -156,11 +160,11 @@ class Urgency(NamedTuple):
 
 
 def combine_urgencies(urgencies: Iterable[Urgency]) -> Urgency:
-    """Return the highest priority, the earliest deadline and the longest path."""
+    """Return the highest priority, the earliest deadline and the longest critical path among the urgencies."""
     priorities, deadlines, paths_s = zip(*urgencies, strict=True)
     return Urgency(max(priorities), min(deadlines), max(paths_s))
 
 
 def inherit_urgency(own: Urgency, inherited: Urgency) -> Urgency:
-    """Return the urgency of a task with a loan: the path of the lender comes behind its own."""
+    """Combine a task's own urgency with that of a task waiting for it, whose critical path is added to its own."""
     return combine_urgencies([own, inherited._replace(path_s=own.path_s + inherited.path_s)])

@@ -1,4 +1,7 @@
-"""Paths of data: the name of a data set, and behind it the segments of a partition, as in `sst/2026/03`."""
+"""Data set paths and version states.
+
+A path is the name of a data set, followed by the segments that identify a partition, as in `sst/2026/03`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ RequiredQuality = Literal["announced", "checked"]
 
 
 class VersionState(StrEnum):
-    """The state of a version. Only the newest version of a partition counts."""
+    """The state of one version of a partition. Only the newest version of a partition is used."""
 
     ANNOUNCED = "announced"
     CHECKED = "checked"
@@ -27,19 +30,23 @@ class VersionState(StrEnum):
 
 
 def rank_version_state(state: str) -> int:
-    """Rank a state, or the standard that somebody needs: 0 is unusable."""
+    """Return a number for comparing a version's state with a required quality. Zero means unusable."""
     return {"announced": 1, "checked": 2}.get(state, 0)
 
 
 def derive_version_state(checks: Mapping[str, str]) -> VersionState:
-    """Return the state of a version with these results."""
+    """Return the state of a version with these quality check results."""
     if "failed" in checks.values():
         return VersionState.BLOCKED
     return VersionState.CHECKED if checks else VersionState.ANNOUNCED
 
 
 def validate_topic_name(name: str) -> str:
-    """Return the name of a data set or an event; raises ValueError."""
+    """Validate and return the name of a data set or an event.
+
+    Raises:
+        ValueError: If the name is invalid.
+    """
     if not _NAME.fullmatch(name):
         raise ValueError(
             f"expected a name of up to 100 letters, digits, . _ and -, without templates, got {describe_value(name)}"
@@ -48,7 +55,11 @@ def validate_topic_name(name: str) -> str:
 
 
 def validate_partition_path(path: str, *, allow_wildcards: bool = False) -> str:
-    """Return a path; raises ValueError. With `stars`, a segment may be `*`."""
+    """Validate and return a data set path. With `allow_wildcards`, a segment may be `*`.
+
+    Raises:
+        ValueError: If the path is invalid.
+    """
     name, *segments = path.split("/")
     validate_topic_name(name)
     if len(path) > MAX_PATH_LENGTH or not all(
@@ -63,7 +74,7 @@ def validate_partition_path(path: str, *, allow_wildcards: bool = False) -> str:
 
 
 def matches_partition(pattern: str, path: str) -> bool:
-    """Tell whether a path is that of a pattern, or lies below it; `*` is any segment."""
+    """Return whether a path matches a pattern or lies below a match. In the pattern, `*` matches any one segment."""
     expected, segments = pattern.split("/"), path.split("/")
     return len(expected) <= len(segments) and all(
         expected_segment in ("*", segment) for expected_segment, segment in zip(expected, segments, strict=False)

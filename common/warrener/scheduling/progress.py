@@ -1,7 +1,7 @@
-"""Progress: how far an attempt is by its own words, and when it will probably end.
+"""Parses the progress that an attempt reports, and estimates its remaining time.
 
-An attempt says so in lines: a share, and a few words. The share is written as suits the program: `0.4`, `40%`, `4/10`.
-A line without one is words alone.
+An attempt reports progress as lines of text, each with a completed fraction followed by a short message. The fraction
+can be written as `0.4`, `40%` or `4/10`. A line without a fraction is only a message.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final
 from warrener.scheduling.alerts import strip_control_characters
 
 MAX_MESSAGE_LENGTH: Final = 100
-"""Characters."""
+"""The maximum number of characters in a progress message."""
 MAX_PROGRESS_LINE_LENGTH: Final = MAX_MESSAGE_LENGTH + 10
-"""Characters of a line that `line_of` writes."""
+"""The maximum number of characters in a line that `format_progress_line` returns."""
 _MAX_REMAINING_S = 1e9
 _FRACTION_PATTERN = re.compile(
     r"(?:(\d{1,3}(?:\.\d{1,9})?) ?%|(\d{1,18}) ?/ ?(\d{1,18})|([01]?\.\d{1,18}))(?=[\s:,]|$)[:,]?"
@@ -24,9 +24,9 @@ _FRACTION_PATTERN = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ProgressPoint:
-    """The point that an attempt has reached, and the point from which its pace is counted.
+    """An attempt's latest progress, and the starting point from which its rate of progress is measured.
 
-    Moments are seconds on any clock that does not jump.
+    Times are in seconds on any monotonic clock.
     """
 
     fraction: float | None
@@ -35,11 +35,11 @@ class ProgressPoint:
     start_fraction: float = 0.0
     start_s: float = 0.0
     is_waiting: bool = False
-    """Whether the words are those of its worker, and say what the attempt waits for."""
+    """Whether the message comes from the worker, not the task, and describes what the attempt is waiting for."""
     is_target_down: bool = False
 
     def estimate_remaining_s(self, now_s: float) -> float | None:
-        """Return how long the attempt will still take at its pace so far; None if that cannot be told."""
+        """Estimate the remaining time from the rate of progress so far, or return None if there is too little data."""
         if self.fraction is None or self.fraction <= self.start_fraction or self.at_s <= self.start_s:
             return None
         remaining_s = (self.at_s - self.start_s) * (1 - self.fraction) / (self.fraction - self.start_fraction)
@@ -47,14 +47,14 @@ class ProgressPoint:
 
 
 def sanitize_progress_message(message: str) -> str:
-    """Return words as one short and clean line."""
+    """Return a message as a single short line without control characters."""
     return " ".join(
         strip_control_characters(message[: 10 * MAX_MESSAGE_LENGTH].encode("utf-8", "replace").decode()).split()
     )[:MAX_MESSAGE_LENGTH].strip()
 
 
 def parse_progress_line(line: str) -> tuple[float | None, str]:
-    """Return the share and the words of a line; both are bounded, and the words are clean."""
+    """Parse a progress line into a fraction between 0 and 1 (or None) and a sanitized message."""
     text = sanitize_progress_message(line)
     found = _FRACTION_PATTERN.match(text)
     fraction = None if found is None else _parse_fraction(found)
@@ -73,15 +73,15 @@ def _parse_fraction(found: re.Match[str]) -> float | None:
 
 
 def format_progress_line(fraction: float | None, message: str) -> str:
-    """Write a line that `read_line` reads alike."""
+    """Format a fraction and a message as a line that `parse_progress_line` can read back."""
     return message if fraction is None else f"{fraction:.4f} {message}".strip()
 
 
 def update_progress(before: ProgressPoint | None, fraction: float | None, message: str, now_s: float) -> ProgressPoint:
-    """Return the point that a new word tells.
+    """Return the progress after a new report.
 
-    The pace is counted from the first share: what is before may be a preparation, or the work of an earlier attempt.
-    After a step back it is counted anew.
+    The rate is measured from the first reported fraction, because the time before it may be setup, and the progress
+    before it may be from an earlier attempt. If the fraction decreases, the measurement restarts.
     """
     if fraction is None:
         return (

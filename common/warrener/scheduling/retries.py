@@ -1,7 +1,9 @@
-"""Retries: whether a failed task is tried again, when, and with more of what.
+"""Retry policies: whether and when a failed task is retried, and whether it gets more time or memory.
 
-A failure has a cause, and often the exit code of the part that decided. `exit:75` is a cause with its code. A command
-that signal 9 killed has the code 137, as shells say.
+A failure has a cause, and often the exit code of the command that failed. `exit:75` denotes a cause with a specific
+code. As in shells, a command that was killed by signal 9 has the code 137.
+
+This module also parses and formats the durations used in workflow files.
 """
 
 from __future__ import annotations
@@ -31,10 +33,10 @@ if TYPE_CHECKING:
     from random import Random
 
 JITTER = 0.1
-"""A delay is spread by ± this part of itself, so that tasks that failed together do not come back together."""
+"""Retry delays vary randomly by ± this fraction, so that tasks that failed together are not retried together."""
 
 MAX_DURATION = timedelta(days=3650)
-"""No duration of a workflow may be longer."""
+"""The maximum value of any duration in a workflow."""
 
 _UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 _NUMBER = r"\d{1,12}(?:\.\d{1,9})?"
@@ -44,7 +46,11 @@ _DURATION_HINT = "write a number of seconds, or a number with a unit: 500ms, 30s
 
 
 def parse_duration(value: Any) -> timedelta:
-    """Read a duration as people write it; raises ValueError, which explains the form."""
+    """Parse a duration from a number of seconds or from text such as `1h30m`.
+
+    Raises:
+        ValueError: If the value is invalid. The message explains the expected format.
+    """
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
     elif isinstance(value, bool) or not isinstance(value, (int, float, str)):
@@ -53,13 +59,13 @@ def parse_duration(value: Any) -> timedelta:
         seconds = _parse_duration_text(value)
     else:
         seconds = value
-    if not 0 <= seconds <= MAX_DURATION.total_seconds():  # also refuses NaN
+    if not 0 <= seconds <= MAX_DURATION.total_seconds():  # This also rejects NaN.
         raise ValueError(f"a duration lies between 0 and {MAX_DURATION.days} days")
     return timedelta(seconds=seconds)
 
 
 def format_duration(seconds: float) -> str:
-    """Write a duration as people do: `1h30m`."""
+    """Format a number of seconds as a duration such as `1h30m`."""
     parts, remaining_s = [], seconds
     for unit, length_s in (("d", 86_400), ("h", 3_600), ("m", 60)):
         number, remaining_s = divmod(remaining_s, length_s)
@@ -69,7 +75,8 @@ def format_duration(seconds: float) -> str:
 
 def _parse_duration_text(text: str) -> float:
     squeezed = text.strip().replace(" ", "")
-    if re.fullmatch(_NUMBER, squeezed):  # environment variables have only texts
+    # Accept a plain number as text, because environment variables are always strings.
+    if re.fullmatch(_NUMBER, squeezed):
         return float(squeezed)
     if not _DURATION_PATTERN.fullmatch(squeezed):
         raise ValueError(f"{text[:40]!r} is not a duration; {_DURATION_HINT}")
@@ -97,18 +104,19 @@ def _serialize_seconds(value: timedelta) -> float:
 
 
 Duration = Annotated[timedelta, BeforeValidator(parse_duration), PlainSerializer(_serialize_seconds, return_type=float)]
-"""A length of time: seconds in JSON, `30s`, `5m`, `2h`, `1d`, `500ms` where people write it."""
+"""A duration field. It accepts seconds or text such as `30s`, `5m`, `2h`, `1d` and `500ms`, and serializes to seconds.
+"""
 
 PositiveDuration = Annotated[Duration, AfterValidator(_require_positive)]
 
 LeaseDuration = Annotated[Duration, AfterValidator(_require_min_lease)]
 
 
-# ── what grows ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Resource growth ──────────────────────────────────────────────────────────────────────────────────────────────
 
 GrowableResource = Literal["timeout", "memory"]
 RESOURCE_BY_CAUSE: dict[str, GrowableResource] = {"timeout": "timeout", "oom": "memory"}
-"""By cause, what the next try may have more of. No other cause lets them grow."""
+"""The resource that may grow after a failure with each cause. No other cause increases a resource."""
 
 MAX_MEMORY_BYTES = 1024**5
 _FACTOR = re.compile(r"(\d{1,3}(?:\.\d{1,3})?)x")
@@ -124,7 +132,7 @@ def _parse_factor(value: str) -> float:
 
 
 def _parse_growth(value: Any, parse: Any) -> Any:
-    """Read a growth: a factor, or the amounts of the next tries."""
+    """Parse a growth setting, which is either a factor or a list of the amounts for successive retries."""
     if isinstance(value, str):
         return _parse_factor(value)
     if not isinstance(value, (list, tuple)) or not 1 <= len(value) <= _MAX_STEPS:
@@ -157,7 +165,7 @@ _GrowthSerializer = PlainSerializer(_serialize_growth)
 
 
 class GrowthLimits(BaseModel):
-    """The largest amounts that a try may grow to."""
+    """The maximum memory and timeout that retries may grow to."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -166,9 +174,9 @@ class GrowthLimits(BaseModel):
 
 
 class ResourceGrowth(BaseModel):
-    """How timeout and memory grow: by a factor (`2x`), or in steps (`[4GiB, 16GiB]`).
+    """How the timeout and memory grow on retries: by a factor (`2x`) or in explicit steps (`[4GiB, 16GiB]`).
 
-    `max` bounds them; where only one of them grows, it may be written without its name.
+    `max` sets upper bounds. If only one resource grows, `max` may be a plain value instead of a mapping.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -198,9 +206,9 @@ class ResourceGrowth(BaseModel):
         return value | {"max": {growing[0]: maximum}}
 
     def compute_amount(self, resource: GrowableResource, initial: float, times: int) -> float | None:
-        """Return the amount for a try, after so many others had too little; None if it cannot grow any more.
+        """Return the amount of a resource after `times` tries ran out of it, or None if it cannot grow further.
 
-        `first` is that of the first try; the unit is seconds, or bytes.
+        `initial` is the amount for the first try. Amounts are in seconds or bytes.
         """
         growth = self.memory if resource == "memory" else self.timeout
         if growth is None or times == 0:
@@ -220,17 +228,17 @@ def _compute_step(growth: _Growth, initial: float, times: int) -> float | None:
         return initial
     if isinstance(growth, tuple):
         return growth[times - 1] if times <= len(growth) else None
-    return initial * growth**times  # at most 10^200: a task has at most 100 further tries
+    return initial * growth**times  # The factor is at most 10^200, because a task has at most 100 retries.
 
 
-# ── which failures count ─────────────────────────────────────────────────────────────────────────────────────────
+# ── Failure causes and retry policy ──────────────────────────────────────────────────────────────────────────────
 
 COUNTED_CAUSES = ("exit", "error", "timeout", "oom", "before", "after", "stage", "env")
-"""The causes that count against `retry`."""
+"""The failure causes that count against `retry`."""
 DEFAULT_RETRY_CAUSES: frozenset[str] = frozenset(
     {FailureCause.EXIT, FailureCause.ERROR, FailureCause.TIMEOUT, FailureCause.STAGE, FailureCause.ENV}
 )
-"""The causes that are tried again if `on` is not written."""
+"""The failure causes that are retried if `on` is not set."""
 
 _AUTOMATIC_RETRY_HINT = (
     "is tried again by itself and costs no retry; leave it out (`on_lost` says what follows a lost worker)"
@@ -240,7 +248,7 @@ UNCOUNTED_CAUSES = {
     **dict.fromkeys(("lost", "preempted", "target_down"), _AUTOMATIC_RETRY_HINT),
     **dict.fromkeys(("template", "refused", "cancelled", "poison"), _NEVER_RETRIED_HINT),
 }
-"""Causes that do not count against `retry`, each with the reason why nobody may name it."""
+"""The causes that do not count against `retry`, each with the error shown if a workflow names it."""
 
 _EXIT = re.compile(r"exit:([1-9]\d{0,2})")
 _MAX_EXIT_CODE = 255
@@ -250,7 +258,7 @@ _MAX_OVERRIDE_BYTES = 16 * 1024
 
 
 def _parse_cause(value: Any) -> str:
-    """Read a cause of `on` or `not_on`; raises ValueError."""
+    """Validate a cause listed in `on` or `not_on`, and raise `ValueError` if it is not allowed there."""
     name = value if isinstance(value, str) else ""
     if name in COUNTED_CAUSES or ((code := _EXIT.fullmatch(name)) and int(code[1]) <= _MAX_EXIT_CODE):
         return name
@@ -275,35 +283,35 @@ ParamOverrides = Annotated[Mapping[CauseName, Mapping[str, Json]], AfterValidato
 
 
 FailureNames = frozenset[str]
-"""The names of a failed try, as `names_of` gives them."""
+"""The names under which a retry policy can match a failed try, as returned by `get_failure_names`."""
 
 
 class RetryPolicy(BaseModel):
-    """How often, when and after which causes a failed task is tried again.
+    """How often, when, and after which failures a task is retried.
 
-    Attempts that were lost with their worker do not count: `on_lost` rules those. The delay before retry k is
-    `delay · backoff^(k-1)`, at most `max_delay`, ± 10 % by chance. In a workflow `retry: 3` is short for
-    `retry: {count: 3}`.
+    Attempts that were lost with their worker do not count, because `on_lost` handles them. The delay before retry k is
+    `delay · backoff^(k-1)`, with ± 10 % jitter and at most `max_delay`. In a workflow, `retry: 3` is short for `retry:
+    {count: 3}`.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     count: int = Field(default=0, ge=0, le=100, strict=True)
-    """Further tries after the first."""
+    """The maximum number of retries after the first try."""
     delay: Duration = timedelta(seconds=10)
     backoff: float = Field(default=2.0, ge=1, le=10)
     max_delay: Duration = timedelta(hours=1)
     on: tuple[CauseName, ...] | None = Field(default=None, max_length=_MAX_CAUSES)
-    """The causes that are worth another try; None: the usual ones."""
+    """The failure causes to retry, or None for the default causes."""
     not_on: tuple[CauseName, ...] = Field(default=(), max_length=_MAX_CAUSES)
-    """The causes that are not, even if `on` has them."""
+    """The failure causes never to retry, even if `on` includes them."""
     grow: ResourceGrowth | None = None
     change: ParamOverrides = Field(default={}, max_length=_MAX_CAUSES)
-    """By cause, parameters that the tries after it have instead of the run's."""
+    """For each failure cause, the parameters that override the run's parameters in later tries."""
     child: Literal["resume", "fresh", "always_resume"] = "resume"
-    """Whether a retry resumes the task's failed inner run or starts a new one.
+    """Whether a retry resumes the task's failed child run or starts a new one.
 
-    `always_resume` also resumes it after an upstream task has run again.
+    `always_resume` also resumes it after an upstream task has been rerun.
     """
 
     @model_validator(mode="before")
@@ -316,7 +324,7 @@ class RetryPolicy(BaseModel):
         raise ValueError("expected how many further tries, such as 3, or a mapping such as {count: 3, delay: 10s}")
 
     def should_retry(self, cause: str, exit_code: int | None = None) -> bool:
-        """Tell whether a failure is worth another try."""
+        """Return whether a failure with this cause and exit code is retryable, regardless of the retries left."""
         names = get_failure_names(cause, exit_code)
         defaults = (DEFAULT_RETRY_CAUSES if self.grow is None else DEFAULT_RETRY_CAUSES | {"oom"}) | self.change.keys()
         retried: Collection[str] = defaults if self.on is None else self.on
@@ -325,42 +333,46 @@ class RetryPolicy(BaseModel):
     def compute_amount(
         self, resource: GrowableResource, initial: float, failed: Iterable[FailureNames]
     ) -> float | None:
-        """Return how much of something a try has after others have failed; None if it cannot grow any more."""
+        """Return the amount of a resource for the try after these failures, or None if it cannot grow further."""
         times = sum(any(RESOURCE_BY_CAUSE.get(name) == resource for name in names) for names in failed)
         return initial if self.grow is None else self.grow.compute_amount(resource, initial, times)
 
     def get_param_overrides(self, failed: Iterable[FailureNames]) -> dict[str, Json]:
-        """Return the parameters that a try has instead of the run's, after others have failed; the latest count."""
+        """Return the parameter overrides for the try after these failures. Later failures take precedence."""
         found: dict[str, Json] = {}
         for names in failed:
-            for name in sorted(names):  # `exit` before `exit:3`, which is more exact
+            for name in sorted(names):  # Apply `exit` before `exit:3`, so that the more specific entry wins.
                 found |= self.change.get(name, {})
         return found
 
 
 def get_failure_names(cause: str, exit_code: int | None = None) -> FailureNames:
-    """Return the names of a failure: its cause, and perhaps the exit code of the part that decided."""
+    """Return the names that match a failure: its cause and, if the cause has an exit code, `exit:CODE`."""
     if exit_code is None or cause not in _CAUSES_WITH_EXIT_CODE:
         return frozenset({cause})
     return frozenset({cause, f"exit:{to_shell_exit_code(exit_code)}"})
 
 
 def to_shell_exit_code(exit_code: int) -> int:
-    """Return an exit code as shells have it: 128 and the number of the signal that killed the command."""
+    """Convert a negative exit code, which denotes a signal, to the shell's convention of 128 plus the signal number."""
     return 128 - exit_code if exit_code < 0 else exit_code
 
 
 def compute_retry_delay(
     retry: RetryPolicy, failed_tries: int, cause: str, rng: Random, *, exit_code: int | None = None
 ) -> timedelta | None:
-    """Return how long to wait before the next try, or None when there is none.
+    """Return the delay before the next try, or None if the task should not be retried.
 
-    `list_failed_tries` counts the tries that failed, this one included; lost ones are not counted. `exit_code` is that of
-    the part that decided.
+    Args:
+        retry: The task's retry policy.
+        failed_tries: The number of failed tries, including this one but excluding lost attempts.
+        cause: The cause of this failure.
+        rng: The source of the jitter.
+        exit_code: The exit code of the command that failed, if any.
     """
     if failed_tries > retry.count or not retry.should_retry(cause, exit_code):
         return None
     max_delay_s = retry.max_delay.total_seconds()
-    growth = retry.backoff ** max(failed_tries - 1, 0)  # at most 10^99: count is at most 100
+    growth = retry.backoff ** max(failed_tries - 1, 0)  # This is at most 10^99, because `count` is at most 100.
     delay_s = min(retry.delay.total_seconds() * growth, max_delay_s)
     return timedelta(seconds=min(delay_s * rng.uniform(1 - JITTER, 1 + JITTER), max_delay_s))

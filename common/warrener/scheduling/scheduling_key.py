@@ -1,8 +1,8 @@
-"""The profile of a ready task: all that could block it besides its limits and its own site.
+"""The scheduling key of a ready task, which holds everything that could block it except its limits and its own site.
 
-The profile is a part of the task's line. So if the first task of a line is blocked, the others are as well, and no
-blocked task hides one that could start. A plain task has the empty profile: its lane has one line until more are
-needed.
+The key is part of the name of the task's ready queue. If the first task in a ready queue is blocked, the others are
+therefore blocked too, and a blocked task never hides one that could start. An ordinary task has the default key, so a
+task queue has a single ready queue until more are needed.
 """
 
 from __future__ import annotations
@@ -17,26 +17,29 @@ _FIELD_CODES = "pcnasrowjmd"
 
 
 class SchedulingKey(NamedTuple):
-    """A profile. The names of owner, workflow and project are there only while the deployment tells them apart."""
+    """The properties that select a task's ready queue.
+
+    `owner`, `workflow` and `project` are set only while a fair share, a dedicated worker or a pause depends on them.
+    """
 
     priority: int = DEFAULT_PRIORITY
     task_class: str = ""
     need: ResourceVector = ONE_SLOT
     requirements_digest: str = ""
-    """A digest of its requirements."""
+    """A digest of the task's placement constraints."""
     run_site: str = ""
     run: str = ""
-    """Its run, if its place depends on those of the run's other tasks."""
+    """The task's run, if its placement depends on where the run's other tasks are."""
     owner: str = ""
     workflow: str = ""
     project: str = ""
     flags: str = ""
-    """A letter for each further circumstance, such as limits that it keeps already."""
+    """One character for each additional property, such as a limit that the task already retains."""
     has_deadline: bool = False
 
     @property
     def tier(self) -> int:
-        """The priority as the floor sees it: tasks with a deadline go before the others of their priority."""
+        """The priority for the starvation guard, in which tasks with a deadline rank above their peers."""
         return 2 * self.priority + self.has_deadline
 
 
@@ -45,7 +48,7 @@ DEFAULT_SCHEDULING_KEY = SchedulingKey()
 
 @lru_cache(maxsize=32_768)
 def format_scheduling_key(key: SchedulingKey) -> str:
-    """Write a profile as one word: `p9;curgent;n4.0.0.1`."""
+    """Serialize a scheduling key to one string, such as `p9;curgent;n4.0.0.1`."""
     return ";".join(
         code + _format_value(value)
         for code, value, default in zip(_FIELD_CODES, key, DEFAULT_SCHEDULING_KEY, strict=True)
@@ -61,7 +64,11 @@ def _format_value(value: object) -> str:
 
 @lru_cache(maxsize=32_768)
 def parse_scheduling_key(text: str) -> SchedulingKey:
-    """Read a profile. A damaged one is plain: the scheduler makes it anew when the task has its turn."""
+    """Parse a serialized scheduling key.
+
+    A corrupt key is parsed as the default key. The scheduler recomputes it when the task reaches the front of its
+    queue.
+    """
     try:
         values: dict[str, Any] = {
             SchedulingKey._fields[_FIELD_CODES.index(part[0])]: part[1:] for part in text.split(";") if part

@@ -1,1 +1,1 @@
-"""The rules about the members of a fleet: who is alive, who takes which part, and who gets less work."""
+"""Rules for a fleet of schedulers and workers: shard assignment, failover, host quarantine and slot shifting."""

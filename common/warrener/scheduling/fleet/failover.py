@@ -1,9 +1,11 @@
-"""The rules by which one of several workers with a name acts at the place of its jobs, while the others stand by.
+"""The timing rules for failover between an active worker and its standby workers, which share a name and a target.
 
-The one that works changes its words at the place every sixth of the lease. Another one takes over after six looks in a
-row that found the same words, each a sixth of the lease after the last answer. The first one speaks to schedulers for
-two thirds of the lease after it began to say words that arrived. So it is silent before another one begins, however
-slow the place is, and no two clocks are compared. If words arrive at the last moment, the other one waits for as long.
+The active worker updates a lease record on the target every sixth of the lease. A standby takes over after six
+consecutive polls have found the record unchanged, each a sixth of the lease after the previous response. The active
+worker talks to the schedulers for only two thirds of the lease after the start of its last successful update.
+
+The active worker is therefore silent before a standby takes over, however slow the target is, and no clocks are
+compared. If an update arrives at the last moment, the standby waits for the full period again.
 """
 
 from __future__ import annotations
@@ -15,27 +17,27 @@ _POLLS_PER_LEASE: Final = 6
 
 
 def get_poll_interval_s(lease_s: float) -> float:
-    """Return how long to wait between two looks, and between two words."""
+    """Return the interval between a standby's polls, and between the active worker's updates."""
     return lease_s / _POLLS_PER_LEASE
 
 
 def get_active_period_s(lease_s: float) -> float:
-    """Return how long a worker may speak in its name after it began to say words that arrived."""
+    """Return how long a worker may act as the active one after the start of its last successful update."""
     return lease_s * 2 / 3
 
 
 @dataclass(frozen=True, slots=True)
 class FailoverDetector:
-    """The looks in a row that found the same words again."""
+    """Counts the consecutive polls in which a standby found the lease record unchanged."""
 
     last_record: object = None
     unchanged_polls: int = 0
 
     def observe(self, record: object) -> FailoverDetector:
-        """Return what another look makes of it."""
+        """Return the detector's state after another poll has returned `record`."""
         return FailoverDetector(record, self.unchanged_polls + 1 if record == self.last_record else 0)
 
     @property
     def is_expired(self) -> bool:
-        """Whether the worker with these words counts as gone."""
+        """Whether the record has been unchanged for so long that the active worker counts as dead."""
         return self.unchanged_polls >= _POLLS_PER_LEASE

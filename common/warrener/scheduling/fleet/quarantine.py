@@ -1,9 +1,11 @@
-"""The penalty box: a host that fails at tasks that others can do gets less work, then none, then one probe at a time.
+"""Host quarantine: a host that fails at tasks that other hosts can run gets less work, and then none.
 
-A *strike* is one piece of trouble that the host is to blame for: a worker there died, its disk is full, it cannot start
-processes, or it cannot do an env or stage task that others can do. Successes of the host take its strikes away. With
-two strikes it gets half of its slots, with three it is in quarantine: no work for `FIRST`. Then one task at a time is
-let through as a test. If that succeeds, the host is free; otherwise the next quarantine is twice as long.
+A failure counts against a host if one of its workers crashes, its disk is full, it cannot start processes, or it fails
+an `env` or `stage` task that other hosts can run. A success on the host clears its failures.
+
+After two failures, the host may use half of its slots. After three, it is quarantined, and gets no work for
+`INITIAL_QUARANTINE`. It then gets one task at a time as a probe. If that task succeeds, the restriction is lifted;
+otherwise the next quarantine is twice as long.
 """
 
 from __future__ import annotations
@@ -12,26 +14,26 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 INITIAL_QUARANTINE = timedelta(seconds=30)
-"""How long the first quarantine lasts; each further one twice as long as the one before."""
+"""The duration of a host's first quarantine. Each further one is twice as long, up to `MAX_QUARANTINE`."""
 
 MAX_QUARANTINE = timedelta(minutes=10)
 
 THROTTLE_THRESHOLD = 2
 QUARANTINE_THRESHOLD = 3
-"""The numbers of strikes at which a host gets less work, and none."""
+"""The failure count at which a host is quarantined. At `THROTTLE_THRESHOLD`, it only gets less work."""
 
 FAILURE_EXPIRY = timedelta(minutes=10)
-"""After this long without trouble, strikes and earlier quarantines no longer count."""
+"""After this long without a failure, a host's failures and earlier quarantines no longer count."""
 
 SUSPECT_CRASH_COUNT = 2
-"""How many deaths make a task a suspect: no host gets two of these at a time."""
+"""The number of worker crashes after which a task is a suspect. No host runs two suspects at the same time."""
 
 _MAX_REASON_LENGTH = 500
 
 
 @dataclass(frozen=True, slots=True)
 class HostQuarantine:
-    """The penalty of a host. `until` is the end of its last quarantine, `at` the moment of its last strike."""
+    """A host's failure record. `until` is the end of its latest quarantine, and `at` the time of its latest failure."""
 
     host: str
     failure_count: int
@@ -41,16 +43,16 @@ class HostQuarantine:
     at: datetime
 
     def is_quarantined(self, now: datetime) -> bool:
-        """Tell whether the host gets no work now."""
+        """Return whether the host is currently quarantined."""
         return self.until is not None and now < self.until
 
     def is_expired(self, now: datetime) -> bool:
-        """Tell whether it is time to forget the penalty."""
+        """Return whether the record is old enough to be deleted."""
         return now - max(self.at, self.until or self.at) >= FAILURE_EXPIRY
 
 
 def record_host_failure(record: HostQuarantine | None, host: str, reason: str, now: datetime) -> HostQuarantine:
-    """Return the penalty after one more piece of trouble. In quarantine, trouble from before it does not count."""
+    """Return a host's record after another failure. A failure during a quarantine is from older work and is ignored."""
     if record is None or record.is_expired(now):
         record = HostQuarantine(host, 0, 0, None, "", now)
     if record.is_quarantined(now):
@@ -64,18 +66,18 @@ def record_host_failure(record: HostQuarantine | None, host: str, reason: str, n
 
 
 def record_host_success(record: HostQuarantine, now: datetime) -> HostQuarantine | None:
-    """Return the penalty after a success: None if the host is free.
+    """Return a host's record after a success, or None if the record should be deleted.
 
-    A success of work from before a quarantine does not end the quarantine.
+    A success during a quarantine is from work that started earlier, so it does not end the quarantine.
     """
     return record if record.is_quarantined(now) else None
 
 
 def get_allowed_slots(record: HostQuarantine, slots: int, now: datetime, *, is_only_host: bool) -> int | None:
-    """Return how many of its slots a worker of a host may fill; None: all.
+    """Return how many of its slots a worker on this host may use, or None if there is no limit.
 
-    `alone`: no other host could do its work. Then one slot is left even in quarantine, because slow work is better than
-    none.
+    If `is_only_host` is set, no other host can run the worker's tasks. The worker then keeps one slot even in
+    quarantine, because slow progress is better than none.
     """
     if record.is_expired(now) or record.failure_count < THROTTLE_THRESHOLD:
         return None

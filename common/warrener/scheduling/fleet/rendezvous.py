@@ -1,11 +1,13 @@
-"""The shards that each scheduler should take: rendezvous order, in which all have the same share.
+"""Assigns shards to schedulers by rendezvous hashing, modified so that all schedulers get an equal share.
 
-For each shard every scheduler has a weight, a hash of both names (highest random weight: Thaler and Ravishankar, "Using
-name-based mappings to increase hit rates", IEEE/ACM Transactions on Networking 6(1), 1998). The heaviest should take
-the shard. Pure chance would give each of 4 schedulers 12 to 20 of 64 shards. So pairs are taken by weight, and a
-scheduler that has its share is passed over. Shares differ by one at most. The answer depends on the names alone, so
-schedulers that see the same members agree without a message. A scheduler that comes or goes moves little more than its
-own share.
+Each pair of a shard and a scheduler has a weight, which is a hash of both. In plain rendezvous hashing, the scheduler
+with the highest weight gets the shard (Thaler and Ravishankar, "Using name-based mappings to increase hit rates",
+IEEE/ACM Transactions on Networking 6(1), 1998). That would give each of 4 schedulers between 12 and 20 of 64 shards.
+Here the pairs are processed by descending weight, and a scheduler that already has its share is skipped, so shares
+differ by at most one.
+
+The result depends only on the names, so schedulers that see the same members agree without communicating. When a
+scheduler joins or leaves, little more than its own share of the shards moves.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from functools import lru_cache
 
 
 def get_assigned_shards(member: str, members: Collection[str], shards: int) -> frozenset[int]:
-    """Return the shards that one of the members should take; `members` includes it."""
+    """Return the shards that `member` should lead. `members` must include it."""
     return frozenset(
         shard for shard, leader in enumerate(_assign_shards(tuple(sorted(members)), shards)) if leader == member
     )
@@ -24,7 +26,7 @@ def get_assigned_shards(member: str, members: Collection[str], shards: int) -> f
 
 @lru_cache(maxsize=8)
 def _assign_shards(members: tuple[str, ...], shards: int) -> tuple[str, ...]:
-    """Return the member of each shard."""
+    """Return the assigned member for each shard, indexed by shard number."""
     share, remainder = divmod(shards, len(members))
     count = dict.fromkeys(members, 0)
     leaders: dict[int, str] = {}

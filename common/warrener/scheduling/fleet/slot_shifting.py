@@ -1,15 +1,15 @@
-"""The division of slots: a worker of several kinds divides its slots between its lanes.
+"""Slot shifting: how a multi-kind worker divides its slots among its task queues.
 
-A pure rule.
+The design follows the self-adapting worker pools of the Dron scheduler. A queue's *pressure* is the number of slots
+that its tasks need, divided by the number that its workers have. A queue with a pressure above 1 receives slots, and a
+queue with a much lower pressure donates them.
 
-After the self-adapting pools of Dron. A lane whose tasks want more slots than its workers have (the high mark) takes
-slots; one that is far enough below (the low mark) offers them. A slot goes from the lane that misses it least to the
-lane that needs it most, and only if that helps: the giver must then lack clearly less than the taker lacks now. Each
-such step makes the worse of two lanes better, so steps come to an end, and none is ever taken back while demand stays
-as it is.
+A slot moves from the queue that would miss it least to the queue that needs it most, but only if the donor's pressure
+afterwards is clearly lower than the recipient's pressure now. Every shift thus improves the worse of the two queues, so
+shifting terminates, and no shift is reversed while demand stays the same.
 
-Demand is that of the whole fleet, and every worker reckons for itself: each moves only its part of the common shift. If
-that part is no whole number, chance decides, so that workers do not all move the same slots.
+Demand is measured across the whole fleet, but each worker decides independently and performs only its own part of the
+fleet-wide shift. A fractional part is rounded at random, so that the workers do not all move the same slots.
 """
 
 from __future__ import annotations
@@ -20,16 +20,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 SHIFT_MARGIN = 1.25
-"""After a shift the giver must lack fewer slots than the taker did, by this factor. Larger: fewer shifts, less even
-waiting."""
+"""The factor by which the donor's pressure after a shift must be below the recipient's pressure before it.
+
+A larger value means fewer shifts, but less even waiting times.
+"""
 
 _MAX_STEPS = 1_000
-"""How many slots of a fleet one division moves at most; the next one goes on."""
+"""The maximum number of slots that one rebalance shifts across the fleet. The next rebalance continues from there."""
 
 
 @dataclass(frozen=True, slots=True)
 class SlotBounds:
-    """How many of a worker's slots one lane may have."""
+    """The minimum and maximum number of a worker's slots that one task queue may have."""
 
     minimum: int = 1
     maximum: int = 100_000
@@ -37,17 +39,17 @@ class SlotBounds:
 
 @dataclass(frozen=True, slots=True)
 class SlotDemand:
-    """The schedulers' demand for one lane, in slots. `wanted`: in flight or ready."""
+    """The demand for one task queue. `wanted` is the number of slots that in-flight and ready tasks need."""
 
     wanted: int = 0
     slots: int = 0
-    """The slots of all workers of the lane."""
+    """The total number of slots of the task queue's workers."""
     max_task_slots: int = 1
-    """The slots of its heaviest task: one worker must have as many together, or the task never starts."""
+    """The slot count of the largest task. A single worker must have this many slots, or that task never starts."""
 
 
 def divide_slots_evenly(task_queues: Mapping[str, SlotBounds], budget: int) -> dict[str, int]:
-    """Divide slots while demand is unknown: the least for each lane, and the rest in turn."""
+    """Divide slots when demand is unknown: give each task queue its minimum, and distribute the rest round-robin."""
     assigned = {task_queue: bounds.minimum for task_queue, bounds in task_queues.items()}
     remaining = budget - sum(assigned.values())
     while remaining > 0 and (
@@ -62,7 +64,7 @@ def divide_slots_evenly(task_queues: Mapping[str, SlotBounds], budget: int) -> d
 
 
 def check_slot_bounds(task_queues: Mapping[str, SlotBounds], budget: int) -> str | None:
-    """Return the fault of bounds under a budget; None if they can be kept."""
+    """Return why the bounds cannot be satisfied with `budget` slots in total, or None if they can."""
     for task_queue, bounds in task_queues.items():
         if bounds.minimum > bounds.maximum:
             return f"{task_queue} has at least {bounds.minimum} slots and at most {bounds.maximum}; swap them"
@@ -84,9 +86,10 @@ def rebalance_slots(
     *,
     random_offset: float = 0.5,
 ) -> dict[str, int]:
-    """Return the slots that each lane should have now; the sum is that of `held`, and the bounds hold.
+    """Return the number of slots that each task queue should have now.
 
-    `chance` is drawn anew between 0 and 1 (not 1 itself) each time; it plays no part for a worker that is alone.
+    The total stays the same as in `assigned`, and the bounds are respected. `random_offset` is used for rounding, and
+    should be drawn from [0, 1) for each call. It has no effect if this is the only worker.
     """
     division = _SlotDivision(dict(assigned), task_queues, demands)
     division.fit_largest_tasks()
@@ -103,7 +106,7 @@ def rebalance_slots(
 
 
 def _plan_fleet_shifts(division: _SlotDivision) -> list[tuple[str, str]]:
-    """Return the shifts, as (giver, taker), if all workers of these lanes were one."""
+    """Return the shifts, as (donor, recipient), that a single worker with all of the fleet's slots would make."""
     fleet = dict(division.fleet)
     steps: list[tuple[str, str]] = []
     while len(steps) < _MAX_STEPS and (step := _choose_shift(division, fleet)) is not None:
@@ -143,7 +146,7 @@ def _choose_shift(division: _SlotDivision, fleet: Mapping[str, int]) -> tuple[st
 
 
 class _SlotDivision:
-    """The slots of each lane, on the way from one division to the next."""
+    """The slots of each task queue, on this worker and in the whole fleet, during a rebalance."""
 
     def __init__(
         self, assigned: dict[str, int], task_queues: Mapping[str, SlotBounds], demands: Mapping[str, SlotDemand]
@@ -160,7 +163,7 @@ class _SlotDivision:
         }
 
     def fit_largest_tasks(self) -> None:
-        """Let each lane have the slots of its heaviest task, which must be together on one worker."""
+        """Give each task queue enough slots for its largest task, which needs all of them on one worker."""
         for task_queue in sorted(self._multi_slot_queues):
             while self.assigned[task_queue] < self._get_minimum(task_queue):
                 donors = [other for other in self.assigned if self.assigned[other] > self._get_minimum(other)]
@@ -175,11 +178,11 @@ class _SlotDivision:
         return self._demands.get(task_queue, SlotDemand())
 
     def get_local_fraction(self, task_queue: str) -> float:
-        """Return our part of a lane's slots."""
+        """Return the fraction of a task queue's slots that belong to this worker."""
         return self.assigned[task_queue] / self.fleet[task_queue] if self.fleet[task_queue] else 0.0
 
     def get_fleet_minimum(self, task_queue: str) -> int:
-        """Return the slots that all workers of a lane keep together, if the others are like us."""
+        """Estimate a task queue's minimum across the fleet, assuming that the other workers are like this one."""
         return math.ceil(self._get_minimum(task_queue) * self._estimate_worker_count(task_queue))
 
     def get_fleet_maximum(self, task_queue: str) -> int:

@@ -1,9 +1,7 @@
-"""Placement: which worker gets a task. Pure rules.
+"""Placement decides which worker runs a task. A task is modelled as a *candidate*, and a worker as a *node*.
 
-amounts       slots, cores, memory and GPUs
-cached        the keys of environments and staged files
-costs         candidates and places, and the cost of one at the other
-room          the free room of a lane's workers, which tasks take greedily, in their turn
-flow          the same tasks by a minimum-cost flow, if that is cheaper
-reservations  room that is kept for a heavy task, and the tasks that may fill it meanwhile
+- `resources.py`: amounts of slots, CPUs, memory and GPUs, and the cache keys of environments and staged files.
+- `costs.py`: candidates, nodes, and the cost of running a candidate on a node.
+- `capacity.py`: greedy placement, and reservations with backfilling for large tasks.
+- `min_cost_flow.py`: joint placement of many tasks, which is used if it beats the greedy result.
 """

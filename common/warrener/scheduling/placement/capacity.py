@@ -1,12 +1,13 @@
-"""The room of a lane's workers, and greedy placement: each task in its turn takes the cheapest place that is left.
+"""Greedy placement and worker reservations.
 
-Workers that no candidate can tell apart are a cohort. Requirements and costs are computed for cohorts, so the work for
-a task grows with the sorts of workers and not with their number. Places are named by their numbers.
+In greedy placement, each task in scheduling order takes the cheapest node that still has capacity. Nodes are identified
+by their index. Nodes that no candidate can distinguish form a *cohort*. Requirements and costs are evaluated per
+cohort, so the work per task grows with the number of worker types, not the number of workers.
 
-Reservations: room is kept for a heavy task, which lighter ones would otherwise pass for ever.
-
-Others may fill that room meanwhile if they end in time, and may have what the heavy task leaves over: EASY backfilling
-(Lifka, 1995). So it starts no later than the end of what ran on its worker when the reservation was made.
+A reservation keeps capacity on one worker for a large task, which smaller tasks could otherwise overtake forever. Other
+tasks may use that capacity if they will finish in time, and may always use what the large task will not need. This is
+EASY backfilling (Lifka, 1995). The large task starts no later than the end of the tasks that were running on its worker
+when the reservation was made.
 """
 
 from __future__ import annotations
@@ -34,28 +35,31 @@ from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 
 @dataclass(slots=True, eq=False)
 class NodeCohort:
-    """Places that cost a candidate the same, apart from their delays; `least_ms` is the least of these."""
+    """Nodes that have the same cost for every candidate, apart from each node's own `delay_ms`."""
 
     members: list[int]
     min_delay_ms: int
 
 
 CohortCost = tuple[int, NodeCohort]
-"""A cost in milliseconds, without the delay of the place, and the places that have it."""
+"""A cost in milliseconds, excluding each node's `delay_ms`, and the cohort to which it applies."""
 
 
 class PlacementCostTable:
-    """The costs of candidates at some places, whether these have room or not."""
+    """Computes and caches the costs of candidates on a set of nodes, regardless of their free capacity."""
 
     def __init__(self, nodes: Sequence[PlacementNode], candidates: Iterable[PlacementCandidate] = ()) -> None:
-        """`candidates`: some that will be asked for. The places are then divided into cohorts only once."""
+        """Create a table. Passing the expected `candidates` in advance avoids rebuilding the cohorts later."""
         self.nodes = nodes
         self._costs_by_candidate: dict[PlacementCandidate, list[CohortCost]] = {}
         self._single_node_cohorts: dict[int, NodeCohort] = {}
         self._build_cohorts(frozenset[str]().union(*(candidate.names for candidate in candidates)))
 
     def get_costs(self, candidate: PlacementCandidate) -> list[CohortCost]:
-        """Return the places that may do a task. One that has some of its inputs is offered by itself as well."""
+        """Return the cohorts that can run a task, each with its cost.
+
+        A node that has some of the task's inputs cached also appears on its own, with a lower cost.
+        """
         cohort_costs = self._costs_by_candidate.get(candidate)
         if cohort_costs is None:
             if (new := candidate.names - self._names) and (new := new & self._attribute_names):
@@ -74,11 +78,11 @@ class PlacementCostTable:
         return cohort_costs
 
     def get_min_cost_ms(self, candidate: PlacementCandidate) -> int:
-        """Return the least cost that a task could have, if a place may do it."""
+        """Return a task's lowest cost on any eligible node, ignoring free capacity, or 0 if no node is eligible."""
         return min([cost + cohort.min_delay_ms for cost, cohort in self.get_costs(candidate)], default=0)
 
     def _compute_costs(self, candidate: PlacementCandidate) -> dict[int, int]:
-        """Return the costs of a task without its inputs, by the numbers of the cohorts that may do it."""
+        """Return a task's cost, excluding cache misses, by the index of each eligible cohort."""
         eligible, samples = self._find_eligible(candidate), self._samples
         for requirement in candidate.requires:
             eligible = eligible & self._find_matching(requirement)
@@ -122,7 +126,7 @@ class PlacementCostTable:
         return self._matches[requirement]
 
     def _build_cohorts(self, names: frozenset[str]) -> None:
-        """Make the cohorts anew, so that they agree in these attributes. A reserved place is one by itself."""
+        """Regroup the nodes so that each cohort agrees on the named attributes. A reserved node is its own cohort."""
         self._names, self._cohorts, self._cohort_of = names, list[NodeCohort](), list[int]()
         self._matches: dict[WorkerPredicate, frozenset[int]] = {}
         self._eligible: dict[object, frozenset[int]] = {}
@@ -165,7 +169,7 @@ class PlacementCostTable:
 
 
 class FreeCapacity:
-    """The free room of some places, which gets less with every task."""
+    """Tracks the free capacity of a set of nodes as tasks are placed on them."""
 
     def __init__(self, cost_table: PlacementCostTable) -> None:
         self.cost_table, self._nodes = cost_table, cost_table.nodes
@@ -175,12 +179,13 @@ class FreeCapacity:
             for n, reserved_node in enumerate(self._nodes)
             if reserved_node.backfill is not None
         }
-        # Both are heaps of cost, less the free slots, and place. An entry can only be too good, and is then renewed.
+        # Both hold heaps of (cost, negated free slots, node). A stale entry can only look too good, so it is refreshed
+        # when it reaches the top.
         self._members: dict[tuple[NodeCohort, ResourceVector], list[tuple[int, int, int]]] = {}
         self._cohorts: dict[PlacementCandidate, list[tuple[int, float, int, int]]] = {}
 
     def count_fitting(self, candidate: PlacementCandidate, n: int) -> int:
-        """Return how many such tasks a place has room for."""
+        """Return how many tasks like this candidate fit on node `n`."""
         times = self.free[n].count_fitting(candidate.need)
         return (
             min(times, self._spare[n].count_fitting(candidate.need))
@@ -189,13 +194,13 @@ class FreeCapacity:
         )
 
     def allocate(self, candidate: PlacementCandidate, n: int, times: int = 1) -> None:
-        """Take the room for some such tasks at a place."""
+        """Allocate capacity on node `n` for `times` tasks like this candidate."""
         self.free[n] = self.free[n].minus(candidate.need, times)
         if n in self._spare and self._exceeds_backfill_window(candidate, n):
             self._spare[n] = self._spare[n].minus(candidate.need, times)
 
     def find_cheapest(self, candidate: PlacementCandidate) -> tuple[int, int] | None:
-        """Return the cheapest place with room for a task, and its cost. Of equals it has the most free slots."""
+        """Return the index and cost of the cheapest node with capacity, or None. Ties go to the most free slots."""
         costs, heap = self.cost_table.get_costs(candidate), self._cohorts.get(candidate)
         if heap is None:
             heap = self._cohorts[candidate] = [
@@ -216,7 +221,7 @@ class FreeCapacity:
         return None
 
     def _find_best_node(self, candidate: PlacementCandidate, cohort: NodeCohort) -> tuple[int, int, int] | None:
-        """Return the entry of the best place of a cohort that has room."""
+        """Return the heap entry of the best node with capacity in a cohort, or None."""
         free, nodes, need = self.free, self._nodes, candidate.need
         if len(cohort.members) == 1:
             n = cohort.members[0]
@@ -239,24 +244,31 @@ class FreeCapacity:
 
 
 def get_locality_wait_s(extra_cost_ms: int, waited_s: float, max_wait_s: float) -> float:
-    """Return how much longer a task waits for a better place than the free one, which costs `regret_ms` more.
+    """Return how much longer a task should wait for a busy node that is `extra_cost_ms` cheaper than the free one.
 
-    It waits until the waiting has cost as much, and at most `max_time_s`: delay scheduling (Zaharia and others, 2010).
+    The task waits until the wait has cost as much as it could save, but for at most `max_wait_s`. This is delay
+    scheduling (Zaharia et al., 2010).
     """
     return max(0.0, min(extra_cost_ms / 1000, max_wait_s) - waited_s)
 
 
 DEFAULT_SPREAD = 0.25
-"""The assumed spread of run times, until it is measured."""
+"""The assumed mean deviation of run times, as a fraction of the mean, until it is measured."""
 _RESERVATION_MOVE_RATIO = 0.9
-"""A reservation moves to a worker that has room within this part of the time."""
+"""A reservation moves to another worker only if that reduces the wait to less than this fraction."""
 
 ExpectedRelease = tuple[float, ResourceVector]
-"""In how many seconds an attempt ends at the latest, infinity if that is unknown, and the room that it takes."""
+"""The maximum seconds until an attempt finishes (infinity if unknown), and the resources that it then releases."""
 
 
 class Vacancy(NamedTuple):
-    """When a worker has room for a task at the latest, after how many ends, and the room that is left over then."""
+    """When a worker will have capacity for a task.
+
+    Attributes:
+        in_s: The maximum number of seconds until then.
+        release_count: How many attempts must finish first.
+        spare: The capacity that will be left over after the task starts.
+    """
 
     in_s: float
     release_count: float
@@ -264,21 +276,24 @@ class Vacancy(NamedTuple):
 
     @property
     def backfill(self) -> BackfillWindow:
-        """The terms for other tasks; none can end before an unknown moment."""
+        """The conditions for backfilling. If the time is unknown, no task can be sure to finish before it."""
         return BackfillWindow(self.in_s if self.in_s < math.inf else 0.0, self.spare)
 
 
 def compute_vacancy(need: ResourceVector, free: ResourceVector, releases: Iterable[ExpectedRelease]) -> Vacancy:
-    """Return when a worker has room for a task if it gets no other; `ends`: of its attempts, the oldest first."""
+    """Return when a worker will have capacity for a task if it gets no other tasks.
+
+    `releases` describes the worker's current attempts, oldest first.
+    """
     for number, (seconds, taken) in enumerate([(0.0, NO_RESOURCES), *sorted(releases, key=itemgetter(0))]):
         free = free.plus(taken)
         if free.count_fitting(need):
             return Vacancy(seconds, number, free.minus(need))
-    return Vacancy(math.inf, math.inf, NO_RESOURCES)  # attempts of other schedulers are in the way
+    return Vacancy(math.inf, math.inf, NO_RESOURCES)  # Attempts of other schedulers hold the missing capacity.
 
 
 def choose_reserved_worker(vacancies: Mapping[str, Vacancy], reserved: str | None = None) -> str:
-    """Return the worker that has room first. One that is reserved already stays, unless another is clearly sooner."""
+    """Return the worker that will have capacity first. Keep the `reserved` worker unless another is clearly sooner."""
     first = min(vacancies, key=lambda worker: (*vacancies[worker][:2], worker))
     if (
         reserved in vacancies
@@ -290,13 +305,14 @@ def choose_reserved_worker(vacancies: Mapping[str, Vacancy], reserved: str | Non
 
 
 def estimate_p95_duration_s(expected_s: float, spread: float = DEFAULT_SPREAD) -> float:
-    """Return the run time that roughly 95 % of attempts stay below; `spread`: their mean deviation by their mean.
+    """Estimate the 95th percentile of a run time. `spread` is the mean deviation as a fraction of the mean.
 
-    That is 2.5 mean deviations above the mean, for normal and for exponential run times. A mean may lag by a tenth.
+    For both normal and exponential distributions, this percentile is about 2.5 mean deviations above the mean. Another
+    10 % is added because the stored mean may lag by that much.
     """
     return expected_s * (1.1 + 2.5 * spread)
 
 
 def get_max_remaining_s(max_duration_s: float, elapsed_s: float) -> float:
-    """Return the longest rest of an attempt; that of an overdue one is unknown."""
+    """Return an attempt's maximum remaining run time, or infinity if it is already overdue."""
     return max_duration_s - elapsed_s if elapsed_s <= max_duration_s else math.inf

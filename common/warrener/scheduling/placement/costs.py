@@ -1,4 +1,4 @@
-"""Candidates and places, and the cost of one at the other: milliseconds of expected delay."""
+"""The placement cost model, which expresses the cost of a task on a worker in milliseconds of expected delay."""
 
 from __future__ import annotations
 
@@ -14,29 +14,32 @@ AttributeValue = bool | float | str | tuple[str, ...]
 FAILURE_COST_MS = 60_000
 _FAILURE_HALF_LIFE_S = 600
 _LOAD_COST_MS = 500
-"""The cost of a host whose cores are all busy. It is below that of the least preference, so it decides among equals."""
+"""The cost of a host whose cores are all busy. It is less than the weakest preference, so it only breaks ties."""
 _SHARED_WORKER_COST_MS = 1_000
-"""The cost of a shared worker for a task that has a dedicated one."""
+"""The cost of using a shared worker for a task that has dedicated workers."""
 _MAX_DURATION_S = 1e6
 
 
 class WorkerPredicate(Protocol):
-    """A requirement: a statement about the attributes of a worker."""
+    """A requirement or preference, which is a boolean expression over a worker's attributes."""
 
     @property
     def text(self) -> str: ...
     @property
     def names(self) -> frozenset[str]:
-        """The attributes that it reads."""
+        """The names of the attributes that the expression reads."""
         ...
 
     def matches(self, attributes: Mapping[str, AttributeValue], /) -> bool:
-        """Tell whether it is true; it may also be false, or unknown."""
+        """Return True if the expression is true for these attributes, and False if it is false or unknown."""
         ...
 
 
 class AffinityCost(NamedTuple):
-    """Costs by the value of an attribute, which follow from where other tasks are. None: not there."""
+    """Costs that depend on where other tasks run, by the value of one worker attribute.
+
+    `others_ms` applies to the values that are not in `costs_ms`. A cost of None excludes those workers.
+    """
 
     attribute: str
     costs_ms: tuple[tuple[AttributeValue | None, int | None], ...]
@@ -44,26 +47,26 @@ class AffinityCost(NamedTuple):
 
 
 class PlacementCandidate(NamedTuple):
-    """A ready task as placement sees it. Equal candidates are interchangeable."""
+    """The properties of a ready task that affect its placement. Equal candidates are interchangeable."""
 
     need: ResourceVector = ONE_SLOT
     site: str | None = None
     requires: tuple[WorkerPredicate, ...] = ()
     prefer: tuple[tuple[WorkerPredicate, int], ...] = ()
-    """Each with its weight, in seconds."""
+    """The task's preferences, each with its weight in seconds."""
     dedication_keys: frozenset[str] = frozenset()
-    """Its class, owner and project, as far as workers are dedicated to them: `owner=ada`."""
+    """The task's class, owner and project selectors to which workers are dedicated, such as `owner=ada`."""
     inputs: tuple[tuple[str, int], ...] = ()
-    """Its environment or its files by their keys, each with the milliseconds that it takes to get it."""
+    """The cache keys of the task's environment or files, each with its fetch time in milliseconds."""
     expected_duration_s: float = 0.0
-    """Its expected run time at speed 1."""
+    """The expected run time on a host with speed 1."""
     max_duration_s: float = math.inf
-    """Its longest run time: by its timeout, or by its history."""
+    """The maximum run time, from the task's timeout or its history."""
     affinity_costs: tuple[AffinityCost, ...] = ()
 
     @property
     def names(self) -> frozenset[str]:
-        """The attributes that its costs depend on."""
+        """The names of the worker attributes that affect this candidate's costs."""
         requirements = (*self.requires, *(requirement for requirement, _ in self.prefer))
         return frozenset(bias.attribute for bias in self.affinity_costs).union(
             *(requirement.names for requirement in requirements)
@@ -71,7 +74,7 @@ class PlacementCandidate(NamedTuple):
 
     @property
     def evaluation_cost(self) -> int:
-        """A measure of the work to judge it at one place: mainly the characters of its requirements."""
+        """The approximate work of evaluating this candidate on one node, mainly the length of its expressions."""
         return (
             10
             + sum([len(requirement.text) for requirement in self.requires])
@@ -80,7 +83,7 @@ class PlacementCandidate(NamedTuple):
 
 
 class BackfillWindow(NamedTuple):
-    """The terms of a reserved worker: a task ends within so many seconds, or takes only `spare` room."""
+    """The conditions for using a reserved worker: a task must finish within `within_s` seconds or fit in `spare`."""
 
     within_s: float
     spare: ResourceVector
@@ -88,7 +91,7 @@ class BackfillWindow(NamedTuple):
 
 @dataclass(slots=True)
 class PlacementNode:
-    """A worker as a place for tasks."""
+    """The properties of a worker that affect placement."""
 
     worker: str
     capacity: ResourceVector
@@ -96,18 +99,18 @@ class PlacementNode:
     site: str = ""
     attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
     delay_ms: int = 0
-    """The cost of any task there: for load, strikes and doubt."""
+    """The cost that applies to any task on this node, because of load, recent failures and ignored dispatches."""
     dedicated: frozenset[str] = frozenset()
     cached: Mapping[str, int] = field(default_factory=dict)
-    """Its environments or files by their keys, each with the milliseconds that it takes to get it elsewhere."""
+    """The keys of the environments and files cached here, each with the milliseconds needed to fetch it elsewhere."""
     speed: float = 1.0
     drains_in_s: float = math.inf
-    """When a planned drain begins."""
+    """The number of seconds until a planned drain starts."""
     backfill: BackfillWindow | None = None
 
 
 def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str | None:
-    """Say why a worker could never do a task, as the end of "12 workers …"; None if it could."""
+    """Return why a worker can never run a task, or None if it can. The text completes the phrase "12 workers …"."""
     if candidate.site not in (None, node.site):
         return "at another site"
     if node.dedicated and node.dedicated.isdisjoint(candidate.dedication_keys):
@@ -123,7 +126,7 @@ def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str 
 
 
 def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[str, int]:
-    """Return the terms of the cost of a task at a place by their names, without biases and without those of 0."""
+    """Return the non-zero components of a task's cost on a node by name, excluding affinity costs."""
     components = {
         "preference": sum(
             get_preference_cost_ms(weight, requirement.matches(node.attributes))
@@ -137,27 +140,27 @@ def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[
     return {name: cost for name, cost in components.items() if cost}
 
 
-def get_preference_cost_ms(weight: int, matches: bool) -> int:  # noqa: FBT001 - a truth value
-    """Return the cost of a preference: of a wish that is not true, or of an aversion that is."""
+def get_preference_cost_ms(weight: int, matches: bool) -> int:  # noqa: FBT001 - the result of the predicate
+    """Return the cost of a preference: its weight if a positive one is unmet or a negative one is met, else 0."""
     return 0 if matches == (weight > 0) else abs(weight) * 1000
 
 
 def get_cache_miss_cost_ms(candidate: PlacementCandidate, cached: Collection[str]) -> int:
-    """Return how long it takes to get the inputs that are not cached."""
+    """Return the time needed to fetch the inputs that are not in `cached`."""
     return sum([cost for key, cost in candidate.inputs if key not in cached])
 
 
 def get_speed_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> int:
-    """Return how much longer a task runs at a place than at speed 1; negative at a fast one."""
+    """Return how much longer a task runs on a node than at speed 1. The result is negative for a faster node."""
     return round(min(candidate.expected_duration_s, _MAX_DURATION_S) * (1000 / node.speed - 1000))
 
 
 def get_sharing_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> int:
-    """Return the cost of taking a shared worker from those who have no dedicated one."""
+    """Return the penalty for using a shared worker although the task has dedicated ones, since others need it more."""
     return _SHARED_WORKER_COST_MS if candidate.dedication_keys and not node.dedicated else 0
 
 
 def get_host_cost_ms(load: float, failure_count: int = 0, last_failure_age_s: float = 0.0) -> int:
-    """Return the cost of a host for any task; `load` is per core, and counts in quarters."""
+    """Return a host's cost for any task. `load` is the load per core, which is rounded down to a multiple of 0.25."""
     recent = failure_count * math.pow(0.5, max(0.0, last_failure_age_s) / _FAILURE_HALF_LIFE_S)
     return int(min(load, 8.0) * 4) * _LOAD_COST_MS // 4 + round(recent * FAILURE_COST_MS)

@@ -1,11 +1,16 @@
-"""Placement of many tasks at once, by a minimum-cost flow (Quincy: Isard and others, 2009).
+"""Places many tasks jointly by solving a minimum-cost flow, as in Quincy (Isard et al., 2009).
 
-    candidate ─▶ cohort ─▶ place ─▶ sink        a place with some of its inputs has an arc of its own,
-        └──────────────────────────▶ sink        and so has not being placed
+    task group ─▶ cohort ─▶ node ─▶ sink
+        └─────────────────────────▶ sink    (the task stays unplaced)
 
-A flow cannot carry tasks of different weights. So there is one for each weight, the heaviest first, and greedy
-placement repairs what a flow overfills. A handful of tasks with different needs is searched through instead. The result
-stands only if it is cheaper than greedy's. Without OR-tools (`warrener[solver]`), greedy's stands.
+A node that has some of a task's inputs cached also has a direct arc from the task's group.
+
+One flow cannot model tasks with different slot counts. A separate flow is therefore solved for each slot count, largest
+first, and greedy placement handles the tasks with which a flow overfills a node. For a handful of tasks with different
+resource needs, a branch-and-bound search is used as well.
+
+The result is used only if it is cheaper than the greedy placement. Without OR-Tools (`warrener[solver]`), the greedy
+placement is always used.
 """
 
 from __future__ import annotations
@@ -24,11 +29,11 @@ PlacementMethod = Literal["greedy", "flow", "search"]
 
 _MAX_SEARCH_TASKS = 8
 _MAX_SEARCH_STEPS = 5_000
-"""The bounds of a search: some 20 ms."""
+"""The size limits of the branch-and-bound search, which keep it to about 20 ms."""
 
 
 class TaskGroup(NamedTuple):
-    """Equal tasks, and the cost of leaving one of them without a place."""
+    """A number of identical tasks, and the cost of leaving one of them unplaced."""
 
     candidate: PlacementCandidate
     tasks: int
@@ -36,7 +41,7 @@ class TaskGroup(NamedTuple):
 
 
 class GroupAssignment(NamedTuple):
-    """Some tasks of a lot at a place, both by their numbers, and the cost of each."""
+    """The assignment of some tasks of a group to a node, both given by index. `cost_ms` is the cost per task."""
 
     group: int
     node: int
@@ -45,7 +50,7 @@ class GroupAssignment(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """The places of tasks, and the total cost, with that of the tasks that have none."""
+    """An assignment of tasks to nodes. The total cost includes the cost of the unplaced tasks."""
 
     assignments: Sequence[GroupAssignment]
     cost_ms: int
@@ -54,12 +59,12 @@ class Placement(NamedTuple):
 
 @cache
 def has_solver() -> bool:
-    """Tell whether OR-tools is installed."""
+    """Return whether OR-Tools is installed."""
     return find_spec("ortools") is not None
 
 
 def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) -> Placement:
-    """Place the lots one after another, each at its cheapest places."""
+    """Place the groups in order, each on its cheapest nodes."""
     return build_placement(
         groups,
         list(_fill_greedily(groups, FreeCapacity(cost_table), enumerate(group.tasks for group in groups))),
@@ -68,7 +73,7 @@ def place_greedily(groups: Sequence[TaskGroup], cost_table: PlacementCostTable) 
 
 
 def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTable, incumbent: Placement) -> Placement:
-    """Return a cheaper placement than a known one, or that one. The same input always gives the same."""
+    """Return a placement that is cheaper than `incumbent`, or `incumbent` itself. The result is deterministic."""
     if not has_solver():
         return incumbent
     capacity = FreeCapacity(cost_table)
@@ -88,7 +93,7 @@ def improve_placement(groups: Sequence[TaskGroup], cost_table: PlacementCostTabl
 def build_placement(
     groups: Sequence[TaskGroup], assignments: Sequence[GroupAssignment], method: PlacementMethod
 ) -> Placement:
-    """Return allotments with their total cost."""
+    """Build a `Placement` from assignments, and compute its total cost."""
     saved = sum([tasks * (groups[k].unplaced_ms - cost) for k, _, tasks, cost in assignments])
     return Placement(assignments, sum(group.tasks * group.unplaced_ms for group in groups) - saved, method)
 
@@ -96,7 +101,7 @@ def build_placement(
 def _fill_greedily(
     groups: Sequence[TaskGroup], capacity: FreeCapacity, wanted: Iterable[tuple[int, int]]
 ) -> Iterator[GroupAssignment]:
-    """Place so many tasks of each of some lots greedily."""
+    """Greedily place the tasks in `wanted`, which holds pairs of a group index and a task count."""
     for k, tasks in wanted:
         candidate, remaining = groups[k].candidate, tasks
         while (
@@ -123,7 +128,10 @@ def _place_by_flows(groups: Sequence[TaskGroup], capacity: FreeCapacity) -> Plac
 
 
 class _FlowNetwork:
-    """The flow of the lots of one weight. Its nodes are the places, the sink, the lots, and the cohorts."""
+    """The flow network for the groups with one slot count.
+
+    Its vertices are numbered in this order: the nodes, the sink, the groups, and one hub for each cohort.
+    """
 
     def __init__(self, groups: Sequence[TaskGroup], numbers: Collection[int], capacity: FreeCapacity) -> None:
         self._capacity, self._sink = capacity, len(capacity.free)
@@ -159,14 +167,15 @@ class _FlowNetwork:
         return hub
 
     def solve(self) -> Iterator[tuple[int, int, int, int]]:
-        """Yield lot, place, number of tasks, and cost; nothing if the costs would overflow."""
+        """Yield (group, node, task count, cost) for each assignment, or nothing if the costs would overflow."""
         nodes, hub_flows = self._capacity.cost_table.nodes, dict[int, list[list[int]]]()
+        # The arcs out of a hub come before the arcs into it.
         for (
             tail,
             head,
             _,
             cost,
-        ), flow in self._compute_flows():  # the arcs of a hub stand before those that lead to it
+        ), flow in self._compute_flows():
             if tail >= self._first_hub:
                 hub_flows.setdefault(tail, []).append([head, flow])
             elif head != self._sink:
@@ -179,7 +188,7 @@ class _FlowNetwork:
                     remaining -= min(available, remaining)
 
     def _compute_flows(self) -> list[tuple[tuple[int, int, int, int], int]]:
-        import numpy as np  # optional, like the solver that brings it
+        import numpy as np  # NumPy is optional, and is installed with OR-Tools.
         from ortools.graph.python.min_cost_flow import SimpleMinCostFlow
 
         solver = SimpleMinCostFlow()
@@ -195,7 +204,7 @@ class _FlowNetwork:
 
 
 class _BranchAndBound:
-    """Branch and bound over a handful of tasks; `least_ms`: the least cost of a task of each lot."""
+    """A branch-and-bound search over a handful of tasks. `min_costs_ms` is the lowest cost of a task in each group."""
 
     def __init__(
         self,
@@ -211,7 +220,7 @@ class _BranchAndBound:
         self._explore(tasks, [], sum(min_costs_ms[k] for k in tasks))
 
     def _list_cheapest_nodes(self, candidate: PlacementCandidate) -> list[tuple[int, int]]:
-        """Return the cheapest places with their costs: so many that the other tasks cannot fill all of them."""
+        """Return (cost, node) for the cheapest nodes, enough of them that the other tasks cannot fill them all."""
         cost_table = self._capacity.cost_table
         costs = {
             n: cost + cost_table.nodes[n].delay_ms

@@ -1,7 +1,4 @@
-"""Amounts: the room that a task takes on a worker, and that a worker has.
-
-The keys of what a site has cached.
-"""
+"""Resource amounts for tasks and workers, and the keys under which sites cache environments and files."""
 
 from __future__ import annotations
 
@@ -16,12 +13,12 @@ from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_binary_size
 
 UNLIMITED = 2**50
-"""The amount of a resource that nobody counts, such as the memory of a cluster."""
+"""The amount that represents an untracked resource, such as the memory of a whole cluster."""
 MIB = 1024**2
 
 
 class ResourceVector(NamedTuple):
-    """Slots, thousandths of a core, mebibytes of memory, and whole GPUs."""
+    """An amount of slots, CPU (in thousandths of a core), memory (in MiB) and GPUs."""
 
     slots: int = 1
     millicpus: int = 0
@@ -35,14 +32,14 @@ class ResourceVector(NamedTuple):
         return ResourceVector(*map(sub, self, other if times == 1 else [times * amount for amount in other]))
 
     def count_fitting(self, need: ResourceVector) -> int:
-        """Return how many tasks of this need fit into these amounts."""
+        """Return how many tasks that each require `need` fit into these resources."""
         times = self[0] // need[0]
         if need[1] or need[2] or need[3]:
             times = min([have // amount for have, amount in zip(self, need, strict=True) if amount])
-        return times if times > 0 else 0  # noqa: FURB136 - asked for each worker and task
+        return times if times > 0 else 0  # noqa: FURB136 - faster than max(); called for each worker and task
 
     def describe_excess(self, capacity: ResourceVector) -> list[str]:
-        """Name the amounts that are more than a worker has: `4 cpus`, `8 GiB of memory`."""
+        """Describe each amount that exceeds `capacity`, such as `4 cpus` or `8 GiB of memory`."""
         descriptions = (
             f"{self.slots} slot{'s' * (self.slots != 1)}",
             f"{self.millicpus / 1000:g} cpus",
@@ -60,7 +57,7 @@ UNLIMITED_RESOURCES = ResourceVector(0, UNLIMITED, UNLIMITED, UNLIMITED)
 
 
 def get_required_resources(slots: int, spec: Mapping[str, Any]) -> ResourceVector:
-    """Return the need of a task by its weight, and by the `resources` of its rendered section."""
+    """Return the resources that a task needs, from its slot count and the `resources` in its rendered spec."""
     requested = spec.get("resources") or {}
     cpus, memory, gpus = (requested.get(name) or 0 for name in ("cpus", "memory", "gpus"))
     return ResourceVector(slots, round(cpus * 1000), math.ceil(memory / MIB), gpus)
@@ -70,7 +67,7 @@ CACHE_KEY_LENGTH = 16
 
 
 def get_cache_keys(kind: str, spec: Mapping[str, Any]) -> list[str]:
-    """Return the keys by which workers announce the environment of a task, or the files that it stages."""
+    """Return the cache keys under which workers advertise an `env` task's environment or a `stage` task's files."""
     if kind == TaskKind.ENV:
         return [hashlib.sha256(json.dumps(spec, sort_keys=True).encode()).hexdigest()[:CACHE_KEY_LENGTH]]
     items = spec.get("items", ()) if kind == TaskKind.STAGE else ()

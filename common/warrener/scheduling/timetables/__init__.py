@@ -1,9 +1,7 @@
-"""When work starts.
+"""Time calculations for schedules and deadlines.
 
-days.py       sets of days, for cron lines and calendars
-cron.py       the days and minutes of a cron line, and the mistakes in one
-rhythms.py    the instants of `cron`, `every` and `at`, through changes of clocks
-timetable.py  the logical times of a schedule
-schedule.py   when a fire is due, and whether a late one still runs
-deadlines.py  deadlines by a wall time, and those that will probably be missed
+- `cron.py`: parsing and validating cron expressions, and sets of days.
+- `schedule.py`: recurrences (`cron`, `every`, `at`), the logical times of a schedule, and misfire handling.
+- `windows.py`: relative time windows, such as `TODAY-6..TODAY`.
+- `deadlines.py`: time-of-day deadlines, and the prediction of missed deadlines.
 """

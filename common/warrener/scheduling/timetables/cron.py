@@ -1,8 +1,9 @@
-"""Cron lines. cronsim reads their fields; forms that people often mean otherwise are refused here, or warned of.
+"""Parses cron expressions, and represents sets of days for cron expressions and calendars.
 
-Sets of days, with a bit for each day of the years that schedules know.
+The `cronsim` library parses the fields. This module rejects or warns about forms that users often misunderstand.
 
-So the next day of a set is found at a fixed cost, however rare it is, and a set that never comes is simply empty.
+A `DaySet` has one bit for each day in the supported range of years. Finding the next day in a set therefore has a fixed
+cost, however rare its days are, and a rule that never matches is simply an empty set.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _DAY_COUNT = (LAST_DAY - FIRST_DAY).days + 1
 
 
 class SearchDirection(IntEnum):
-    """The direction of a search in time."""
+    """The direction in which to search from a given time."""
 
     LATER = 1
     EARLIER = -1
@@ -35,18 +36,22 @@ class SearchDirection(IntEnum):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class DaySet:
-    """A set of days. The lowest bit is that of `FIRST_DAY`."""
+    """A set of days, stored as a bit mask whose lowest bit represents `FIRST_DAY`."""
 
     bits: int = 0
 
     @classmethod
     def from_range(cls, first: date, last: date) -> DaySet:
-        """Return the days from one to another, both included."""
+        """Return the days from `first` to `last`, inclusive."""
         return cls((2 << (last - FIRST_DAY).days) - (1 << (first - FIRST_DAY).days))
 
     @classmethod
     def from_monthly_rule(cls, months: Container[int], matches: Callable[[date], bool]) -> DaySet:
-        """Return the days of some months for which a rule holds; it sees only weekdays and places in the month."""
+        """Return the days in the given months for which `matches` is true.
+
+        Its results are reused for similar months, so `matches` may depend only on the weekday and the position in the
+        month.
+        """
         masks: dict[tuple[int, int], str] = {}
         digits = []
         for first, month_shape in _list_months():
@@ -71,7 +76,7 @@ class DaySet:
         return DaySet(self.bits & ~other.bits) if other else self
 
     def find_nearest(self, day: date, direction: SearchDirection) -> date | None:
-        """Return this day if it is in the set, else the next one of the set in a direction."""
+        """Return `day` if it is in the set, otherwise the nearest day of the set in that direction, or None."""
         index = (day - FIRST_DAY).days
         if self is EVERY_DAY and 0 <= index < _DAY_COUNT:
             return day
@@ -82,10 +87,11 @@ class DaySet:
         return FIRST_DAY + (index + (later & -later).bit_length() - 1) * DAY if later else None
 
     def shift_closed_days(self, closed: DaySet, direction: SearchDirection) -> DaySet:
-        """Return the set with each of its closed days moved to the nearest open one."""
+        """Return a set in which each day that is in `closed` has moved to the nearest open day in that direction."""
         if direction is SearchDirection.EARLIER:
             return _reverse_days(_reverse_days(self).shift_closed_days(_reverse_days(closed), SearchDirection.LATER))
-        carried = DaySet(closed.bits + (self & closed).bits)  # the carry runs through closed days to the first open one
+        # In this addition, the carry bit runs through the closed days to the first open day.
+        carried = DaySet(closed.bits + (self & closed).bits)
         return ((self | carried) - closed) & EVERY_DAY
 
 
@@ -98,12 +104,12 @@ def _reverse_days(days: DaySet) -> DaySet:
 
 @cache
 def _list_months() -> list[tuple[date, tuple[int, int]]]:
-    """Return the first day of each month, with its weekday and the length of the month."""
+    """Return the first day of each supported month, with its weekday and the length of the month."""
     return [(date(year, month, 1), monthrange(year, month)) for year in SUPPORTED_YEARS for month in range(1, 13)]
 
 
 DayFields = Literal["either", "both"]
-"""Which of its two day fields a day has to match."""
+"""Whether a day must match either or both of a cron expression's day-of-month and day-of-week fields."""
 
 _NICKNAMES = {
     "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@weekly": "0 0 * * 0",
@@ -116,7 +122,7 @@ class _CronColumn(NamedTuple):
     field: Field
     name: str
     values: range
-    unit: str = ""  # as `every` has it
+    unit: str = ""  # The suffix of this unit in an `every` duration.
 
 
 _MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY = _COLUMNS = (
@@ -130,24 +136,32 @@ _MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY = _COLUMNS = (
 
 @dataclass(frozen=True, slots=True, eq=False)
 class CronExpression:
-    """A cron line. `minutes` count from midnight and are sorted; `either` and `both` are the readings of its days."""
+    """A parsed cron expression.
+
+    `minutes` holds the sorted times of day, in minutes since midnight. `either` and `both` are the matching days under
+    the two interpretations in `DayFields`.
+    """
 
     minutes: Sequence[int]
     is_hourly: bool
-    """Whether it allows all hours, and so follows real time."""
+    """Whether the expression matches every hour, in which case it follows elapsed time across DST changes."""
     either: DaySet
     both: DaySet
     warnings: tuple[str, ...]
 
     @property
     def is_ambiguous(self) -> bool:
-        """Whether both day fields are restricted."""
+        """Whether both day fields are restricted, so that the two interpretations differ."""
         return self.either != self.both
 
 
 @lru_cache(maxsize=2048)
 def parse_cron(text: str) -> CronExpression:
-    """Read a line of five fields, or a nickname such as `@daily`; raises ValueError, which says what to write."""
+    """Parse a five-field cron expression, or a nickname such as `@daily`.
+
+    Raises:
+        ValueError: If the expression is invalid. The message suggests a correction.
+    """
     if text.strip().lower() == "@reboot":
         raise ValueError("a schedule has no reboot; start the workflow with `warrener schedules trigger`")
     fields = _NICKNAMES.get(text.strip().lower(), text).upper().split()
@@ -168,7 +182,7 @@ def parse_cron(text: str) -> CronExpression:
 
 @lru_cache(maxsize=256)
 def _parse_days(of_month: str, months: str, of_week: str) -> tuple[DaySet, DaySet]:
-    """Return the days that match either day field, and those that match both."""
+    """Return the days that match either day field, and the days that match both."""
     if (of_month, months, of_week) == ("*", "*", "*"):
         return EVERY_DAY, EVERY_DAY
     parsed, month_numbers = (
@@ -206,7 +220,7 @@ def _validate_term(column: _CronColumn, term: str, *, is_only_term: bool) -> Non
 
 
 def _get_uneven_step_warning(column: _CronColumn, term: str) -> str | None:
-    """Return the warning of a step that does not divide its range."""
+    """Return a warning if a step does not divide its range evenly, otherwise None."""
     span, _, step = term.partition("/")
     is_whole = span in ("*", f"{column.values[0]}-{column.values[-1]}")
     if not is_whole or not step or not (rest := len(column.values) % int(step)):

@@ -1,4 +1,4 @@
-"""Deadlines: by a wall time, and those that will probably be missed."""
+"""Computes time-of-day deadlines, and predicts which deadlines a run will miss."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ _WALL_TIME = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)(?: (\S+))?", re.ASCII)
 
 
 def validate_wall_time(text: str) -> str:
-    """Return a time of day, perhaps with a zone; raises ValueError."""
+    """Validate and return a time of day with an optional time zone, such as `06:00 Europe/Berlin`.
+
+    Raises:
+        ValueError: If the time or the zone is invalid.
+    """
     if (found := _WALL_TIME.fullmatch(text)) is None:
         raise ValueError(f"'{format_name(text)}' is no time of day; write 06:00, or 06:00 Europe/Berlin")
     get_timezone(found[3] or "UTC")
@@ -23,7 +27,7 @@ def validate_wall_time(text: str) -> str:
 
 
 def get_next_wall_time(text: str, after: datetime) -> datetime:
-    """Return when the clocks next show a checked time of day, or jump over it."""
+    """Return the next instant at which local clocks show a validated time of day, or skip it in a DST change."""
     digits, _, name = text.partition(" ")
     wall, zone = time.fromisoformat(digits.zfill(5)), get_timezone(name or "UTC")
     today = after.astimezone(zone).date()
@@ -35,7 +39,7 @@ def get_next_wall_time(text: str, after: datetime) -> datetime:
 
 
 class RemainingTask(NamedTuple):
-    """An unfinished task: how long it is still expected to take, and the unfinished tasks that it has to wait for."""
+    """An unfinished task, with its expected remaining run time and the numbers of its unfinished dependencies."""
 
     name: str
     duration: timedelta
@@ -44,7 +48,10 @@ class RemainingTask(NamedTuple):
 
 
 def find_late_path(tasks: Mapping[int, RemainingTask], now: datetime) -> list[RemainingTask]:
-    """Return the longest path to the earliest coming deadline that it misses, even if no task waits for a worker."""
+    """Return the critical path to the earliest future deadline that will be missed, or an empty list.
+
+    The estimate is optimistic, because it assumes that no task has to wait for a worker.
+    """
     lengths: dict[int, timedelta] = {}
     predecessors: dict[int, int | None] = {}
     for n in TopologicalSorter({n: task.needs for n, task in tasks.items()}).static_order():

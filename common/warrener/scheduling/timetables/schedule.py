@@ -1,12 +1,13 @@
-"""Rhythms: the instants of `cron`, `every` and `at`. All moments are in UTC.
+"""Computes the logical times of a schedule, and decides when each occurrence is due and whether a late one runs.
 
-Through a change of clocks, a cron line that allows all hours follows real time. Any other has each of its wall times
-once a day: a repeated one at its first pass, and a missing one at the end of the gap. A gap of more than three hours is
-a day that does not exist, at the date line.
+A `Recurrence` generates the instants of one `cron`, `every` or `at` rule. A `Timetable` combines recurrences into the
+logical times of a schedule, and also knows the times that the schedule's own rules exclude. A `Schedule` adds jitter
+and the misfire and overlap policies. All instants are in UTC.
 
-The timetable of a schedule: its logical times, and those that its own rules leave out.
-
-A schedule: when each of its fires is due, and whether a late one still runs.
+Across a daylight saving time (DST) change, a cron expression that matches every hour follows elapsed time. Any other
+expression fires once a day for each of its local times. A repeated time fires on its first pass, and a skipped time
+fires at the end of the gap. A gap of more than three hours is treated as a day that does not exist, as happens at the
+date line.
 """
 
 from __future__ import annotations
@@ -29,22 +30,27 @@ from warrener.scheduling.timetables.cron import CronExpression, DaySet, SearchDi
 T = TypeVar("T", float, datetime)
 
 EPSILON = timedelta(microseconds=1)
-"""Searches leave out the moment at which they begin; one that should include it begins this much before."""
+"""Searches exclude their starting time. To include it, start the search this much earlier."""
 _MINUTE = timedelta(minutes=1)
 _MAX_SEARCH_DAYS, _MAX_SEARCH_JUMPS = 12, 100
-"""A search ends after so many named days without an instant, or leaps over closed days."""
+"""A search gives up after this many matching days without an instant, or this many jumps over excluded days."""
 
 
 class Recurrence(Protocol):
-    """A series of instants."""
+    """A series of instants that can be searched in both directions."""
 
     def seek(self, moment: datetime, direction: SearchDirection) -> datetime | None:
-        """Return the nearest instant before or after a moment; None if there is none."""
+        """Return the nearest instant strictly before or after `moment`, or None if there is none."""
         ...
 
 
 class DstPolicy(NamedTuple):
-    """A missing wall time counts if its gap is at most `max_gap`; a repeated one counts once, or `twice`."""
+    """How a cron expression handles DST changes.
+
+    Attributes:
+        max_gap: A skipped local time still fires if the clocks jumped by at most this much.
+        twice: Whether a repeated local time fires on both passes.
+    """
 
     max_gap: timedelta = timedelta(hours=3)
     twice: bool = False
@@ -55,7 +61,7 @@ _REAL_TIME = DstPolicy(timedelta(), twice=True)
 
 @dataclass(frozen=True, slots=True)
 class CronRecurrence:
-    """The wall times of a cron line on some days."""
+    """The instants at which a cron expression fires on a set of days, in one time zone."""
 
     cron: CronExpression
     days: DaySet
@@ -63,7 +69,7 @@ class CronRecurrence:
     dst_policy: DstPolicy
 
     def seek(self, moment: datetime, direction: SearchDirection) -> datetime | None:
-        # Around a change of clocks, the instants of two days may be mingled.
+        # Start one day early, because the instants of two days can interleave around a DST change.
         day = moment.astimezone(self.zone).date() - direction * DAY
         found = None
         for _ in range(_MAX_SEARCH_DAYS):
@@ -88,7 +94,7 @@ class CronRecurrence:
 
 @dataclass(frozen=True, slots=True)
 class IntervalRecurrence:
-    """Even steps of real time on both sides of an anchor, on some days."""
+    """Instants at a fixed interval of elapsed time before and after an anchor, restricted to a set of days."""
 
     step: timedelta
     anchor: datetime
@@ -112,7 +118,7 @@ class IntervalRecurrence:
 
 @dataclass(frozen=True, slots=True)
 class FixedTimesRecurrence:
-    """Single instants, sorted."""
+    """An explicit, sorted list of instants."""
 
     instants: Sequence[datetime]
 
@@ -121,7 +127,7 @@ class FixedTimesRecurrence:
 
 
 def pick_nearest(found: Iterable[datetime | None], direction: SearchDirection) -> datetime | None:
-    """Return the result of several searches in one direction."""
+    """Return the nearest result of several searches in the same direction, or None if all found nothing."""
     instants = [instant for instant in found if instant is not None]
     return min(instants, default=None) if direction is SearchDirection.LATER else max(instants, default=None)
 
@@ -133,7 +139,7 @@ def _find_adjacent(values: Sequence[T], value: T, direction: SearchDirection) ->
 
 @lru_cache(maxsize=4096)
 def _get_midnight_without_dst(day: date, zone: ZoneInfo) -> datetime | None:
-    """Return the beginning of a day; None if the clocks change on it."""
+    """Return the start of a day, or None if the UTC offset changes during that day."""
     ends = [datetime.combine(day, bound) for bound in (time.min, time.max)]
     offsets = {zone.utcoffset(wall.replace(fold=fold)) for wall in ends for fold in (0, 1)}
     return get_start_of_day(day, zone) if len(offsets) == 1 else None
@@ -141,7 +147,7 @@ def _get_midnight_without_dst(day: date, zone: ZoneInfo) -> datetime | None:
 
 @lru_cache(maxsize=256)
 def _list_dst_day_instants(cron: CronExpression, day: date, zone: ZoneInfo, dst_policy: DstPolicy) -> list[datetime]:
-    """Return the instants of a day on which the clocks change."""
+    """Return the instants of a cron expression on a day with a DST change."""
     found: set[datetime] = set()
     gap_ends_at = None
     for minute in cron.minutes:
@@ -155,29 +161,30 @@ def _list_dst_day_instants(cron: CronExpression, day: date, zone: ZoneInfo, dst_
 
 
 class OccurrenceReason(StrEnum):
-    """Why a fire is skipped; only one that is `caught_up` runs."""
+    """Why an occurrence was skipped. `CAUGHT_UP` is the exception: it marks an occurrence that runs late."""
 
-    CALENDAR = "calendar"  # its day is excepted
-    MISSING = "missing"  # the clocks jumped over its wall time
-    MISSED = "missed"  # it is too late, by `misfire` or `catch_up`
-    OVERLAP = "overlap"  # an earlier run goes on
-    SUPERSEDED = "superseded"  # a later fire took its place
+    CALENDAR = "calendar"  # A calendar excludes its day.
+    MISSING = "missing"  # A DST change skipped its local time.
+    MISSED = "missed"  # It is too late to run under `misfire` or `catch_up`.
+    OVERLAP = "overlap"  # An earlier run is still active.
+    SUPERSEDED = "superseded"  # A later occurrence replaced it.
     QUEUE_FULL = "queue_full"
-    EXISTS = "exists"  # its logical time has a run
-    CHANGED = "changed"  # its schedule was changed or removed
-    REFUSED = "refused"  # its parameters cannot be computed
+    EXISTS = "exists"  # Its logical time already has a run.
+    CHANGED = "changed"  # Its schedule was changed or removed.
+    REFUSED = "refused"  # Its parameters cannot be computed.
     CAUGHT_UP = "caught_up"
 
 
 NEVER_DUE = (OccurrenceReason.CALENDAR, OccurrenceReason.MISSING)
-"""The reasons of skipped fires for which no run was ever expected."""
+"""The skip reasons of occurrences that were never expected to have a run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timetable:
-    """The instants of some rhythms from `begins_at` on, and before `ends_at`.
+    """The instants of several recurrences, from `begins_at` (inclusive) to `ends_at` (exclusive).
 
-    `left_out`: the rhythms as they would be without the rule that a reason names.
+    For each skip reason, `excluded` holds the recurrences as they would be without the rule behind that reason. They
+    are used to record the excluded times as skipped.
     """
 
     recurrences: Sequence[Recurrence]
@@ -186,20 +193,20 @@ class Timetable:
     ends_at: datetime = MAX_DATETIME
 
     def with_bounds(self, begins_at: datetime = MIN_DATETIME, ends_at: datetime = MAX_DATETIME) -> Timetable:
-        """Return the same rhythms with other bounds."""
+        """Return a copy of the timetable with different bounds, which are unlimited by default."""
         return replace(self, begins_at=begins_at, ends_at=ends_at)
 
     def seek(self, moment: datetime, direction: SearchDirection = SearchDirection.LATER) -> datetime | None:
-        """Return the nearest logical time before or after a moment."""
+        """Return the nearest logical time strictly before or after `moment`, or None if there is none."""
         return self._seek(self.recurrences, moment, direction)
 
     def iter_times(self, moment: datetime, direction: SearchDirection = SearchDirection.LATER) -> Iterator[datetime]:
-        """Yield the logical times before or after a moment, the nearest first."""
+        """Yield the logical times before or after `moment`, nearest first."""
         while (found := self.seek(moment, direction)) is not None:
             yield (moment := found)
 
     def get_next_entry(self, moment: datetime) -> tuple[datetime | None, OccurrenceReason | None]:
-        """Return the next instant that gets a row in the ledger, and the reason if it is left out."""
+        """Return the next instant that gets an occurrence row, and its skip reason if it is excluded."""
         first, skip_reason = self.seek(moment), None
         for reason, recurrences in self.excluded.items():
             found = self._seek(recurrences, moment, SearchDirection.LATER)
@@ -218,12 +225,12 @@ OverlapPolicy = Literal["queue", "skip", "replace_waiting", "cancel_running", "a
 OccurrenceOrder = Literal["oldest_first", "newest_first"]
 
 MAX_WAITING_OCCURRENCES = 1_000
-"""The most fires of one schedule that wait for their turn."""
+"""The maximum number of waiting occurrences per schedule."""
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """A schedule that passed its checks. `params` may have templates."""
+    """A validated schedule. The values in `params` may contain templates."""
 
     timetable: Timetable
     zone: ZoneInfo
@@ -239,15 +246,19 @@ class Schedule:
 
     @property
     def max_active(self) -> int | None:
-        """How many runs of the schedule may be active at the same time; None if there is no bound."""
+        """The maximum number of the schedule's runs that may be active at the same time, or None if unlimited."""
         return None if self.overlap == "allow" else self.overlap if isinstance(self.overlap, int) else 1
 
     def is_backlog_full(self, waiting: int) -> bool:
-        """Tell whether the next fire is made only later, because so many wait."""
+        """Return whether `max_waiting` is reached, so that the next occurrence must not be created yet."""
         return self.max_waiting is not None and waiting >= self.max_waiting
 
     def get_due_time(self, name: str, logical_time: datetime) -> datetime:
-        """Return when a fire is due: before the next logical time, and the same whoever asks, and whenever."""
+        """Return when an occurrence is due, which is its logical time plus jitter.
+
+        The jitter is derived from a hash, so every caller gets the same result. The result is always before the next
+        logical time.
+        """
         if not self.jitter:
             return logical_time
         following = self.timetable.seek(logical_time)
@@ -256,7 +267,7 @@ class Schedule:
         return logical_time + (max_jitter // timedelta.resolution * int.from_bytes(digest) >> 32) * timedelta.resolution
 
     def classify_lateness(self, name: str, logical_time: datetime, now: datetime) -> OccurrenceReason | None:
-        """Judge a fire that is due: None if it is in time, else it is `missed` or `caught_up`."""
+        """Return None if a due occurrence is on time, `CAUGHT_UP` if it runs late, or `MISSED` if it is skipped."""
         delay = now - self.get_due_time(name, logical_time)
         if delay <= self.late:
             return None

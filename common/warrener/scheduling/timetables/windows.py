@@ -1,4 +1,7 @@
-"""Windows over other runs, after Dron: `TODAY-6..TODAY`, `HOUR-3`, `LAST_RUN-2..LAST_RUN`. Both ends are included."""
+"""Relative windows that select other runs or partitions, modelled on those of the Dron scheduler.
+
+Examples are `TODAY-6..TODAY`, `HOUR-3` and `LAST_RUN-2..LAST_RUN`. Both ends are inclusive.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,13 @@ from warrener.core.timezones import DAY, SECOND, get_start_of_day
 from warrener.core.validation import describe_value
 
 MAX_WINDOW_MEMBERS = 2_000
-"""The most runs, or partitions, of a window."""
+"""The maximum number of runs or partitions in a window."""
 _UNIT_LENGTHS = {"HOUR": timedelta(hours=1), "MINUTE": timedelta(minutes=1), "SECOND": SECOND}
 _BOUND_PATTERN = re.compile(r"(TODAY|HOUR|MINUTE|SECOND|LAST_RUN|LAST_SUCCESS)([+-][0-9]{1,4})?")
 
 
 class TimeWindow(NamedTuple):
-    """A window, counted in its unit from the logical time of a run."""
+    """A window whose `first` and `last` are offsets, in `unit`, from a run's logical time."""
 
     unit: str
     first: int
@@ -36,7 +39,10 @@ class TimeWindow(NamedTuple):
         return [today + step * DAY for step in range(self.first, self.last + 1)]
 
     def get_interval(self, logical_time: datetime, zone: ZoneInfo) -> tuple[datetime, datetime]:
-        """Return its first instant, and the first behind it. Days are the zone's; shorter units are real time."""
+        """Return the window's start (inclusive) and end (exclusive).
+
+        Days are calendar days in `zone`. Shorter units are measured in elapsed time.
+        """
         wall = logical_time.astimezone(zone)
         if self.unit == "TODAY":
             return get_start_of_day(wall.date() + self.first * DAY, zone), get_start_of_day(
@@ -50,7 +56,11 @@ class TimeWindow(NamedTuple):
 
 
 def parse_window(text: str) -> TimeWindow:
-    """Read a window; raises ValueError."""
+    """Parse a window such as `TODAY-6..TODAY`.
+
+    Raises:
+        ValueError: If the window is malformed or can never be satisfied.
+    """
     start, dots, end = text.replace(" ", "").partition("..")
     first, last = _BOUND_PATTERN.fullmatch(start), _BOUND_PATTERN.fullmatch(end if dots else start)
     if first is None or last is None:
