@@ -1,4 +1,4 @@
-"""The program `scheduler`: wiring only."""
+"""Entry point of the `scheduler` service: builds its components from the settings and runs them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ log = structlog.get_logger(__name__)
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
-    """Run until cancelled."""
+    """Run the scheduler until it is cancelled."""
     name = settings.worker or f"scheduler-{settings.host}"
     keys = read_keys(settings.keys_dir)
     async with (
@@ -80,7 +80,10 @@ def _apply_live_settings(config: SchedulerConfig, settings: Settings) -> Schedul
 
 
 async def _wait_after_restore(restored: RestorePoint, lease: timedelta, clock: Clock) -> None:
-    """Wait until the attempts that followed a backup have run out of their leases: the store does not know them."""
+    """Wait until the leases of attempts that started after the restored backup was taken have expired.
+
+    The restored database has no record of those attempts, but workers may still be running them.
+    """
     remaining = min(restored.at + lease - clock.now(), lease)
     if remaining > timedelta(0):
         log.warning(

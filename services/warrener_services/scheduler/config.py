@@ -1,4 +1,4 @@
-"""The terms of a scheduler: its keys, its leases, its limits."""
+"""The scheduler's configuration: signing keys, lease durations, timeouts and limits."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.state.workers.registry import DEFAULT_MAX_WORKERS
 
 _ATTEMPTS_PER_RESTORE = 100
-"""How far apart the first attempts of two incarnations are, for each minute between them."""
+"""The number of attempt numbers that are skipped for each minute between two incarnations of the database.
+
+A new incarnation begins whenever a backup is restored.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SchedulerConfig:
-    """The terms of a scheduler, given from outside."""
+    """Settings and injected dependencies (keys, randomness, CPU clock) of one scheduler."""
 
     keys: SchedulerKeys
     shards: int
@@ -28,22 +31,27 @@ class SchedulerConfig:
     dispatch_timeout: timedelta
     rng: Random
     restored: RestorePoint | None = None
-    """The backup that was brought back last."""
+    """The most recent restore from a backup, if there was one."""
     max_workers: int = DEFAULT_MAX_WORKERS
     name: str = ""
-    """The name of this scheduler."""
+    """The name of this scheduler, which is unique in the installation."""
     shard_lease: timedelta = timedelta(seconds=6)
     site_lost_after: timedelta = timedelta(minutes=15)
     cpu_clock: CpuClock = get_thread_cpu_s
 
     def copy_for_subprocess(self) -> SchedulerConfig:
-        """Return the terms for another process, which thinks and signs nothing."""
+        """Return a picklable copy for the planning subprocess, without the keys, because that process signs nothing."""
         is_seeded = not isinstance(self.rng, SystemRandom)
-        rng = Random(self.rng.getrandbits(64)) if is_seeded else _PicklableRandom()  # noqa: S311 - a simulation's
+        # seeded only in simulations
+        rng = Random(self.rng.getrandbits(64)) if is_seeded else _PicklableRandom()  # noqa: S311
         return replace(self, keys=cast("SchedulerKeys", None), rng=rng, cpu_clock=stopped_cpu_clock)
 
     def get_next_attempt(self, row: TaskRow) -> int:
-        """Number the next attempt of a task: beyond all attempts that may have followed the backup of the task."""
+        """Return the number of a task's next attempt.
+
+        If the run predates the last restore, the number skips past any attempt that may have started after the backup
+        was taken.
+        """
         if self.restored is None or row.run > self.restored.last_run:
             return row.attempt + 1
         return max(row.attempt, self.restored.number * _ATTEMPTS_PER_RESTORE) + 1
@@ -54,11 +62,11 @@ class SchedulerConfig:
 
 
 LEASE_MARGIN = timedelta(seconds=5)
-"""How much longer than a lease the owner waits. The holder has stopped by itself this long before."""
+"""Extra time that the scheduler waits after a lease expires. By then the worker has stopped the attempt on its own."""
 
 
 class _PicklableRandom(SystemRandom):
-    """The system's chance, fit to be pickled. The other process makes the tokens of tasks with `defer`."""
+    """A `SystemRandom` that can be pickled. The planning subprocess needs it to create tokens for `defer` tasks."""
 
     def __reduce__(self) -> tuple[type[SystemRandom], tuple[()]]:
         return SystemRandom, ()

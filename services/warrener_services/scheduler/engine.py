@@ -1,4 +1,7 @@
-"""The engine: the book, and the ticks that change it. Synchronous; `service.py` brings deliveries and transactions."""
+"""The scheduler engine, which holds the in-memory state and runs the ticks that change it.
+
+The engine is synchronous. The `loop` package supplies it with broker messages and database transactions.
+"""
 
 from __future__ import annotations
 
@@ -62,12 +65,12 @@ T = TypeVar("T")
 
 
 _RUN_TIME_BATCH_SIZE = 500
-"""How many run times are written at a time."""
+"""The maximum number of run time means saved in one transaction."""
 OUTBOX_BATCH_SIZE = 500
-"""How many messages of the outbox are read at a time."""
+"""The maximum number of outbox messages read in one query."""
 
 _MIN_DISPATCH_EXTENSION = timedelta(seconds=5)
-"""How long an order stands at least after the book was read: the reports in our queue are handled first."""
+"""The minimum time that a dispatch stays valid after a state reload, so that queued reports are handled first."""
 
 
 _MESSAGE_HANDLERS: Mapping[type[MessageBody], Callable[..., None]] = {
@@ -81,21 +84,21 @@ _MESSAGE_HANDLERS: Mapping[type[MessageBody], Callable[..., None]] = {
 
 @dataclass(slots=True)
 class TickEffects:
-    """The work that remains after a committed tick."""
+    """The actions that the loop must perform after a tick has committed."""
 
     reliable_messages: list[Message] = field(default_factory=list)
     best_effort_messages: list[Message] = field(default_factory=list)
-    large_runs: list[RunId] = field(default_factory=list)  # runs to be planned beside the ticks
-    postponed: list[Delivery] = field(default_factory=list)  # submissions that wait for the next tick
+    large_runs: list[RunId] = field(default_factory=list)  # Runs to plan in the background.
+    postponed: list[Delivery] = field(default_factory=list)  # Submissions to handle again in the next tick.
     needs_rebalance: bool = False
-    """Whether tasks wait for a limit of which other schedulers may have some."""
-    crash_points: Sequence[str] = ()  # the crash points behind this commit
+    """Whether tasks are waiting for a limit of which other schedulers may hold a part."""
+    crash_points: Sequence[str] = ()  # Crash points to trigger after the commit.
     has_inbox_items: bool = False
-    """Whether the dispatcher has something to do at once."""
+    """Whether the event processor should be woken immediately."""
 
 
 class SchedulerEngine:
-    """A scheduler's state, and the rules that change it."""
+    """Holds a scheduler's in-memory state, and applies messages and timers to it one tick at a time."""
 
     def __init__(self, config: SchedulerConfig) -> None:
         self._config = config
@@ -103,10 +106,10 @@ class SchedulerEngine:
         self.state = SchedulerState(fleet=WorkerRegistry(config.max_workers))
 
     def load(self, tx: Transaction, epochs: Mapping[int, int], now: datetime) -> list[Message]:
-        """Read the book anew for these shards; return what stands in the outbox, up to `OUTBOX_BATCH_SIZE`.
+        """Reload the state of these shards, and return up to `OUTBOX_BATCH_SIZE` unsent outbox messages.
 
-        Every running attempt gets one more lease, and every order its whole time once more. Their holders may have
-        heard nothing for a while, and their reports may lie in our queue.
+        Every running attempt gets a fresh lease, and every dispatch gets its full timeout again. Workers may have had
+        no reply for a while, and their reports may still be in the broker queue.
         """
         old = self.state
         self.state = SchedulerState(
@@ -155,7 +158,7 @@ class SchedulerEngine:
         return list(tx.messages.list_unsent(epochs, OUTBOX_BATCH_SIZE))
 
     def _clamp_due_times(self, tx: Transaction, now: datetime) -> None:
-        """Set due times of attempts in flight back to the latest possible ones: a fast clock may have written them."""
+        """Cap the due times of in-flight attempts, which a scheduler with a fast clock may have set too far ahead."""
         late: list[TaskChange] = []
         for row in self.state.in_flight.values():
             latest = self.state.leases.get(row.ref, now + self._config.dispatch_timeout)
@@ -168,24 +171,30 @@ class SchedulerEngine:
             )
 
     def reset(self) -> None:
-        """Forget every remembered moment, because the clock was moved."""
+        """Discard all state that holds timestamps. Call this after the clock has been adjusted."""
         fleet = WorkerRegistry(self._config.max_workers)
         self.state = SchedulerState(
             fleet=fleet, history=self.state.history, peers=PeerSchedulers(name=self.state.peers.name)
         )
 
     def reconfigure(self, config: SchedulerConfig) -> None:
-        """Take over terms that have changed."""
+        """Apply a changed configuration."""
         self._config, self.state.fleet.max_workers = config, config.max_workers
 
     def tick(
         self, tx: Transaction, deliveries: Sequence[Delivery], sent: Sequence[str], now: datetime, *, poll: bool = True
     ) -> tuple[TickEffects, ChangeSet]:
-        """Handle deliveries, look into the store if it is time, and release tasks.
+        """Run one tick: handle the messages, poll the database if that is due, and dispatch ready tasks.
 
-        Return the messages to send after the commit.
+        Args:
+            tx: The transaction to read from.
+            deliveries: The broker messages to handle.
+            sent: The IDs of outbox messages that the broker has confirmed, which can be deleted.
+            now: The time of the tick.
+            poll: If False, the database is not polled, so a corrupt row cannot be mistaken for a bad message.
 
-        Without `look`, only deliveries are handled, so that no message is blamed for a damaged row of the store.
+        Returns:
+            The actions to perform after the commit, and the changes to write.
         """
         tick = self._tick = Tick(self.state, self._config, tx, now)
         self.state.limits.needs_rebalance = False
@@ -202,7 +211,7 @@ class SchedulerEngine:
             process_pending_claims(tick)
         if poll:
             poll_database(tick)
-            write_next_chunk(tick)  # what it completes is no intent any more at the next look
+            write_next_chunk(tick)  # A command that this completes is gone before the next poll.
             requeue_lost_dispatches(tick)
             handle_wakeups(tick)
         tick.cpu.next_phase()
@@ -238,14 +247,14 @@ class SchedulerEngine:
         ), changes
 
     def _quarantine_unreadable(self, tx: Transaction, now: datetime) -> None:
-        """Leave the rows aside that the store could not read."""
+        """Quarantine the task rows that the database layer could not decode."""
         for ref, fault in tx.tasks.unreadable.items():
             quarantine_row(self.state, ref, fault, now)
 
     def build_planning_job(
         self, run: RunId, expansion: ChunkedExpansion, now: datetime
     ) -> NewRunPlanningJob | ReopenPlanningJob:
-        """Return what has to be thought through for a large run."""
+        """Return the background job that plans a large run, or the reopening of one."""
         if expansion.command is None:
             return NewRunPlanningJob(run, now)
         shard = get_run_shard(run)
@@ -254,12 +263,12 @@ class SchedulerEngine:
         )
 
     def record_lost_queue(self, queue: str, now: datetime) -> None:
-        """Note that a queue is gone with its messages; the next ticks place anew the orders that were in it."""
+        """Record that a broker queue was lost with its messages, so that the next ticks requeue its dispatches."""
         self.state.lost_queues.add(queue, now)
         self.state.schedule_poll(now)
 
     def save_run_times(self, tx: Transaction, now: datetime) -> None:
-        """Write some of the learned run times, for later schedulers."""
+        """Save a batch of the learned run times, for use by later schedulers."""
         rows = self.state.history.list_unsaved(_RUN_TIME_BATCH_SIZE, now)
         tx.run_times.save(rows)
         self.state.history.mark_saved(rows)
@@ -267,7 +276,7 @@ class SchedulerEngine:
     def dead_letter(
         self, tx: Transaction, delivery: Delivery, reason: str, now: datetime
     ) -> tuple[TickEffects, ChangeSet]:
-        """Park a message that cannot be handled, and let the worker that sent it forget its reports."""
+        """Dead-letter an unprocessable message. If it holds reports, tell the worker to stop resending them."""
         tick = Tick(self.state, self._config, tx, now)
         tick.dead_letter(build_dead_letter(delivery, reason, now))
         if delivery.kind == ReportBatch.KIND:
@@ -277,7 +286,7 @@ class SchedulerEngine:
         return TickEffects(best_effort_messages=tick.outbox.best_effort), changes
 
     def _handle_all(self, tick: Tick, deliveries: Sequence[Delivery]) -> list[Delivery]:
-        """Handle deliveries; return the submissions that have to wait for the next tick."""
+        """Handle the messages, and return the submissions that must wait for the next tick."""
         fresh = decode_deliveries(tick, deliveries)
         tick.runs.preload_keys(
             [
@@ -296,7 +305,7 @@ class SchedulerEngine:
         return postponed
 
     def _submit(self, tick: Tick, delivery: Delivery, body: SubmitMessage) -> bool:
-        """Handle a submission, or as many of its runs as the CPU budget allows; return whether it is complete."""
+        """Accept as many runs of a submission as the CPU budget allows, and return whether all were handled."""
         partial = self.state.partial_submissions
         accepted = handle_submit(tick, body, partial.pop(delivery.body, ()) if partial else ())
         if len(accepted) < len(body.runs):
@@ -315,19 +324,19 @@ class SchedulerEngine:
                 if body.dispatch:
                     self.state.events.has_wakeups = self.state.events.is_signalled = True
             case WakeupMessage():
-                pass  # for another scheduler
+                pass  # The wakeup is for another scheduler's shards.
             case _:
                 _MESSAGE_HANDLERS[type(body)](tick, body)
 
     @property
     def is_untouched(self) -> bool:
-        """Whether the last tick raised before it changed the book."""
+        """Whether the last tick raised before it had changed the in-memory state."""
         return self._tick is not None and not self._tick.has_changes
 
     def quarantine_failed_row(self, error: BaseException) -> Hashable | None:
-        """Leave aside the row at which the last tick raised, and return its name; None if it was no row.
+        """Quarantine the row on which the last tick raised, and return its key, or None if no row was involved.
 
-        A damaged row must not stop the others. It is tried again after a while.
+        This keeps a corrupt row from blocking the others. The row is retried after `ROW_QUARANTINE_TIME`.
         """
         tick, self._tick = self._tick, None
         if tick is None or tick.current_row is None:
@@ -337,17 +346,16 @@ class SchedulerEngine:
 
 
 def _propagate_results(tick: Tick) -> None:
-    """Carry the ends of tasks on to their successors and runs; successors may be too late already."""
+    """Propagate finished tasks to their successors and runs, expiring successors that are past their start deadline."""
     propagate_task_results(tick)
     while expire_overdue(tick):
         propagate_task_results(tick)
 
 
 def _get_dispatch_deadline(row: TaskRow, old: SchedulerState, now: datetime, timeout: timedelta) -> datetime:
-    """Return until when an order may stand. It gets its whole time once more, however often the book is read."""
+    """Return when a dispatch times out after a state reload. Repeated reloads restart its timeout only once."""
     known = old.in_flight.get(row.ref)
     if known is None or known.attempt != row.attempt or row.ref not in old.leases:
-        return now + (
-            timeout if row.worker is None else min(timeout, HEARTBEAT_OVERDUE_AFTER)
-        )  # the time of a new order
+        # This is the timeout that a new dispatch gets.
+        return now + (timeout if row.worker is None else min(timeout, HEARTBEAT_OVERDUE_AFTER))
     return max(old.leases[row.ref], now + _MIN_DISPATCH_EXTENSION)

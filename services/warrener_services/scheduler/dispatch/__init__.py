@@ -1,1 +1,1 @@
-"""Placing: which ready task goes to which worker, and when."""
+"""Dispatching: decides which ready tasks start now, and on which workers."""

@@ -1,11 +1,12 @@
-"""Bodies: what the orders of a task's attempts say, where they differ from one another.
+"""Builds the spec and the policy of a single attempt, where they differ between the attempts of a task.
 
-A further try may have more time, or more memory, than the last one, which had too little, or other parameters.
-Templates with `attempt` are filled in for each attempt. Nothing of it is stored: the attempts in the store say how the
-tries have failed, and the templates stay in the task's row. So every attempt can be explained afterwards, and other
-tasks pay nothing.
+A retry may get a longer timeout or more memory if the previous try ran out, or it may get different parameters.
+Templates that use `attempt` are rendered again for each attempt; other late templates are rendered once for all
+attempts.
 
-Sections whose templates are filled in late: once for all attempts of a task, or anew for each.
+Per-attempt values are never stored. They are derived from the failed attempts in the database and from the templates in
+the task's row. Every attempt can therefore be explained afterwards, and tasks that do not use these features have no
+overhead.
 """
 
 from __future__ import annotations
@@ -28,9 +29,12 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, Json] = MappingProxyType({})) -> str:
-    """Fill in a section's templates for an attempt; raises TaskFailed(TEMPLATE).
+    """Render the templates in a task's spec for one attempt, and return the spec as JSON.
 
-    `changed` are parameters that the attempt has instead of the run's.
+    `overrides` holds parameters that replace the run's parameters for this attempt.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     unresolved_spec = json.loads(row.section)
     results = tick.get_upstream_results(row.run, unresolved_spec)
@@ -47,7 +51,11 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
 
 
 def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
-    """Write a section that was filled in late; raises TaskFailed if it is too long for an order."""
+    """Serialize a rendered spec to JSON.
+
+    Raises:
+        TaskFailedError: If the spec is too large for a dispatch message.
+    """
     spec = dump_json(body)
     if refusal := get_spec_size_error(spec):
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', with everything filled in: {refusal}")
@@ -55,7 +63,11 @@ def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
 
 
 def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
-    """Return the section of a task's present or next attempt; raises TaskFailed if its templates are at fault."""
+    """Return the spec of a task's current or next attempt, including any increase in memory.
+
+    Raises:
+        TaskFailedError: If a template cannot be rendered.
+    """
     spec = _render_cached(tick, row, attempt)
     if not row.tries or not _can_grow(row, "memory"):
         return spec
@@ -63,7 +75,7 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
 
 
 def build_attempt_policy(tick: Tick, row: TaskRow) -> str:
-    """Return the policy of a task with the timeout of its present try."""
+    """Return a task's policy as JSON, with the timeout that applies to its current try."""
     policy = parse_policy(row.policy)
     if not row.tries or policy.timeout_s is None or not _can_grow(row, "timeout"):
         return row.policy
@@ -72,12 +84,16 @@ def build_attempt_policy(tick: Tick, row: TaskRow) -> str:
 
 
 def render_next_spec(tick: Tick, row: TaskRow) -> str:
-    """Return the section of a task's next attempt; raises TaskFailed if its templates cannot be filled in."""
+    """Return the rendered spec of a task's next attempt.
+
+    Raises:
+        TaskFailedError: If a template cannot be rendered.
+    """
     return _render_cached(tick, row, tick.config.get_next_attempt(row))
 
 
 def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
-    """Return why the templates of a ready task cannot be filled in for its next attempt; None if they can."""
+    """Return the error from rendering the spec of a ready task's next attempt, or None if it renders."""
     try:
         render_next_spec(tick, row)
     except TaskFailedError as error:
@@ -86,7 +102,7 @@ def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
 
 
 def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
-    """Return why another try is useless, as it could have no more than the last one; None if it can."""
+    """Return why a retry is pointless because it cannot get more time or memory, or None if a retry may help."""
     resource, policy = RESOURCE_BY_CAUSE.get(cause), parse_policy(row.policy)
     if resource is None or not _can_grow(row, resource):
         return None
@@ -110,7 +126,7 @@ def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
 
 
 def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
-    """Return the section of an attempt; within a tick, its templates are filled in once."""
+    """Return the spec of an attempt, rendering its templates at most once per tick."""
     if not row.templated:
         return row.section
     key = (row.ref, attempt)
@@ -128,5 +144,5 @@ def _can_grow(row: TaskRow, resource: GrowableResource) -> bool:
 
 
 def _list_failures(tick: Tick, row: TaskRow) -> Sequence[FailureNames]:
-    fresh = tick.retried.get(row.ref)  # the store does not know it yet
+    fresh = tick.retried.get(row.ref)  # This attempt failed in the current tick and is not in the database yet.
     return list_failed_tries(row, [*tick.tx.tasks.list_attempts(row.ref), *([] if fresh is None else [fresh])])

@@ -1,4 +1,4 @@
-"""Orders as messages: the orders that travel together, and their queue."""
+"""Groups dispatched tasks into messages, serializes the messages and routes them to their queues."""
 
 from __future__ import annotations
 
@@ -30,13 +30,16 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _PACKAGE_URL_TTL = timedelta(days=1)
 MAX_BATCH_BYTES = 512 * 1024
-"""The largest sum of the sections of a bundle, as JSON in ASCII; a message may hold twice as much."""
+"""The maximum total size of the specs in one batch, as ASCII JSON. The message size limit is twice this value."""
 
 
 def send_dispatches(
     tick: Tick, dispatched: Sequence[tuple[TaskRow, float | None]], task_queue: TaskQueue, workers: int
 ) -> None:
-    """Send the orders of a release in their turn, each with its expected run time; light calls follow in bundles."""
+    """Send dispatch messages in scheduling order, followed by batches of the short single-slot function calls.
+
+    `dispatched` pairs each task with its expected run time in seconds, or None if that is unknown.
+    """
     light: dict[bool, list[TaskRow]] = {False: [], True: []}
     has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
@@ -47,7 +50,7 @@ def send_dispatches(
         tick.current_row = row.ref
         if row.worker is None:
             send_batch(tick, [row], task_queue)
-        else:  # a heavy order that nobody wants any more must not keep its worker waiting
+        else:  # Multi-slot dispatches expire, so that an obsolete one does not keep its worker waiting for free slots.
             send_batch(
                 tick,
                 [row],
@@ -61,10 +64,11 @@ def send_dispatches(
 
 
 def is_direct(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether a worker may start this task without a claim."""
+    """Return whether a task is a direct call, which a worker may start without claiming it first."""
     if not _is_light(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
         return False
-    deadline = get_start_deadline(tick, row)  # only the answer to a claim can keep a call from starting after its grace
+    # Only a refused claim can stop a call from starting after its start deadline.
+    deadline = get_start_deadline(tick, row)
     return deadline is None or deadline - tick.now > DIRECT_DISPATCH_TTL
 
 
@@ -90,7 +94,7 @@ def _split_into_batches(
 
 
 def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, ttl: timedelta | None = None) -> None:
-    """Send the order of these tasks to a lane; `lives`: how long it may wait there."""
+    """Send one dispatch message for these tasks to a task queue. The message expires after `ttl`, if given."""
     direct = is_direct(tick, rows[0])
     body = serialize_dispatches(tick, rows, claim=not direct, task_queue=task_queue, ttl=ttl)
     tick.outbox.add_dispatch(
@@ -111,12 +115,13 @@ def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, tt
 def serialize_dispatches(
     tick: Tick, rows: Sequence[TaskRow], *, claim: bool, task_queue: TaskQueue, ttl: timedelta | None = None
 ) -> bytes:
-    """Write the body of an `orders/1` message; sections are JSON already and are copied as they are."""
+    """Serialize the body of a `DispatchBatch` message. The specs are already JSON and are copied verbatim."""
     previous_progress = get_previous_progress(tick, rows)
     dispatches = ",".join(_serialize_dispatch(tick, row, previous_progress.get(row.ref), claim=claim) for row in rows)
     issued_at = tick.now.isoformat()
     flag = "true" if claim else "false"
-    home = min(tick.state.epochs)  # any of our shards would do; all orders name the same one
+    # Any of this scheduler's shards would work, but all of its dispatches name the same one.
+    home = min(tick.state.epochs)
     expires_at = (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat()
     head = (
         f'"kind":"{DispatchBatch.KIND}","to":"{task_queue}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
@@ -145,7 +150,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"first_attempt":{row.first_attempt}'
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and has_flag(policy, "repeats"):
         packed = json.loads(row.section)
-        if "repeat" in packed:  # the reader of a map's list repeats without iterations
+        if "repeat" in packed:  # The reader task of a map also repeats, but has no iteration number.
             own_fields += f',"iteration":{packed["item"]["iteration"]}'
     if claim and (stale := list_stale_ranges(tick, row)):
         own_fields += f',"stale_outputs":{json.dumps(stale)}'
@@ -155,7 +160,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
 
 
 def _serialize_package_address(tick: Tick, digest: str | None) -> str:
-    """Write the field with the signed address of a job's pack."""
+    """Serialize the `code_at` field, which holds the signed download address of a job's code package."""
     if digest is None or (package := tick.tx.packages.get_complete(digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
@@ -164,10 +169,10 @@ def _serialize_package_address(tick: Tick, digest: str | None) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _serialize_shared_fields(  # noqa: PLR0917 - what tasks of the same definition have in common
+def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache key
     name: str, workflow: str, kind: str, priority: int, slots: int, policy: str, lease: timedelta
 ) -> str:
-    """Write the fields of an order that tasks of many runs have in common."""
+    """Serialize the dispatch fields that are the same for a given task in every run of a workflow."""
     parsed_policy = parse_policy(policy)
     fields = {
         "task_name": name, "workflow": workflow, "task_kind": kind, "priority": priority, "weight": slots,

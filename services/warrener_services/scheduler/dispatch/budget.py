@@ -1,4 +1,4 @@
-"""The allowance of one release: the credit of a lane, and the slots that classes have reserved in it."""
+"""Computes how much one dispatch pass may send to a task queue, given free slots and per-class reserves."""
 
 from __future__ import annotations
 
@@ -20,11 +20,17 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
 _TURN_SETTLE_TIME = 2 * MIN_PUBLISH_INTERVAL + PUBLISH_INTERVAL
-"""By then the others have heard that it is our turn, and we have heard what they ordered before."""
+"""The time that a scheduler waits before it uses its turn next to a strict reserve.
+
+After this time, the other schedulers know whose turn it is, and their earlier dispatches are known to this one.
+"""
 
 
 class DispatchBudget:
-    """How many more slots' worth of orders a lane gets. With a reserve, nothing is ordered ahead of a free slot."""
+    """The number of slots that one dispatch pass may still fill in a task queue.
+
+    If the queue has reserved slots, nothing is prefetched: a task is dispatched only when a slot is free.
+    """
 
     def __init__(self, tick: Tick, task_queue: TaskQueue, workers: Sequence[WorkerRecord]) -> None:
         state, load = tick.state, tick.state.queue_loads[task_queue]
@@ -38,7 +44,7 @@ class DispatchBudget:
             name: entry.slots[task_queue] * len(self.sites) for name, entry in self.reserves.items()
         }
         held = {name: slots for name, slots in self._reserved_slots.items() if not self.reserves[name].lend}
-        slots = max(1, total_slots - sum(held.values()))  # a reserve never takes the last slot
+        slots = max(1, total_slots - sum(held.values()))  # Reserves always leave at least one slot for other classes.
         self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.sites))
         self._available_slots = self._total_slots = total_slots
         self._may_start_alone = True
@@ -66,7 +72,10 @@ class DispatchBudget:
         )
 
     def _compute_strict_share(self, slots: int) -> int:
-        """Return our share of the slots beside a strict reserve: it goes by the demand that the others know of."""
+        """Return this scheduler's share of the unreserved slots of a task queue that has a strict reserve.
+
+        The share is based only on demand that the other schedulers already know about.
+        """
         state, load, now, name = self._tick.state, self._load, self._tick.now, self._tick.state.peers.name
         known, allocations = (
             state.peers.get_propagated_demand(self._task_queue, now),
@@ -83,7 +92,7 @@ class DispatchBudget:
         return max(allocations[name].share, allocations[name].next_slots) if is_ours else 0
 
     def get_reserved_free(self, task_class: str) -> int:
-        """Return how many of its reserved slots a class may fill now."""
+        """Return how many of its reserved slots a task class may fill now."""
         if task_class not in self._reserved_slots:
             return 0
         return max(
@@ -95,28 +104,29 @@ class DispatchBudget:
         )
 
     def leaves_reserves_free(self, weight: int, *, is_boosted: bool) -> bool:
-        """Tell whether a task leaves the reserved slots free; one that could never do so may start alone.
+        """Return whether a task that needs `weight` slots can start without using reserved slots.
 
-        `lifted`: it has the turn of the floor, which may take one of them.
+        A task that is too large ever to satisfy this may start when no other unreserved slot is in use. If `is_boosted`
+        is set, the starvation guard chose the task, and a single-slot task may then take a reserved slot.
         """
         is_alone = self._may_start_alone and not self._in_flight + self.dispatched
         return self.dispatched + weight <= self.credit.free or (is_boosted and weight == 1) or is_alone
 
     def exceeds_open_slots(self, slots: int, task_class: str) -> bool:
-        """Tell whether a task could only start in slots that other classes have reserved strictly."""
+        """Return whether a task is so large that it would need slots that are strictly reserved for other classes."""
         return slots > self._tick.state.scheduling.policy.count_usable_slots(
             self._task_queue, task_class, self._total_slots, len(self.sites)
         )
 
     def spend(self, slots: int, task_class: str) -> None:
-        """Count an order that is about to be made."""
+        """Charge the budget for a task that is about to be dispatched."""
         is_held = task_class in self.reserves and not self.reserves[task_class].lend
         self.dispatched += max(0, slots - self.get_reserved_free(task_class)) if is_held else slots
         if self.dispatched:
             self._load.idle_since = self._load.turn_since = None
 
     def iter_reserved_exclusions(self, slots: int) -> Iterator[AffinityCost]:
-        """Yield the workers on which a task of another class would take the reserved slots of their site, if any."""
+        """Yield a constraint that excludes the sites where a task would use slots reserved for other classes."""
         state, free_slots, total_slots = self._tick.state, Counter[str](), Counter[str]()
         peer_usage = state.peers.get_used_slots(self._tick.now)
         for worker, site in self._reserve_workers:
@@ -133,7 +143,7 @@ class DispatchBudget:
 
     @cached_property
     def _reserve_workers(self) -> list[tuple[WorkerRecord, str]]:
-        """The workers that are not dedicated to others than the classes with a reserve, with their sites."""
+        """The workers that the classes with a reserve may use, each with its site name."""
         dedications = {f"class={name}" for name in self.reserves}
         return [
             (entry, parse_site_name(entry.site))
@@ -143,7 +153,7 @@ class DispatchBudget:
 
     @cached_property
     def _unused_reserves(self) -> dict[str, int]:
-        """The reserved slots of each site that their classes do not fill."""
+        """The number of reserved slots at each site that their classes are not using."""
         sites: dict[str | None, str] = {worker.name: site for worker, site in self._reserve_workers}
         held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
@@ -154,14 +164,14 @@ class DispatchBudget:
 
 
 def has_strict_reserve(state: SchedulerState, task_queue: TaskQueue) -> bool:
-    """Tell whether a lane has slots that other classes must never take."""
+    """Return whether a task queue has reserved slots that other classes must never use."""
     return any(
         entry.strict and not entry.lend for entry in state.scheduling.policy.reserves.get(task_queue, {}).values()
     )
 
 
 def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites: int) -> int:
-    """Return how many of our slots in flight are reserved ones."""
+    """Return how many of this scheduler's in-flight slots in a task queue are reserved slots."""
     reserves, classes = state.scheduling.policy.reserves.get(task_queue, {}), state.queue_loads[task_queue].classes
     return sum(
         [min(entry.slots[task_queue] * sites, classes[name]) for name, entry in reserves.items() if not entry.lend]
@@ -169,7 +179,7 @@ def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites
 
 
 def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[int, float]:
-    """Return the slots for the tasks of a lane that wait for nothing else, and the weights of their shares together."""
+    """Return the slots wanted by the tasks that wait only for slots, and the sum of their fair-share weights."""
     ready_queues = list(state.ready_queues.iter_waiting_for_slots(task_queue))
     weight = sum(
         get_share_weight(key, state.share_usage.weights)
@@ -193,6 +203,6 @@ def _estimate_slots(state: SchedulerState, ready_queue: ReadyQueue) -> int:
 
 
 def count_within_limits(state: SchedulerState, ready_queue: ReadyQueue) -> int:
-    """Return how many tasks of a line could begin as far as their limits allow it."""
+    """Return how many tasks in a ready queue could start without exceeding their concurrency limits."""
     limits = parse_queue_limits(ready_queue.name)
     return min(len(ready_queue.window), state.limits.count_startable(limits)) if limits else len(ready_queue.window)

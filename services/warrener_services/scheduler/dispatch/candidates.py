@@ -1,4 +1,4 @@
-"""Candidates and places: the ready tasks of a lane and its workers, as the rules of placement see them."""
+"""Converts ready tasks and workers into the `PlacementCandidate` and `PlacementNode` objects that placement uses."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
 _UNRESPONSIVE_COST_MS = 600_000
-"""The cost of a worker that did not take the last order which was for it alone."""
+"""The placement cost of a worker that did not pick up the last dispatch addressed to it."""
 _NO_VALUE = ""
 
 
 def build_base_candidate(
     state: SchedulerState, row: TaskRow, need: ResourceVector, site: str | None
 ) -> PlacementCandidate:
-    """Return a task as far as all of its line are alike, but for their preferences."""
+    """Return a candidate with the properties that all tasks in a ready queue share, plus this task's preferences."""
     return _build_cached_candidate(row.policy, need, site, get_dedication_keys(state, row))
 
 
@@ -51,7 +51,7 @@ def _build_cached_candidate(
 
 
 def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
-    """Return those of a task's class, owner and project that have dedicated workers."""
+    """Return the selectors for a task's class, owner and project to which at least one worker is dedicated."""
     if not state.fleet.dedications:
         return frozenset()
     return (
@@ -61,7 +61,7 @@ def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
 
 
 def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
-    """Yield what follows for the place of a task from those of other tasks."""
+    """Yield the placement costs that depend on where other tasks run: crash isolation, `spread` and `together`."""
     policy = parse_policy(row.policy)
     if len(tick.state.worker_crashes.get(row.ref, ())) >= SUSPECT_CRASH_COUNT:
         yield AffinityCost("host", tuple((host, None) for host in sorted(list_suspect_hosts(tick))))
@@ -79,7 +79,7 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
 
 
 def _find_affinity_anchor(tick: Tick, row: TaskRow, together: AffinitySpec) -> AttributeValue | None:
-    """Return the place that a task belongs to; None while it is free to choose."""
+    """Return the attribute value (such as a host name) that `together` binds a task to, or None if it is unbound."""
     anchors, key = tick.state.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
     if key in anchors:
         return anchors[key]
@@ -115,7 +115,7 @@ def _get_worker_attribute(tick: Tick, name: str | None, attribute: str) -> Attri
 
 
 def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[PlacementNode]:
-    """Return the workers that are heard and described, less what they hold for us and for other schedulers."""
+    """Return a node for each live worker with known attributes, less the capacity that any scheduler is using."""
     state, fleet, now = tick.state, tick.state.fleet, tick.now
     peer_usage = state.peers.get_used_slots(now)
     resources: list[Mapping[Any, Sequence[int]]] = [
@@ -141,13 +141,14 @@ def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[P
             )
             node.drains_in_s = fleet.restrictions.get_time_to_drain_s(worker, now)
             found.append(node)
-    # Schedulers hear late of one another's orders, so each begins with other workers among equal ones.
+    # Schedulers learn of each other's dispatches with a delay. To avoid collisions, each scheduler breaks ties between
+    # equal workers from a different starting point.
     first = len(found) * sum(other < state.peers.name for other in state.peers.others) // (len(state.peers.others) + 1)
     return found[first:] + found[:first]
 
 
 def build_empty_node(worker: WorkerRecord, slots: int) -> PlacementNode:
-    """Return a worker with so many slots as a place without any task."""
+    """Return a placement node for a worker with the given number of slots, as if it had no tasks."""
     capacity = ResourceVector(
         slots, *get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker)[1:]
     )
@@ -165,7 +166,10 @@ def build_empty_node(worker: WorkerRecord, slots: int) -> PlacementNode:
 
 
 def explain_worker_mismatch(worker: WorkerRecord, row: TaskRow) -> str | None:
-    """Say what a worker lacks for a task that was ordered from it: it may have begun again with other attributes."""
+    """Return why a worker can no longer run a task that was dispatched to it, or None if it still can.
+
+    The worker may have restarted with different attributes since the dispatch.
+    """
     if not worker.has_attributes:
         return None
     need = parse_scheduling_key(row.profile).need._replace(slots=1)

@@ -1,4 +1,8 @@
-"""Circuits in a tick: the lanes of an open one get no orders but probes, and typed faults cost no retry."""
+"""Applies circuit breakers during a tick.
+
+While a circuit is open, its task queues receive only probe tasks. An attempt that fails because its target is down does
+not count against the task's retries.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +19,16 @@ from warrener_services.scheduler.lifecycle.waits import repeat_attempt
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_TARGET_FAULTS = 10
-"""A task fails after so many typed faults in a row while its circuit is closed: the target is not to blame then."""
+"""A task fails after this many consecutive `target_down` failures while its circuit is closed.
+
+The target evidently works for other tasks in that case, so the fault lies with the task.
+"""
 _FAULT_RETRY_DELAY = timedelta(seconds=2)
 _CIRCUIT_OPEN_PREFIX = "its circuit is open: "
 
 
 def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
-    """Return how many tasks of a lane its circuit lets through; None if it is closed."""
+    """Return how many tasks an open circuit lets through to a task queue, or None if the circuit is closed."""
     events = tick.state.events
     circuit = events.circuits.get(get_circuit_name(task_queue) or "")
     if circuit is None or circuit.opened_at is None:
@@ -40,7 +47,10 @@ def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
 
 
 def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> None:
-    """Count a fault for an attempt that cannot reach its target. It keeps its slot: its job may be there already."""
+    """Update the circuit from a progress report that says whether a running attempt can reach its target.
+
+    An attempt that cannot reach its target keeps its slot, because its job may already have been submitted.
+    """
     events, name = tick.state.events, get_circuit_name(row.lane)
     if progress.down and name is not None:
         events.probing_attempts[row.attempt_ref] = name
@@ -52,7 +62,7 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 
 
 def record_target_response(tick: Tick, row: TaskRow) -> None:
-    """Close the circuit of an attempt that has reached its target since the last fault."""
+    """Close a circuit if this attempt has reached the target since the circuit's last fault."""
     events = tick.state.events
     circuit, was_probing = (
         events.circuits.get(get_circuit_name(row.lane) or ""),
@@ -75,7 +85,11 @@ def _count_fault(tick: Tick, name: str, message: str) -> Circuit:
 
 
 def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
-    """Count a typed fault, and let its task wait; return False if it has to end instead."""
+    """Count a `target_down` failure against the circuit, and schedule another attempt after a short delay.
+
+    Returns:
+        False if no attempt was scheduled, in which case the caller must end the attempt as usual.
+    """
     name = get_circuit_name(row.lane)
     if name is None or row.state is TaskState.CANCELLING:
         return False

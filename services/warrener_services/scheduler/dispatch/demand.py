@@ -1,4 +1,4 @@
-"""The demand of a scheduler, told to the others after a tick."""
+"""Computes this scheduler's demand for slots, and publishes it to the other services after a tick."""
 
 from __future__ import annotations
 
@@ -43,17 +43,20 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 _MAX_TASK_QUEUES = 1_000
-"""How many lanes a message names, those with the most work first. A longer message could not be read."""
+"""The maximum number of task queues in a demand message, busiest first. Receivers would reject a longer message."""
 _MAX_QUEUED = 10_000
 _MAX_SITES = 1_000
-"""The same for the sites of a lane: workflows can name any."""
+"""The maximum number of sites listed per task queue. A bound is needed because workflows can name any site."""
 _MAX_RESERVATIONS = 200
 _MAX_WORKER_TABLE_BYTES = 120_000
-"""The room of each table by worker. Of the workers beyond it the others hear nothing, and may order too much there."""
+"""The size limit of each per-worker table in a demand message.
+
+Other schedulers get no information about the workers that do not fit, and may dispatch too much to them.
+"""
 
 
 def publish_demand(tick: Tick) -> None:
-    """Tell our demand for each lane, if it is time. An engine without a name, as in a test, tells nothing."""
+    """Publish the demand for each task queue if an update is due. An unnamed engine, as in tests, never publishes."""
     peers = tick.state.peers
     since = peers.get_time_since_publish(tick.now)
     if not peers.name or since < (MIN_PUBLISH_INTERVAL if peers.others else SOLO_PUBLISH_INTERVAL):
@@ -89,7 +92,7 @@ def publish_demand(tick: Tick) -> None:
 
 
 def _truncate_table(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> dict[str, T]:
-    """Return as many entries as a table has room for, if each takes so many bytes beside its name."""
+    """Return as many entries as fit in a per-worker table, if each takes `each_bytes` plus the length of its name."""
     found: dict[str, T] = {}
     remaining_bytes = _MAX_WORKER_TABLE_BYTES
     for name, value in by_worker:
@@ -100,10 +103,10 @@ def _truncate_table(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> d
 
 
 def _should_publish(tick: Tick, demands: dict[TaskQueue, QueueDemand], since: timedelta) -> bool:
-    """Tell whether the other schedulers need to know our demand, to share slots with us."""
+    """Return whether the other schedulers need an update now in order to divide the slots correctly."""
     toggled = tick.state.peers.list_toggled_queues(demands)
     if not demands and not toggled:
-        return False  # a silent scheduler has no demand
+        return False  # The other schedulers treat silence as zero demand.
     return since >= PUBLISH_INTERVAL or any(_affects_peer_shares(tick, task_queue, demands) for task_queue in toggled)
 
 
@@ -122,7 +125,7 @@ def _compute_demands(tick: Tick) -> dict[TaskQueue, QueueDemand]:
 
 
 def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand) -> QueueDemand:
-    """Add the facts by which schedulers keep the reserves of a lane together."""
+    """Add the fields that schedulers use to enforce a task queue's reserves jointly."""
     state, load = tick.state, tick.state.queue_loads[task_queue]
     reserved = count_reserved_in_flight(
         state, task_queue, len({entry.site for entry in state.fleet.list_available(task_queue, tick.now)})
@@ -143,7 +146,7 @@ def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand)
 
 
 def _iter_startable_tasks(tick: Tick, task_queue: TaskQueue) -> Iterator[TaskRow]:
-    """Yield the ready tasks that more workers could start, if they are like those that are there."""
+    """Yield the ready tasks that could start if there were more workers like the existing ones."""
     pauses = tick.state.fleet.restrictions.pauses
     for ready_queue in tick.state.ready_queues.groups[task_queue].queues.values():
         condition, first = get_block_condition(ready_queue), ready_queue.window.first
@@ -157,7 +160,7 @@ def _iter_startable_tasks(tick: Tick, task_queue: TaskQueue) -> Iterator[TaskRow
 
 
 def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
-    """Return, for each lane with a heavy task in flight, the most slots that one task takes."""
+    """Return the slot count of the largest in-flight task, for each task queue with a multi-slot task in flight."""
     found: dict[TaskQueue, int] = {}
     for row in tick.state.in_flight.values():
         if row.weight > 1:
@@ -166,7 +169,7 @@ def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
 
 
 def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
-    """Add the facts by which workers and `elastic` give slots to a lane."""
+    """Add the fields that the autoscaler and multi-kind workers use to decide how many slots a task queue gets."""
     state = tick.state
     load = state.queue_loads.get(task_queue)
     ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))
@@ -190,7 +193,7 @@ def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand,
 
 
 def _affects_peer_shares(tick: Tick, task_queue: TaskQueue, demands: dict[TaskQueue, QueueDemand]) -> bool:
-    """Tell whether our demand for a lane changes the share of others: the lane has fewer slots than all want."""
+    """Return whether total demand exceeds a task queue's slots, so that our demand affects the others' shares."""
     peers = tick.state.peers
     own = max(peers.get_published_demand(task_queue), demands[task_queue].total if task_queue in demands else 0)
     slots = sum(worker.slots for worker in tick.state.fleet.list_available(task_queue, tick.now))

@@ -1,10 +1,12 @@
-"""Release: which ready tasks become orders now.
+"""The dispatch pass, which runs once per tick and decides which ready tasks are sent to workers.
 
-    lines ─▶ turn ─▶ pause? ─▶ limits? ─▶ rate? ─▶ credit? ─▶ place ─▶ order ─▶ flow ─▶ parcels
+    pick a ready queue ─▶ paused? ─▶ limits? ─▶ rate? ─▶ credit? ─▶ place ─▶ dispatch ─▶ optimize ─▶ batch
 
-Tasks with a reservation have the first turns, then classes that are owed reserved slots, then the floor and the order.
-A task that stops at one check has touched none of the later ones, and its line is blocked on that condition. A task
-that has to wait for credit is passed by nothing.
+Tasks that hold a worker reservation are tried first, then classes with unused reserved slots. All other tasks follow in
+priority order, with occasional exceptions made by the starvation guard.
+
+When a task fails a check, the later checks have no effect, and its ready queue is blocked until that condition changes.
+When a task runs out of credit, the pass ends for that task queue, so that no other task overtakes it.
 """
 
 from __future__ import annotations
@@ -45,15 +47,18 @@ from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_STEPS = 1_000
-"""How many tasks a release looks at without ordering them; the next tick goes on at once."""
+"""The maximum number of tasks that a pass examines without dispatching them. The next tick then starts immediately."""
 _COST_PER_STEP = 5_000
 MAX_SKIPPED_PER_QUEUE = 200
-"""How far it looks into a line for a task that is short enough to backfill, or has waited enough for locality."""
+"""How many tasks of a ready queue may be skipped in search of one that can start.
+
+A later task may be short enough for backfilling, or may have waited long enough for data locality.
+"""
 _LONG_S = LONG_TASK_DURATION.total_seconds()
 
 
 def dispatch_ready_tasks(tick: Tick) -> None:
-    """Order as many ready tasks of each lane as its workers can start."""
+    """Dispatch as many ready tasks to each task queue as its workers can start."""
     state, ready_queues = tick.state, tick.state.ready_queues
     release_retained_limits(tick)
     for condition in {
@@ -72,18 +77,19 @@ def dispatch_ready_tasks(tick: Tick) -> None:
             fronts = ready_queues.list_heads(group)
             if fronts and (workers := state.fleet.list_available(task_queue, tick.now)):
                 first = min([rank[2] for rank, _ in fronts])
-                # Queue times and paths are only comparable within a lane.
+                # Queue times and critical paths are comparable only within one task queue, so they are left out.
                 candidates.append(((first.level, first.deadline_at, first.ready_at), task_queue, workers, is_crowded))
             else:
                 state.queue_loads[task_queue].reservations, state.queue_loads[task_queue].is_cut_short = {}, False
-    for _, task_queue, workers, is_crowded in sorted(candidates, key=itemgetter(0, 1)):  # lanes may want the same limit
+    # The order matters because several task queues may compete for the same limit.
+    for _, task_queue, workers, is_crowded in sorted(candidates, key=itemgetter(0, 1)):
         max_dispatches = get_circuit_allowance(tick, task_queue) if state.events.circuits else None
         if max_dispatches != 0:
             _QueueDispatcher(tick, task_queue, workers, is_crowded=is_crowded, max_dispatches=max_dispatches).run()
 
 
 class _QueueDispatcher:
-    """The release of one lane."""
+    """Runs the dispatch pass for one task queue."""
 
     def __init__(
         self,
@@ -94,7 +100,7 @@ class _QueueDispatcher:
         is_crowded: bool,
         max_dispatches: int | None,
     ) -> None:
-        """`most`: how many tasks its open circuit lets through."""
+        """Set up the pass. `max_dispatches` is the number of tasks that an open circuit lets through, if any."""
         self._max_dispatches = max_dispatches
         self._tick, self._state, self._task_queue, self._workers = tick, tick.state, task_queue, workers
         self._ready_queues, self._load = tick.state.ready_queues.groups[task_queue], tick.state.queue_loads[task_queue]
@@ -104,29 +110,29 @@ class _QueueDispatcher:
         self._queues_with_skips: list[ReadyQueue] = []
         self._steps = 0
         self._blocked_priority = -1
-        """The highest priority that has found no room."""
+        """The highest priority of a task for which no worker had capacity in this pass."""
         self._backfill: BackfillWindow | None = None
-        """The terms for starting before a heavy task that waits for enough slots beside the reserves."""
+        """The conditions under which a task may overtake a large task that is waiting for enough unreserved slots."""
 
     def run(self) -> None:
         try:
             for key, (ref, worker, _, _) in list(self._load.reservations.items()):
-                del self._load.reservations[key]  # it is made anew if it is still needed
+                del self._load.reservations[key]  # The reservation is created again below if it is still needed.
                 row = self._state.ready.get(ref)
                 if row is not None and (ready_queue := self._state.ready_queues.get(row.ready_queue)) is not None:
                     self._try_dispatch(ready_queue, row, reserved_worker=worker)
             while self._steps < MAX_STEPS and self._serve_next_queue():
                 pass
-        finally:  # also when one of them cannot be worked with: the others are not to blame
+        # Restore skipped tasks even if a corrupt row raised an exception, so that the other tasks are unaffected.
+        finally:
             for ready_queue in self._queues_with_skips:
                 if ready_queue.skipped:
                     self._state.ready_queues.block(
                         ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.name
                     )
             if self._backfill is not None:
-                self._state.ready_queues.wake(
-                    (BLOCKED_BY_RESERVE, self._task_queue)
-                )  # the other schedulers must see it in our demand
+                # Unblock the waiting task, so that it counts in the demand that the other schedulers see.
+                self._state.ready_queues.wake((BLOCKED_BY_RESERVE, self._task_queue))
         self._tick.current_row = None
         self._load.is_cut_short = self._steps >= MAX_STEPS
         if self._load.is_cut_short:
@@ -135,7 +141,7 @@ class _QueueDispatcher:
         send_dispatches(self._tick, self._dispatched, self._task_queue, len(self._workers))
 
     def _serve_next_queue(self) -> bool:
-        """Give the next line its turn; return whether another one may follow."""
+        """Try to dispatch from the ready queue that is next in order, and return whether the pass should continue."""
         budget, fronts = self._budget, self._state.ready_queues.list_heads(self._ready_queues)
         owed = (
             [entry for entry in fronts if budget.get_reserved_free(entry[1].scheduling_key.task_class)]
@@ -163,12 +169,17 @@ class _QueueDispatcher:
             should_continue = self._try_dispatch(
                 low, low.window.oldest, boosted_priority=max(entry.scheduling_key.priority for _, entry in fronts)
             )
-        if len(self._dispatched) > before and self._backfill is None:  # else the turn of a heavy task is not over
+        # While a large task is waiting for slots, its turn has not ended, so the guard does not advance.
+        if len(self._dispatched) > before and self._backfill is None:
             self._ready_queues.starvation_guard = self._ready_queues.starvation_guard.record_start(owed_tier, period)
         return should_continue
 
     def _serve_queue(self, ready_queue: ReadyQueue) -> bool:
-        """Give a line its turn. The only one of a lane goes on, and the only one of a share for its quantum."""
+        """Dispatch from one ready queue, and return whether the pass should continue.
+
+        The only ready queue of a task queue continues as long as it has credit. The only ready queue of a fair-share
+        key continues for one quantum. Any other ready queue dispatches one task.
+        """
         is_alone, quantum_left_s = (
             len(self._ready_queues.queues) == 1,
             FAIR_SHARE_QUANTUM_S * (self._ready_queues.keys[ready_queue.share_key] == 1),
@@ -184,7 +195,7 @@ class _QueueDispatcher:
         return should_continue
 
     def _can_continue(self, ready_queue: ReadyQueue) -> bool:
-        """Tell whether every task so far was ordered, and a line has another one, with credit for it."""
+        """Return whether the pass has dispatched every task so far, and the ready queue has another task and credit."""
         return not self._steps and self._budget.dispatched < self._budget.credit.total and len(ready_queue.window) > 0
 
     def _try_dispatch(  # noqa: PLR0911 - one for each check
@@ -195,9 +206,13 @@ class _QueueDispatcher:
         reserved_worker: str | None = None,
         boosted_priority: int | None = None,
     ) -> bool:
-        """Order a task, or block its line; return whether the release goes on.
+        """Dispatch a task or block its ready queue, and return whether the pass should continue.
 
-        `had`: its reserved worker. `lifted`: the floor has chosen it, before tasks of this priority.
+        Args:
+            ready_queue: The ready queue that holds the task.
+            row: The task, or None if the queue has no task in memory.
+            reserved_worker: The worker that was reserved for the task, if any.
+            boosted_priority: If the starvation guard chose the task, the priority of the tasks that it overtakes.
         """
         tick, state, budget = self._tick, self._state, self._budget
         if row is None or len(self._dispatched) == self._max_dispatches:
@@ -206,7 +221,8 @@ class _QueueDispatcher:
         if scheduling_key is None or self._block_if_held(ready_queue, row, scheduling_key):
             self._steps += 1
             return True
-        seconds = get_expected_s(state.history, row)  # raises here, where the row is known, if the store has nonsense
+        # If the row is corrupt, this raises while `tick.current_row` still identifies it.
+        seconds = get_expected_s(state.history, row)
         if reserved_worker is None and not budget.reserves and budget.dispatched >= self._get_credit(row, seconds):
             return False
         if budget.reserves and not self._leaves_reserves_free(
@@ -235,7 +251,11 @@ class _QueueDispatcher:
         return True
 
     def _handle_empty_window(self, ready_queue: ReadyQueue) -> bool:
-        """Let nothing pass a line whose next tasks are in the store: the next tick reads them."""
+        """Handle a ready queue with no task in memory, and return whether the pass should continue.
+
+        If its next tasks are only in the database, the pass ends so that nothing overtakes them. The next tick loads
+        them.
+        """
         if ready_queue.skipped:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.name)
             return True
@@ -244,9 +264,9 @@ class _QueueDispatcher:
         return False
 
     def _refresh_scheduling_key(self, row: TaskRow) -> SchedulingKey | None:
-        """Return the present profile of a task; None if it cannot be ordered, and has left its line."""
+        """Return a task's current scheduling key, or dequeue the task and return None if it cannot start."""
         tick, state = self._tick, self._state
-        if not has_valid_numbers(row):  # the row was damaged while it waited
+        if not has_valid_numbers(row):  # The row was corrupted while the task was waiting.
             quarantine_row(state, row.ref, INVALID_NUMBERS_MESSAGE, tick.now)
         if state.quarantined_rows and state.is_quarantined(row.ref, tick.now):
             state.ready_queues.edit_window(row.ready_queue).discard(row.ref)
@@ -257,7 +277,7 @@ class _QueueDispatcher:
             return None
         if (row.templated or row.site) and (check_next_spec(tick, row) or check_site_conflict(tick, row)):
             tick.mark_dirty(row)
-            row.due_at = tick.now  # it fails in the next tick
+            row.due_at = tick.now  # The timer handler fails the task in the next tick.
             state.schedule_poll(tick.now)
             self._skip_task(row)
             return None
@@ -267,7 +287,10 @@ class _QueueDispatcher:
         )
 
     def _block_if_held(self, ready_queue: ReadyQueue, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
-        """Block a task that is paused, or lacks a limit or a token; move one that stands in another's share."""
+        """Return whether a task is paused or lacks a limit or a rate token, and block its ready queue if so.
+
+        A task that is in the wrong ready queue, such as that of another fair-share key, is moved instead.
+        """
         state, pauses = self._state, self._state.fleet.restrictions.pauses
         if state.ready_queues.shared_by and state.ready_queues.get_share_key(scheduling_key) != ready_queue.share_key:
             return self._move_if_rekeyed(row, scheduling_key)
@@ -289,14 +312,21 @@ class _QueueDispatcher:
         return False
 
     def _move_if_rekeyed(self, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
-        """Move a task to its right line, unless it is there: it may only block those that are like it."""
+        """Move a task to the correct ready queue if its scheduling key has changed, and return whether it moved.
+
+        A task may block only tasks that have the same key.
+        """
         is_misplaced = format_scheduling_key(scheduling_key) != row.profile
         if is_misplaced:
             self._tick.update_task(row, profile=format_scheduling_key(scheduling_key))
         return is_misplaced
 
     def _get_credit(self, row: TaskRow, seconds: float | None) -> int:
-        """Return the credit for a task. One with a grace can expire in its line, but not in a queue."""
+        """Return the credit that applies to a task.
+
+        A task with a start timeout is never prefetched, because it can expire in a ready queue but not in a broker
+        queue.
+        """
         credit = self._budget.credit
         if row.due_at is not None and parse_policy(row.policy).grace_s is not None:
             return credit.free
@@ -305,7 +335,7 @@ class _QueueDispatcher:
     def _leaves_reserves_free(
         self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None, *, is_boosted: bool
     ) -> bool:
-        """Tell whether a task leaves the reserved slots free; so does one that will find no place."""
+        """Return whether a task leaves the reserved slots free. This is also true if no worker has capacity for it."""
         budget = self._budget
         if budget.get_reserved_free(scheduling_key.task_class) or budget.leaves_reserves_free(
             row.weight, is_boosted=is_boosted
@@ -314,9 +344,9 @@ class _QueueDispatcher:
         return row.weight > 1 and not self._placer.has_capacity(row, scheduling_key, reserved_worker)
 
     def _wait_for_unreserved_slots(self, ready_queue: ReadyQueue, row: TaskRow) -> bool:
-        """Leave a task waiting that would take reserved slots; return whether the release goes on.
+        """Hold back a task that would use reserved slots, and return whether the pass should continue.
 
-        Tasks behind a heavy one may still start if they do not delay it.
+        If the task needs several slots, later tasks may still start as long as they do not delay it.
         """
         budget = self._budget
         if row.weight == 1:
@@ -330,7 +360,7 @@ class _QueueDispatcher:
         return True
 
     def _wait_behind_large_task(self, ready_queue: ReadyQueue, row: TaskRow) -> None:
-        """Leave a task waiting that would delay a heavy one. A shorter task of its line may still start."""
+        """Hold back a task that would delay a waiting large task. A shorter task in its ready queue may still start."""
         self._steps += 1
         if len(ready_queue.skipped) < MAX_SKIPPED_PER_QUEUE:
             self._skip_task(row)
@@ -338,7 +368,7 @@ class _QueueDispatcher:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.name)
 
     def _try_backfill(self, window: BackfillWindow, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
-        """Return whether a task can start without delaying the heavy one, and count the spare slots that it takes."""
+        """Return whether a task can start without delaying the large task, and deduct any spare slots it uses."""
         if (
             self._budget.get_reserved_free(scheduling_key.task_class)
             or get_backfill_duration_s(self._state.history, row) <= window.within_s
@@ -359,7 +389,7 @@ class _QueueDispatcher:
         reserved_worker: str | None,
         is_boosted: bool,
     ) -> None:
-        """Leave a task without a place in its line, perhaps with a reservation."""
+        """Skip or block a task that could not be placed, and reserve a worker for it if it qualifies."""
         tick, candidate = self._tick, failure.candidate
         self._steps += 1 + (
             0 if ready_queue.skipped else candidate.evaluation_cost * len(self._workers) // _COST_PER_STEP

@@ -1,6 +1,7 @@
-"""The longest expected path of each task of a run, from its definition and the history.
+"""Estimates task run times and critical paths from workflow definitions and the run time history.
 
-All runs of a definition share their needs, so ranks are computed again only when the history expects other run times.
+All runs of a definition have the same dependencies, so its critical paths are cached until the expected run times
+change.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _MAX_CACHED_TASKS = 2_000
 
 
 def get_longest_paths(tick: Tick, plan: RunPlan) -> Sequence[float]:
-    """Return the expected seconds from the start of each task to the end of the run."""
+    """Return, for each task, the expected number of seconds from its start to the end of the run."""
     state = tick.state
     cached = state.paths.get(plan.digest)
     if cached is not None and cached.version in (None, state.history.get_version(plan.name)):
@@ -36,7 +37,7 @@ def get_longest_paths(tick: Tick, plan: RunPlan) -> Sequence[float]:
 
 
 def preload_run_times(tick: Tick, workflows: Iterable[str]) -> None:
-    """Ask the store once for workflows that are about to get runs; else each of them asks."""
+    """Load the run time history of several workflows in one query, instead of one query per workflow later."""
     history = tick.state.history
     if unread := {name for name in workflows if not history.is_loaded(name)}:
         for name, means_s in sorted(tick.tx.run_times.get_means_by_workflow(unread, MAX_TASKS_PER_WORKFLOW).items()):
@@ -60,13 +61,13 @@ def _cache_paths(state: SchedulerState, plan: RunPlan, paths: CriticalPaths) -> 
 
 
 def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
-    """Return the expected run time of a task: by its definition, else by earlier runs."""
+    """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
     declared_s = parse_policy(row.policy).expect_s
     return history.get_expected_s(row.workflow, _get_history_name(row)) if declared_s is None else declared_s
 
 
 def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
-    """Return the longest run time of a task's attempt: its timeout, else by its history; infinity without either."""
+    """Return an upper bound for an attempt's run time: its timeout, else its 95th percentile, else infinity."""
     policy = parse_policy(row.policy)
     if policy.timeout_s is not None:
         return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
@@ -75,13 +76,19 @@ def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
 
 
 def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
-    """Return the run time by which a task may fill reserved room. `expect` is no promise, as nothing enforces it."""
+    """Return the run time that decides whether a task may backfill reserved capacity.
+
+    A declared `expect` without a timeout counts as infinite, because nothing enforces it.
+    """
     policy = parse_policy(row.policy)
     return math.inf if policy.timeout_s is None and policy.expect_s is not None else get_max_duration_s(history, row)
 
 
 def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporter: str) -> None:
-    """Remember the run time of a task at speed 1, unless its definition has one; and its host's speed."""
+    """Update the speed of the host, and add the task's run time to the history, normalized to speed 1.
+
+    Tasks that declare their expected run time are not added to the history.
+    """
     worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S else None
     if worker is not None and not worker.jobs_outlive_worker:
         task = row.workflow, _get_history_name(row)
@@ -92,5 +99,5 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
 
 
 def _get_history_name(row: TaskRow) -> str:
-    """Return the name by which run times are kept: the items of a map share one."""
+    """Return the name under which a task's run times are recorded. All items of a map use the map's name."""
     return row.name if row.parent is None else row.name.partition("[")[0]

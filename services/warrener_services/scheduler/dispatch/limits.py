@@ -1,19 +1,23 @@
-"""The portions of limits: schedulers share each limit, so that all of them together never exceed it.
+"""Divides each concurrency limit among the schedulers, so that together they never exceed it.
 
-What moves a portion is written in one transaction at a time, so the sum of all portions is right at every moment:
+Each scheduler holds an allocation of a limit, and dispatches only within it. Allocations change in one transaction at a
+time, so their sum is always correct:
 
-* A scheduler that takes shards also takes what their attempts use, in the same transaction.
-* One that has read its book declares what its own attempts use.
-* From time to time it asks for more, or gives back. It grows only into what nobody has.
+* A scheduler that acquires shards adds the usage of their attempts to its allocation in the same transaction.
+* After loading its state, a scheduler declares what its attempts use.
+* Each scheduler periodically requests more or returns a surplus. An allocation grows only into unallocated capacity.
 
-A task may take several limits. Its scheduler holds on to those with earlier names while a later one, which is idle, is
-on its way. Otherwise two schedulers could swap two limits for ever, and neither would have both.
+A task may need several limits. Its scheduler keeps an idle allocation of the limits whose names sort first while it
+waits to obtain an unused limit whose name sorts later. Otherwise two schedulers could swap two limits forever, and
+neither would ever hold both.
 
-A tick that orders tasks with limits is fenced by all shards of its scheduler: one that has lost any of them orders
-nothing more before it has read its book again. While a shard has no owner, its attempts still count in the portion of
-its last one, so no portion shrinks. What they use is nobody's to take, not even that one's.
+A tick that dispatches tasks with limits is fenced by all shards of its scheduler. A scheduler that has lost any shard
+therefore dispatches nothing more until it has reloaded its state. While a shard has no leader, its attempts still count
+in the allocation of its previous leader, so no allocation may shrink. No scheduler may use the capacity of those
+attempts, not even the previous leader.
 
-Limits that a task keeps beyond an attempt: rows that come with an order, and go with an end.
+A task can also retain a limit across attempts. A retained limit is a database row that is created when the task is
+dispatched and deleted when the task finishes.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ _EMPTY_ALLOCATION = LimitAllocation()
 
 
 def refresh_limits(tx: Transaction, limits: LimitAllocations) -> Sequence[LimitHoldRow]:
-    """Read the limits that people have set; return their holds."""
+    """Reload the configured limits from the database, and return the holds on them."""
     rows, holds = tx.limits.list_all(), tx.limits.list_holds()
     limits.set_maximums(subtract_holds(rows, holds))
     limits.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
@@ -55,7 +59,11 @@ def refresh_limits(tx: Transaction, limits: LimitAllocations) -> Sequence[LimitH
 
 
 def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dict[str, DrawnTokens]:
-    """Give unspent tokens back, and return those drawn for waiting tasks; they count after the commit."""
+    """Return unused rate tokens to their buckets, and draw new ones for the waiting tasks.
+
+    Returns:
+        The drawn tokens by limit name. They may be used only after the transaction has committed.
+    """
     wanted = limits.get_wanted_tokens(now)
     unspent = {name: limits.tokens.pop(name) for name in wanted if name in limits.tokens}
     tx.limits.lock()
@@ -79,9 +87,13 @@ def rebalance_allocations(
     tx: Transaction, scheduler: str, epochs: Mapping[int, int], requests: Mapping[str, tuple[LimitAllocation, int]],
     is_stale: Callable[[], bool] = lambda: False,
 ) -> dict[str, tuple[int, int]]:  # fmt: skip
-    """Change the portions of a scheduler; return, by limit, how much it may use now, and the size of its portion.
+    """Grow or shrink a scheduler's allocations according to its requests.
 
-    `is_stale` tells whether the book was read anew since it asked. Then nothing changes: the new book declares its own.
+    If `is_stale` returns True, the scheduler has reloaded its state since it built the requests. Nothing is changed in
+    that case, because the new state declares its own allocations.
+
+    Returns:
+        For each limit, how much the scheduler may use now, and the size of its allocation.
     """
     tx.shards.fence(epochs)
     tx.limits.lock()
@@ -98,14 +110,15 @@ def rebalance_allocations(
     stored = tx.limits.get_allocations(requests)
     new: dict[str, LimitAllocation] = {}
     found: dict[str, tuple[int, int]] = {}
-    awaits = False  # whether a limit with a later name is about to come
+    awaits = False  # Whether the scheduler is about to obtain a limit whose name sorts later.
     for name, (own, in_use) in sorted(requests.items(), reverse=True):
         allocations = dict(stored.get(name, {}))
         previous = allocations.pop(scheduler, _EMPTY_ALLOCATION)
-        own = own._replace(size=previous.size, starved_rounds=previous.starved_rounds)  # noqa: PLW2901 - with what the store knows of it
+        # adds the stored fields
+        own = own._replace(size=previous.size, starved_rounds=previous.starved_rounds)  # noqa: PLW2901
         maximum = max(0, (get_limit_maximum(name, maximums) or 0) - orphaned_usage[name])
         if name not in maximums and not own.used and not own.wanted:
-            maximum = 0  # the names of a family come and go
+            maximum = 0  # Names that match a wildcard limit are short-lived, so an idle one is released entirely.
         share = compute_limit_share(maximum, own, in_use, list(allocations.values()), keep_idle_share=awaits)
         awaits |= own.is_starved and own.max_weight + sum(entry.used for entry in allocations.values()) <= maximum
         own = own._replace(size=share.size if None not in leaders else max(share.size, previous.size))  # noqa: PLW2901
@@ -117,7 +130,7 @@ def rebalance_allocations(
 
 
 def inherit_allocations(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
-    """Add what the attempts of these shards use to the portions of the scheduler that takes them."""
+    """Add the limit usage of these shards to the allocations of the scheduler that is acquiring them."""
     if used := _compute_shard_usage(tx, shards):
         tx.limits.lock()
         previous = tx.limits.get_scheduler_allocations(scheduler)
@@ -128,12 +141,13 @@ def inherit_allocations(tx: Transaction, scheduler: str, shards: Collection[int]
 
 
 def declare_allocations(tx: Transaction, scheduler: str, shards: Collection[int], limits: LimitAllocations) -> None:
-    """Make the portions of a scheduler what its attempts use, once its book was read."""
+    """Set a scheduler's allocations to what its attempts actually use. Call this after loading its state."""
     refresh_limits(tx, limits)
     if not limits.maximums and not limits.used and not tx.limits.get_scheduler_allocations(scheduler):
         return
     tx.limits.lock()
-    previous = tx.limits.get_scheduler_allocations(scheduler)  # with what a trade of the last book has just written
+    # Read again under the lock, because a rebalance for the previous state may have just committed.
+    previous = tx.limits.get_scheduler_allocations(scheduler)
     is_settled = None not in _get_shard_leaders(tx, scheduler, shards).values()
     sizes = {name: limits.used[name] for name in previous.keys() | limits.used.keys()}
     if not is_settled:
@@ -141,11 +155,12 @@ def declare_allocations(tx: Transaction, scheduler: str, shards: Collection[int]
     tx.limits.save_allocations(
         scheduler, {name: LimitAllocation(size, limits.used[name]) for name, size in sizes.items()}
     )
-    limits.caps = {name: limits.used[name] for name, size in sizes.items() if size}  # unused ones are to be given back
+    # Unused allocations get an entry too, so that the next rebalance releases them.
+    limits.caps = {name: limits.used[name] for name, size in sizes.items() if size}
 
 
 def _get_shard_leaders(tx: Transaction, scheduler: str, known: Collection[int]) -> dict[int, str | None]:
-    """Return the owner of each shard. One that names this scheduler has none, unless its book knows the shard."""
+    """Return the leader of each shard. A shard that names this scheduler but is not in `known` has no leader."""
     return {
         row.shard: None if row.owner == scheduler and row.shard not in known else row.owner
         for row in tx.shards.list_all()
@@ -162,7 +177,7 @@ _REKEY_BATCH_SIZE = 2_000
 
 
 def acquire_limits(tick: Tick, row: TaskRow, ready_queue: TaskQueue) -> None:
-    """Take the tokens of a task that is about to be ordered, and the limits that it keeps."""
+    """Spend the rate tokens of a task that is about to be dispatched, and acquire the limits that it retains."""
     limits = tick.state.limits
     tick.fence_all_shards()
     limits.record_start(row, ready_queue, tick.now)
@@ -174,7 +189,7 @@ def acquire_limits(tick: Tick, row: TaskRow, ready_queue: TaskQueue) -> None:
 
 
 def release_retained_limits(tick: Tick) -> None:
-    """Free the limits of the tasks that this tick has ended, unless they go on again."""
+    """Release the limits retained by tasks that finished in this tick and were not reopened."""
     limits = tick.state.limits
     if limits.retained:
         tasks = [row.ref for row in tick.finished if row.finished_at is not None]
@@ -182,13 +197,13 @@ def release_retained_limits(tick: Tick) -> None:
 
 
 def request_rekey(tick: Tick, run: RunId) -> None:
-    """Have the ready tasks of a run sorted into their lines anew: what blocks their lines holds for them no more."""
+    """Request new scheduling keys for a run's ready tasks, because what blocks their queues no longer applies."""
     tick.changes.forwarded_commands.append(NewRunCommand(run, "reline", tick.now))
     tick.state.schedule_poll(tick.now)
 
 
 def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Sort some ready tasks of a run into their lines, and leave the others to a further intent."""
+    """Recompute the scheduling keys of one batch of a run's ready tasks, and queue a command for the next batch."""
     first = int(command.detail or 0)
     stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
     for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):

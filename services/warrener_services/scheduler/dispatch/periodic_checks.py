@@ -1,4 +1,7 @@
-"""The review, once a second: what admins have set, charges, blocked lines, and requirements without a match."""
+"""Checks that run once a second: reloading the policy and limits, syncing fair-share usage, and raising alerts.
+
+They also retry blocked ready queues, and detect tasks whose requirements no worker meets.
+"""
 
 from __future__ import annotations
 
@@ -38,14 +41,14 @@ _SOLO_SAVE_INTERVAL = timedelta(seconds=10)
 _COMMIT_MARGIN = timedelta(seconds=2)
 _DECAY_INTERVAL = timedelta(seconds=30)
 _MATCH_INTERVAL = timedelta(seconds=5)
-"""A new scheduler has heard its workers by then."""
+"""The interval between checks for unmatched tasks. A new scheduler has received its workers' heartbeats by then."""
 _MAX_MATCH_CHECKS = 100
 _BROKEN_RESERVE_DELAY = timedelta(seconds=5)
-"""What other schedulers have said about their tasks may be a few seconds old."""
+"""How long a reserve must stay violated before an alert, because data from other schedulers may be seconds old."""
 
 
 def run_periodic_checks(tick: Tick) -> None:
-    """Take in what people and other schedulers have changed, if it is time."""
+    """Pick up changes made by administrators and other schedulers, at most once a second."""
     state, limits = tick.state, tick.state.limits
     if limits.polled_at is not None and tick.now - limits.polled_at < _CHECK_INTERVAL:
         return
@@ -60,7 +63,7 @@ def run_periodic_checks(tick: Tick) -> None:
     for entry in limits.overdue.values():
         state.ready_queues.edit_window(entry.ready_queue)
     state.ready_queues.wake_all(BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BLOCKED_BY_PAUSE)
-    state.fleet.has_changed = True  # also by what nobody announces: free disk space, the end of a drain
+    state.fleet.has_changed = True  # Some changes are never announced, such as free disk space or the end of a drain.
     if state.scheduling.policy.shares is not None:
         _sync_share_usage(tick)
     _alert_broken_reserves(tick)
@@ -71,13 +74,13 @@ def run_periodic_checks(tick: Tick) -> None:
 
 
 def load_broken_reserves(tx: Transaction, now: datetime) -> dict[TaskQueue, tuple[datetime, bool]]:
-    """Return the lanes with an open alert about their reserve, as `Book.broken_reserves` has them."""
+    """Return the task queues with an open reserve alert, in the format of `SchedulerState.broken_reserves`."""
     alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
     return {TaskQueue(row.alert.subject): (now, True) for row in alerts if row.over_at is None}
 
 
 def _alert_broken_reserves(tick: Tick) -> None:
-    """Alert while other classes fill strictly reserved slots, which a race or a lost worker can cause."""
+    """Raise an alert while other classes use strictly reserved slots, which a race or a lost worker can cause."""
     state, broken = tick.state, tick.state.broken_reserves
     for task_queue in sorted(map(TaskQueue, {*state.scheduling.policy.reserves, *broken})):
         taken = _count_misused_reserve(tick, task_queue)
@@ -105,7 +108,7 @@ def _alert_broken_reserves(tick: Tick) -> None:
 
 
 def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
-    """Return how many strictly reserved slots of a lane other classes fill; None while no worker is known."""
+    """Return how many strictly reserved slots other classes are using, or None if no worker is available."""
     state, now = tick.state, tick.now
     if not has_strict_reserve(state, task_queue):
         return 0
@@ -123,7 +126,7 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
 
 
 def _is_waiting_for_limits(state: SchedulerState, name: TaskQueue) -> bool:
-    """Tell whether a line still wants its limits. A heavy task does so while room is made for it."""
+    """Return whether a ready queue still needs its limits. A large task that is waiting for worker capacity does."""
     ready_queue = state.ready_queues.get(name)
     if ready_queue is None:
         return False
@@ -144,7 +147,10 @@ def _has_matching_worker(tick: Tick, name: TaskQueue) -> bool:
 
 
 def _sync_share_usage(tick: Tick) -> None:
-    """Write our charges, and read those of the others. A new scheduler lets all who wait begin alike."""
+    """Save this scheduler's fair-share usage and merge in that of the others.
+
+    A new scheduler treats the stored usage as its baseline, so all waiting owners start out equal.
+    """
     state, usage, now = tick.state, tick.state.share_usage, tick.now
     if usage.saved_at is None:
         usage.known, usage.saved_at, usage.decayed_at = (
@@ -162,7 +168,7 @@ def _sync_share_usage(tick: Tick) -> None:
 
 @lru_cache(maxsize=4096)
 def _format_alert_subject(task_queue: TaskQueue, site: str, need: ResourceVector, requirements_digest: str) -> str:
-    """Name tasks that ask for the same: `job, 2 GPUs, requirements 3fa9c1d2`."""
+    """Return a label for tasks with the same requirements, such as `job, 2 GPUs, requirements 3fa9c1d2`."""
     return ", ".join(
         filter(
             None,
@@ -181,7 +187,7 @@ def _iter_empty_nodes(workers: Iterable[WorkerRecord]) -> Iterator[PlacementNode
 
 
 def _alert_unmatched(tick: Tick) -> None:
-    """Tell the admins of ready tasks that no known worker could do, and when that is over."""
+    """Raise an alert for ready tasks that no known worker can run, and resolve it when that is no longer the case."""
     state, firsts = tick.state, dict[str, TaskRow]()
     for ready_queue in state.ready_queues:
         if (ready_queue.scheduling_key.requirements_digest or ready_queue.scheduling_key.need != ONE_SLOT) and (

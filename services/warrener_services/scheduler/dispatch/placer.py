@@ -1,7 +1,8 @@
-"""The workers of the tasks of one release.
+"""Chooses workers for the tasks of one dispatch pass.
 
-A task that any worker may take goes to the queue that all of them share: that costs least, and a dead worker delays
-nothing. The others are placed greedily, each in its turn. Then a flow may find cheaper places for the same tasks.
+A task that any worker can run goes to the shared broker queue. That is the cheapest option, and a dead worker cannot
+delay it. Other tasks are assigned greedily to specific workers, in scheduling order. Afterwards a minimum-cost flow may
+find a cheaper assignment for the same tasks.
 """
 
 from __future__ import annotations
@@ -41,18 +42,27 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
 _MIN_PLACED_DURATION_S = 1.0
-"""A plain task that is expected to run so long is placed if hosts differ by so much in load per core, or in speed."""
+"""An unconstrained task that is expected to run at least this long is assigned to a worker if the hosts are uneven.
+
+Hosts are uneven if their load per core differs by `_MIN_LOAD_SPREAD`, or their speed by `_MIN_SPEED_RATIO`.
+"""
 _MIN_LOAD_SPREAD, _MIN_SPEED_RATIO = 0.5, 1.25
 _UNPLACED_COST_MS, _BLOCKED_COST_MS = 10**12, 10**6
-"""For the flow, the costs of leaving out a task that had its turn, and of leaving no room for a blocked one."""
+"""The flow's penalties for leaving a dispatched task unplaced, and for leaving no capacity for a blocked task."""
 _MAX_ARCS = 50_000
-"""A larger flow would keep a tick for more than some 100 ms."""
+"""The maximum size of the flow network. A larger one would delay the tick by more than about 100 ms."""
 _STARVATION_TIME = timedelta(seconds=2)
-"""How long a light task waits for workers that other schedulers fill before it gets a reservation."""
+"""How long a single-slot task waits for workers that other schedulers keep full before it gets a reservation."""
 
 
 class PlacementFailure(NamedTuple):
-    """A task has no place: `word` is the condition of its line. `is_own`: others of the line may have one."""
+    """The reason why a task could not be placed.
+
+    Attributes:
+        condition: The `BLOCKED_BY_*` condition on which to block the task's ready queue.
+        candidate: The task as placement evaluated it.
+        is_task_specific: Whether other tasks in the same ready queue might still be placed.
+    """
 
     condition: str
     candidate: PlacementCandidate
@@ -60,7 +70,10 @@ class PlacementFailure(NamedTuple):
 
 
 class TaskPlacer:
-    """Finds workers for the tasks of a lane; `is_crowded`: some of its lines wait for room on certain workers."""
+    """Finds workers for the tasks of one task queue during a dispatch pass.
+
+    `is_crowded` means that some of its ready queues are waiting for capacity on specific workers.
+    """
 
     def __init__(
         self,
@@ -91,7 +104,7 @@ class TaskPlacer:
         self._blocked: list[TaskGroup] = []
 
     def can_use_shared_queue(self, row: TaskRow, scheduling_key: SchedulingKey, seconds: float | None) -> bool:
-        """Tell whether a task with this expected run time may lie in the queue that all workers share."""
+        """Return whether a task with this expected run time may go to the broker queue that all workers share."""
         if (
             self._places_all
             or scheduling_key.need != ONE_SLOT
@@ -115,7 +128,11 @@ class TaskPlacer:
         return not (parse_policy(row.policy).prefer or (is_long and self._is_uneven) or self._get_cached_inputs(row))
 
     def record_shared_dispatch(self, row: TaskRow) -> None:
-        """Note an order for anybody. If others of this release are placed, so is that one: their room depends on it."""
+        """Record a dispatch to the shared queue.
+
+        If the pass later assigns another task to a worker, this task is assigned too, because it affects which workers
+        have capacity.
+        """
         if not self._is_call_queue:
             self._shared.append(row)
 
@@ -127,7 +144,10 @@ class TaskPlacer:
         seconds: float | None,
         reserved_worker: str | None,
     ) -> WorkerName | PlacementFailure:
-        """Take room for a task, and return its worker; `had`: the worker that was reserved for it."""
+        """Allocate capacity for a task and return its worker, or the reason why there is none.
+
+        `reserved_worker` is the worker that was reserved for this task, if any.
+        """
         capacity = self._get_capacity(reserved_worker)
         base = build_base_candidate(self._state, row, scheduling_key.need, get_required_location(self._tick, row))
         if not capacity.cost_table.get_costs(base) or self._exceeds_open_slots(scheduling_key):
@@ -157,7 +177,7 @@ class TaskPlacer:
         return WorkerName(capacity.cost_table.nodes[found[0]].worker)
 
     def has_capacity(self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None) -> bool:
-        """Tell whether a worker that may do a task has room for it, also by its reservation or as backfill."""
+        """Return whether an eligible worker has capacity for a task, including by reservation or backfilling."""
         base = build_base_candidate(self._state, row, scheduling_key.need, get_required_location(self._tick, row))
         candidate = base._replace(max_duration_s=get_backfill_duration_s(self._state.history, row))
         return (
@@ -166,7 +186,7 @@ class TaskPlacer:
         )
 
     def reserve(self, row: TaskRow, candidate: PlacementCandidate, reserved_worker: str | None) -> None:
-        """Keep room for a task that found none, if others could pass it for ever."""
+        """Reserve a worker for a task that could not be placed, if other tasks could otherwise overtake it forever."""
         tick = self._tick
         if (
             self._capacity is None
@@ -177,10 +197,10 @@ class TaskPlacer:
         if candidate.need == ONE_SLOT and not (reserved_worker or self._is_starved(row, candidate, self._capacity)):
             return
         if reservations.reserve_worker(tick, row, candidate, self._capacity, reserved_worker):
-            self._capacity, self._places_all = None, True  # the tasks so far stay where they are
+            self._capacity, self._places_all = None, True  # Tasks that are already placed keep their workers.
 
     def improve(self) -> None:
-        """Move the tasks of this release to cheaper places, or to such that leave room for blocked ones."""
+        """Reassign this pass's tasks if that lowers the total cost or frees capacity for blocked tasks."""
         if self._capacity is None or not self._chosen:
             return
         cost_table, load, rows = (
@@ -191,7 +211,8 @@ class TaskPlacer:
         greedy: list[tuple[PlacementCandidate, int, int]] = []
         for row, candidate, n, cost in self._chosen:
             node = cost_table.nodes[n]
-            if candidate.affinity_costs or node.backfill is not None:  # others were placed in view of it
+            # Other placements depended on this one, so it must not move.
+            if candidate.affinity_costs or node.backfill is not None:
                 node.free = node.free.minus(candidate.need) if node.backfill is None else NO_RESOURCES
             else:
                 rows[candidate].append(row)
@@ -221,7 +242,7 @@ class TaskPlacer:
             self._state.schedule_poll(self._tick.now if self._blocked else None)
 
     def _get_capacity(self, reserved_worker: str | None) -> FreeCapacity:
-        """Return the room of the workers. A task whose reservation has its turn may have its own worker."""
+        """Return the workers' free capacity, in which `reserved_worker` is available without backfill restrictions."""
         if self._capacity is None or reserved_worker is not None:
             found, windows = (
                 build_placement_nodes(self._tick, self._workers),
@@ -247,7 +268,10 @@ class TaskPlacer:
     def _build_candidate(
         self, row: TaskRow, base: PlacementCandidate, seconds: float | None, *, is_owed: bool
     ) -> PlacementCandidate:
-        """Add what depends on the task itself. Times stand in it only if they count: equal tasks share their work."""
+        """Add the task-specific properties to a base candidate.
+
+        Run times are included only if they affect placement, because equal candidates share their cost calculations.
+        """
         state, found = self._state, tuple(iter_affinity_costs(self._tick, row))
         if self._by_site and not is_owed:
             found += tuple(self._budget.iter_reserved_exclusions(row.weight))
@@ -257,14 +281,14 @@ class TaskPlacer:
         return PlacementCandidate(*base[:5], self._get_cached_inputs(row), duration_s, max_duration_s, found)
 
     def _get_cached_inputs(self, row: TaskRow) -> tuple[tuple[str, int], ...]:
-        """Return the inputs of a task that some sites have cached."""
+        """Return the inputs of a task that at least one site has cached, each with its fetch time in milliseconds."""
         if not self._cached or row.templated:
             return ()
         keys = get_cache_keys(row.kind, json.loads(row.section))
         return tuple((key, self._cached[key]) for key in keys if key in self._cached)
 
     def _should_wait_for_locality(self, row: TaskRow, extra_cost_ms: int) -> bool:
-        """Tell whether a task waits for a better place; one with a grace does so for half of that at most."""
+        """Return whether a task should wait for a cheaper worker. It waits for at most half of its start timeout."""
         now, max_wait_s = self._tick.now, self._state.scheduling.policy.locality_wait.total_seconds()
         if (grace_s := parse_policy(row.policy).grace_s) is not None:
             max_wait_s = min(max_wait_s, grace_s / 2)
@@ -273,7 +297,7 @@ class TaskPlacer:
         return remaining_s > 0
 
     def _is_starved(self, row: TaskRow, candidate: PlacementCandidate, capacity: FreeCapacity) -> bool:
-        """Tell whether other schedulers have more of the workers of a task than their part."""
+        """Return whether another scheduler holds more than its fair part of the workers that can run a task."""
         state, now = self._state, self._tick.now
         if not state.peers.others or now - (row.ready_at or now) < _STARVATION_TIME:
             return False
@@ -287,7 +311,7 @@ class TaskPlacer:
         return max(peer_slots, default=0) > own_slots + bool(own_slots)
 
     def _estimate_eligible_slots(self, capacity: FreeCapacity, candidate: PlacementCandidate) -> tuple[float, int]:
-        """Return the part of the lane's slots that could do a task, and how many of them such tasks could fill."""
+        """Return the fraction of the queue's slots that can run a task, and how many slots such tasks could fill."""
         cohorts = [
             (len(members.members), capacity.cost_table.nodes[members.members[0]].capacity)
             for _, members in capacity.cost_table.get_costs(candidate)
@@ -345,7 +369,7 @@ class TaskPlacer:
 
 
 def get_dispatch_due_time(tick: Tick, *, is_shared: bool) -> datetime:
-    """Return when an order is looked at again; one for a single worker sooner, as that worker may be dead."""
+    """Return when to check an unclaimed dispatch. This is sooner for a specific worker, which may be dead."""
     return tick.now + (
         tick.config.dispatch_timeout if is_shared else min(tick.config.dispatch_timeout, HEARTBEAT_OVERDUE_AFTER)
     )

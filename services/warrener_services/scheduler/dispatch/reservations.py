@@ -1,7 +1,8 @@
-"""The reservations of a lane: each keeps room on one worker for a ready task (`warrener.scheduling.placement.capacity`).
+"""Worker reservations, each of which keeps capacity on one worker for a ready task.
 
-The task holds nothing else meanwhile. A reservation is in the book alone: the next scheduler makes it anew. Schedulers
-tell one another theirs with their demand.
+`warrener.scheduling.placement.capacity` explains the algorithm. A task with a reservation holds no other resource.
+Reservations exist only in memory, so a scheduler that takes over creates them again. Schedulers publish their
+reservations to each other in their demand messages.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def _build_reservation_key(row: TaskRow, candidate: PlacementCandidate) -> tuple[int, Hashable]:
-    """Return the priority of a task, and its class of requirement."""
+    """Return a task's priority and its requirement class. A task queue has one reservation per such pair."""
     return row.priority, (
         candidate.site,
         tuple(requirement.text for requirement in candidate.requires),
@@ -41,7 +42,11 @@ def _build_reservation_key(row: TaskRow, candidate: PlacementCandidate) -> tuple
 
 
 def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers: int) -> bool:
-    """Tell whether those of a task's priority and above have no reservation of its class, nor half of the workers."""
+    """Return whether a task may get a reservation.
+
+    It may not if tasks of equal or higher priority already have a reservation in its requirement class, or have
+    reserved half of the workers.
+    """
     ahead = [
         requirement_key
         for priority, requirement_key in tick.state.queue_loads[row.lane].reservations
@@ -51,7 +56,7 @@ def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers
 
 
 def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, BackfillWindow]:
-    """Return the terms of the reserved workers, ours and those of other schedulers."""
+    """Return the backfill conditions of every worker that this or another scheduler has reserved."""
     found = {
         worker: BackfillWindow(
             max(0.0, (reservation.within_s or 0.0) - DEMAND_TTL.total_seconds()), ResourceVector(*reservation.spare)
@@ -69,7 +74,10 @@ def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, Backfil
 def reserve_worker(
     tick: Tick, row: TaskRow, candidate: PlacementCandidate, capacity: FreeCapacity, reserved_worker: str | None
 ) -> bool:
-    """Reserve the worker that has room for a task first; `had`: its worker so far. Return whether there is one."""
+    """Reserve the worker that will have capacity for a task soonest, and return whether one was found.
+
+    `reserved_worker` is the worker that the task had reserved before, if any.
+    """
     nodes, reservations = capacity.cost_table.nodes, tick.state.queue_loads[row.lane].reservations
     members = [n for _, cohort in capacity.cost_table.get_costs(candidate) for n in cohort.members]
     eligible = {nodes[n].worker: n for n in members if nodes[n].backfill is None or nodes[n].worker == reserved_worker}
@@ -106,12 +114,12 @@ def _get_remaining_s(tick: Tick, row: TaskRow) -> float:
 
 
 def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -> BackfillWindow:
-    """Return the terms for starting before a task that needs more slots than are free beside the reserves of its lane.
+    """Return the conditions under which other tasks may overtake a task that is waiting for unreserved slots.
 
     Args:
         tick: The current tick.
-        heavy: The waiting task. If it needs more than all unreserved slots, it starts when they are all free.
-        free: The unreserved slots that are free now.
+        large_task: The waiting task. If it needs more than all unreserved slots, it starts when all of them are free.
+        free: The number of unreserved slots that are free now.
     """
     held = {
         name for name, reserve in tick.state.scheduling.policy.reserves[large_task.lane].items() if not reserve.lend
@@ -127,7 +135,7 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
 
 
 def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, ReservationHint]]:
-    """Yield our reservations for other programs."""
+    """Yield this scheduler's reservations, by worker name, in the form used by demand messages."""
     for load in tick.state.queue_loads.values():
         for task, worker, (in_s, _, spare), at in load.reservations.values():
             within_s = max(0.0, in_s - (tick.now - at).total_seconds()) if in_s <= MAX_DURATION_S else None

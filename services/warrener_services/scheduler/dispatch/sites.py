@@ -1,4 +1,8 @@
-"""Sites: where a run has its folder, where each of its tasks may work, and which attempts are guests."""
+"""Decides which site holds a run's directory, where each task must run, and which attempts are cross-site jobs.
+
+A *location* is a site name, with a suffix if several directories use that name (see
+`state/workers/site_directories.py`).
+"""
 
 from __future__ import annotations
 
@@ -17,12 +21,12 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def uses_run_directory(row: TaskRow) -> bool:
-    """Tell whether a task may use the folder of its run."""
+    """Return whether a task may use its run's directory."""
     return row.lane in SITE_BOUND_QUEUES or has_flag(row.policy, "portable")
 
 
 def get_required_location(tick: Tick, row: TaskRow) -> str | None:
-    """Return the place where a task has to work; None if any will do."""
+    """Return the location where a task must run, or None if it can run anywhere."""
     location = tick.state.sites.get(row.run)
     if location is None:
         return row.site or None
@@ -35,10 +39,10 @@ def get_required_location(tick: Tick, row: TaskRow) -> str | None:
 
 
 def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
-    """Tell whether a job that could be a guest waits for the place of its run.
+    """Return whether a job that could run at another site must wait for its run's location instead.
 
-    It does if its target has a worker there. It also does while that place is silent, unless it would wait for it in
-    any case: only a ready task can be stranded.
+    It must if its target has a worker at that location. It also must while no worker there is alive, because the
+    lost-site check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
     """
     fleet, now = tick.state.fleet, tick.now
     if not row.site and any(worker.site == location for worker in fleet.list_available(row.lane, now)):
@@ -50,7 +54,7 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
 
 
 def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
-    """Return why a task would miss the folder of its run: a later form of its workflow names another site for it."""
+    """Return an error if a workflow revision has moved a task away from the site of its run's directory."""
     site = parse_site_name(tick.state.sites.get(row.run)) if row.site else ""
     if site in ("", row.site) or parse_policy(row.policy).run_site != row.site:
         return None
@@ -58,7 +62,7 @@ def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
 
 
 def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
-    """Give a run its site, as its first task with files is granted at a place."""
+    """Pin a run to a location when the first task that uses the run's directory is claimed."""
     if row.run in tick.state.sites or not uses_run_directory(row) or (run := tick.runs.get_for_update(row.run)) is None:
         return
     if named := parse_policy(row.policy).run_site:
@@ -67,7 +71,7 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
             if named == parse_site_name(location)
             else build_stable_location(named, tick.state.fleet.site_directories.get_directory_suffix(named))
         )
-    elif row.site or row.lane not in SITE_BOUND_QUEUES:  # the other tasks may have no workers there
+    elif row.site or row.lane not in SITE_BOUND_QUEUES:  # The run's other tasks may have no workers at this location.
         task_queues = SITE_BOUND_QUEUES.intersection(
             parse_task_queue(ready_queue)
             for ready_queue in tick.tx.tasks.list_run_ready_queues(run.id)
@@ -75,11 +79,11 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
         )
         eligible = _list_serving_locations(tick, task_queues)
         location = eligible[0] if eligible and location not in eligible else location
-    run.site = tick.state.sites[row.run] = sys.intern(location)  # few texts, for many runs
+    run.site = tick.state.sites[row.run] = sys.intern(location)  # Many runs share a few location names.
 
 
 def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> list[str]:
-    """Return, sorted, the places that have a worker for each of these lanes."""
+    """Return the sorted locations that have a live worker for every one of these task queues."""
     fleet, served = tick.state.fleet, Counter[str]()
     for task_queue in task_queues:
         eligible = (
@@ -90,7 +94,10 @@ def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> l
 
 
 def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | None:
-    """Return the site of a job's run if the job is a guest at a place. Two names of one folder are one site."""
+    """Return the run's site if running a job at `location` makes it a cross-site job, otherwise None.
+
+    Two site names that refer to the same directory count as one site.
+    """
     bound = tick.state.sites.get(row.run)
     if bound is None or bound == location or not has_flag(row.policy, "portable"):
         return None

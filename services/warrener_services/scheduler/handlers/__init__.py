@@ -1,1 +1,1 @@
-"""The acts of a scheduler within a tick: a module for each."""
+"""Handlers for the messages, run commands and timers that a tick processes."""

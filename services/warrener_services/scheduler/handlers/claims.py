@@ -1,4 +1,4 @@
-"""Claims: each attempt goes to the first worker that asks for it."""
+"""Handles claims. A worker claims an attempt before running it, and the first valid claim is granted."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from warrener_services.scheduler.state.workers.site_directories import build_sta
 from warrener_services.scheduler.tick.tick import Tick
 
 RECLAIM_WINDOW = timedelta(milliseconds=500)
-"""How long a refused order may still be claimed, if the worker that took it cannot do the task."""
+"""How long a dispatch can still be claimed after a claim was refused because that worker cannot run the task."""
 
 
 def handle_claims(tick: Tick, message: ClaimBatch, *, has_heartbeat: bool = False) -> None:
-    """Grant each attempt to the first worker that claims it; refuse all others.
+    """Grant each attempt to the first worker that claims it, and refuse all later claims.
 
-    `heard`: a heartbeat of the worker has come since.
+    Claims from an unknown worker wait for its heartbeat. `has_heartbeat` is set when that heartbeat has arrived.
     """
     foreign = [claim for claim in message.claims if not tick.owns(get_run_shard(claim.run))]
     if foreign:
@@ -51,9 +51,9 @@ def handle_claims(tick: Tick, message: ClaimBatch, *, has_heartbeat: bool = Fals
 
 
 def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> bool:
-    """Tell whether a later life of a worker sent the claim, for a lane, site or folder that may be new.
+    """Return whether the claim is from a restarted worker whose task queues, site or directory may have changed.
 
-    Only heartbeats name the folder where a run then works.
+    Such a claim must wait for a heartbeat, because only heartbeats identify the directory to which a run gets pinned.
     """
     if message.boot <= worker.instance_id:
         return False
@@ -89,7 +89,7 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
         if row.state is TaskState.DISPATCHED:
             _grant(tick, row, message)
             pin_run_to_site(tick, row, location)
-        else:  # granted again: the worker counts the lease from this claim
+        else:  # The claim is a repeat. The worker measures its lease from this claim, so extend the lease to match.
             tick.state.leases[row.ref] = tick.now + tick.config.get_lease(row) + LEASE_MARGIN
         token = tick.config.keys.claims.token(claim.ref, message.worker, message.boot)
         run_site = get_cross_site_origin(tick, row, location)
@@ -99,9 +99,10 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
 
 
 def process_pending_claims(tick: Tick) -> None:
-    """Refuse the claims of workers that stay silent; ask the others for a heartbeat, and names with several lives.
+    """Refuse claims whose worker sent no heartbeat in time, and request heartbeats for the claims that still wait.
 
-    A refused worker gives its order back, for a worker that schedulers have heard.
+    A refused worker returns the dispatch to the queue, so that a known worker can take it. Heartbeats are also
+    requested for worker names that several instances may be using.
     """
     pending = tick.state.pending_claims
     for message in pending.take_expired(tick.now):
@@ -120,12 +121,14 @@ def _build_refusal(message: ClaimBatch, claim: Claim, reason: str, *, requeue: b
     return ClaimRejection(run=claim.run, n=claim.n, attempt=claim.attempt, reason=reason, seq=message.seq, back=requeue)
 
 
-def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: Claim) -> str | None:  # noqa: PLR0911 - a reason each
-    """Return why this worker may not have the attempt; None if it may have it, or has it already."""
+# one return per reason
+def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: Claim) -> str | None:  # noqa: PLR0911
+    """Return why a claim must be refused, or None if the worker may take the attempt or already holds it."""
     row = tick.state.in_flight.get(claim.task)
     if row is None or row.attempt != claim.attempt:
         if claim.token is not None:
-            record_silence(tick, claim.ref)  # a direct call is claimed soon, unless it blocks its worker
+            # A direct call is claimed soon after it starts, so a late claim suggests that the call blocked its worker.
+            record_silence(tick, claim.ref)
         return "superseded"
     if not _serves_task(worker, row, message):
         tick.state.count_ignored("a claim of a worker that serves another lane or site")
@@ -139,7 +142,8 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
         return "cancelled"
     if row.worker not in (None, message.worker):
         return "it was meant for another worker"
-    if claim.token is None and expire_if_late(tick, row):  # a claim with a token is for a call that has started
+    # A claim with a token is for a direct call that has already started.
+    if claim.token is None and expire_if_late(tick, row):
         return "its grace is over"
     drain = tick.state.fleet.restrictions.find_drain(worker)
     if claim.token is None and drain is not None:
@@ -158,7 +162,7 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
 
 
 def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether the worker that holds the order would get the task; if not, the task must be placed anew."""
+    """Return whether a claim from the assigned worker would be granted. If not, the task must be requeued."""
     worker = tick.state.fleet.get(row.worker or "")
     if worker is None:
         return True
@@ -167,15 +171,15 @@ def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
 
 
 def _get_worker_location(worker: WorkerRecord | None, message: ClaimBatch) -> str:
-    """Return where a worker works: its site, or one of several folders with the site's name."""
+    """Return a worker's location: its site name, with a suffix if several directories use that name."""
     return message.site if worker is None or worker.instance_id != message.boot else worker.site
 
 
 def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
-    """Place a refused task anew, unless another worker claims it at once.
+    """Schedule a task for requeueing after a refused claim, unless another worker claims it first.
 
-    A worker that really had the order has dropped it. If somebody else spoke in the worker's name, the real claim comes
-    meanwhile.
+    If the refused worker really had the dispatch, it has now dropped it. If the claim was forged, the real claim
+    arrives within `RECLAIM_WINDOW`.
     """
     due_at = tick.now + RECLAIM_WINDOW
     tick.state.leases.pop(row.ref, None)
@@ -187,7 +191,7 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
 
 def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
     due_at = tick.now + tick.config.get_lease(row) + LEASE_MARGIN
-    tick.state.leases.pop(row.ref, None)  # the time that a new owner gave the order
+    tick.state.leases.pop(row.ref, None)  # Drop the extension that the dispatch got when the state was reloaded.
     tick.state.fleet.mark_responsive(message.worker)
     worker = tick.state.fleet.get(message.worker)
     outlives = worker is not None and worker.jobs_outlive_worker

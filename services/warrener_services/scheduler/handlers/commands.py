@@ -1,4 +1,8 @@
-"""The intents of people for runs, and what came of them."""
+"""Executes run commands, such as cancel, retry, rerun, skip and approve, and records their audit entries.
+
+A run command is a database row that the gateway or a scheduler writes. A handler returns True when the command is
+complete. If it returns False, the row stays, and a later tick calls the handler again.
+"""
 
 from __future__ import annotations
 
@@ -77,15 +81,15 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_BATCH_SIZE = 1_000
-"""How many tasks of a run a tick cancels, besides those in the book."""
+"""The maximum number of a run's tasks that one tick loads and cancels, in addition to those already in memory."""
 _WITHDRAWN_MESSAGE = "the run was cancelled before it could go on"
 
 _TASK_REOPENING_ACTIONS = frozenset({"retry", "rerun", "skip", "change", "add"})
-"""Wishes that may open ended tasks again: what follows of the ends of this tick has to come first."""
+"""Commands that may reopen finished tasks. The results of the current tick must be propagated before they execute."""
 
 
 def handle_command(tick: Tick, command: RunCommand) -> bool:
-    """Carry out an intent, as far as the run's state allows; return whether nothing of the intent is left."""
+    """Execute a run command as far as the run's state allows, and return whether the command is complete."""
     run = tick.runs.get_for_update(command.run)
     if run is None:
         return True
@@ -102,7 +106,7 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
 
 
 def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Restart an ended run at once if it is admitted, and queue it otherwise."""
+    """Restart a finished run immediately if it passes admission, and queue the restart otherwise."""
     admission.queue_restart(tick, run)
     if run.previous_state is None:
         return _start_command(tick, run, command)
@@ -118,12 +122,12 @@ def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     else:
         return _defer_command(tick, command)
     if run.is_finished:
-        tick.runs.ended.append(run)  # it returns the slots that it was given
+        tick.runs.ended.append(run)  # Release the admission slots that the run was given.
     return done
 
 
 def _continue_restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Handle an intent for a run that is queued to restart. Such intents take effect after admission, in order."""
+    """Handle a command for a run that is queued to restart. Such commands execute in order after admission."""
     if run.blocked is not False:
         if (priority := json.loads(command.detail or "{}").get("priority")) is not None:
             run.queue_priority = priority
@@ -137,12 +141,13 @@ def _continue_restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Carry out an intent on a run whose restart was admitted. A pause from the time in the queue stays in effect."""
+    """Execute a command on a run whose restart was admitted. A pause requested while it was queued stays in effect."""
     was_paused = run.paused_at is not None
     tick.runs.unqueue(run)
     done = _start_command(tick, run, command)
     if was_paused and run.id in tick.state.expansions:
-        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "pause", tick.now))  # the last part ends the pause
+        # Writing the last chunk ends the pause, so the run must be paused again afterwards.
+        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "pause", tick.now))
     elif run.is_reopening and run.id not in tick.state.expansions:
         end_pause(tick, run)
     return done
@@ -150,16 +155,16 @@ def _start_admitted_command(tick: Tick, run: RunRow, command: RunCommand) -> boo
 
 def _defer_command(tick: Tick, command: RunCommand) -> bool:
     tick.deferred_commands[command.id] = True
-    tick.state.schedule_poll(tick.now)  # later intents for the run had to wait for this one
+    tick.state.schedule_poll(tick.now)  # Later commands for this run were waiting for this one.
     return False
 
 
 def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
-    """Return why a restart would be refused, so that its sender learns this now and not after the wait."""
+    """Return why a restart would be refused, so that the user gets the error now instead of after queueing."""
     if command.what == "retry":
         return "the run has succeeded" if run.previous_state == RunState.SUCCEEDED else None
     if run.tasks > LARGE_RUN_TASKS or any(other.id == run.id for other in tick.runs.ended):
-        return None  # it would take too long, or the store does not have the end of the run yet
+        return None  # A dry run would take too long, or the run's final state is not committed yet.
     scratch = Tick(SchedulerState(epochs=tick.state.epochs), tick.config, tick.tx, tick.now)
     scratch.current_row = tick.current_row
     stored_run = scratch.runs.get_for_update(run.id)
@@ -172,14 +177,14 @@ def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
 
 def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if _needs_chunked_reopen(run, command):
-        start_pause(tick, run)  # so that nothing of it begins until all parts are written
+        start_pause(tick, run)  # No task may start until all chunks are written.
         tick.runs.expand_in_chunks(run, command)
         return False
     return execute_command(tick, run, command)
 
 
 def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Tell whether the store has to know first what this tick has done: the tasks of the run, or which go on again."""
+    """Return whether a command must wait until this tick's new or reopened tasks of the run are committed."""
     if command.what == "cancel":
         return run.id in tick.revised_edges or run.id in tick.changes.cleared_crash_counts
     return run.id in tick.revised_edges or run.id in tick.expanded
@@ -191,13 +196,13 @@ def _needs_chunked_reopen(run: RunRow, command: RunCommand) -> bool:
 
 
 def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Do what a person wants of a run, and keep what came of it; return whether nothing of the intent is left."""
+    """Call a command's handler, record the result in the audit log, and return whether the command is complete."""
     problem = None
     try:
         if not _COMMAND_HANDLERS[command.what](tick, run, command):
             return False
     except InvalidStateError as error:
-        problem = sanitize_for_storage(str(error))  # it may repeat what somebody has sent
+        problem = sanitize_for_storage(str(error))  # The message may quote user input.
     remove_outdated_tasks(tick, run)
     if command.what == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
@@ -213,7 +218,7 @@ def _record_audit_entry(tick: Tick, command: RunCommand, problem: str | None) ->
 
 
 def handle_cancel_runs(tick: Tick, message: CancelRunsMessage) -> None:
-    """Cancel runs of the owner who asks; runs of other shards get an intent for their schedulers."""
+    """Cancel the listed runs that belong to the sender. Runs in other schedulers' shards get a cancel command."""
     found = tick.tx.runs.load(message.runs)
     for run in found.values():
         if run.owner == message.owner and tick.state.owns(run.shard):
@@ -232,13 +237,13 @@ def handle_cancel_runs(tick: Tick, message: CancelRunsMessage) -> None:
 
 
 def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str | None = None) -> bool:
-    """Cancel the unfinished tasks of a run, a bounded number at a time.
+    """Cancel one batch of a run's unfinished tasks.
 
     Args:
         tick: The current tick.
         run_id: The run to cancel.
-        reason: The message that the cancelled tasks get.
-        detail: None for an automatic cancel, otherwise the result of `get_operator_cancel_detail`.
+        reason: The message to store on the cancelled tasks.
+        detail: None for an automatic cancellation, otherwise the result of `get_operator_cancel_detail`.
 
     Returns:
         Whether no task is left to cancel.
@@ -252,7 +257,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     cancel_all = detail == CANCEL_ALL_DETAIL
     if detail == OPERATOR_CANCEL_DETAIL:
         run.cancelled_by_operator = True
-    # A cancel ends a pause, so that finally and cleanup can start. The pause of a parent run still applies.
+    # Cancelling ends a pause, so that `finally` and cleanup tasks can start. A pause of the parent run still applies.
     if run.paused_at is not None and (
         detail in (OPERATOR_CANCEL_DETAIL, CANCEL_ALL_DETAIL) or run.parent not in tick.state.paused
     ):
@@ -262,10 +267,10 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
         tick.runs.transition(run, RunTransition.CANCEL)
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
-        # Even a second cancel spares the finally tasks while they still wait for the other tasks.
+        # Even a second cancellation spares `finally` tasks that are still waiting for the other tasks.
         waits = run.closing is not None and has_flag(row.policy, "closes")
         if waits or (is_teardown(row.policy) and not cancel_all):
-            release_task(tick, row)  # the pause may have held it
+            release_task(tick, row)  # The pause may have held this task.
         else:
             cancel_task(tick, row, reason, include_teardown=cancel_all)
         if has_active_child_run(row) and run.paused_at is None:
@@ -274,7 +279,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
 
 
 def _list_cancellable_tasks(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
-    """Return some tasks that can be cancelled, and whether these are all; if not, the next tick follows at once."""
+    """Return a batch of cancellable tasks and whether it is the last. If it is not, request an immediate tick."""
     stored, is_complete = tick.state.run_cursors.read_next(
         run.id, limit, partial(tick.tx.tasks.list_open, run.id, limit)
     )
@@ -284,12 +289,13 @@ def _list_cancellable_tasks(tick: Tick, run: RunRow, limit: int) -> tuple[list[T
 
 
 def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Cancel the tasks of a run that have not begun, and with `everything` the others, too."""
+    """Cancel a run's unstarted tasks, and also its running tasks if the command's detail sets `everything`."""
     if run.state != RunState.RUNNING:
-        # A large run is halted once all of it is written.
+        # A large run is halted only after all of its chunks are written.
         return run.state != RunState.ACCEPTED or run.previous_state is not None
     cancel_all = json.loads(command.detail or "{}").get("everything")
-    busy = sum(row.run == run.id for row in tick.state.in_flight.values())  # they stay open, and must not hide others
+    # In-flight tasks stay unfinished, so enlarge the batch to keep them from crowding out other tasks.
+    busy = sum(row.run == run.id for row in tick.state.in_flight.values())
     rows, is_complete = _list_cancellable_tasks(
         tick, run, CANCEL_BATCH_SIZE + busy + len(tick.tx.runs.list_active_children(run.id))
     )
@@ -315,7 +321,7 @@ def _has_all_items(tick: Tick, row: TaskRow) -> bool:
 
 
 def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Approve or reject a task that waits for a person."""
+    """Approve or reject a task that is waiting for manual approval."""
     if run.state in FINAL_RUN_STATES:
         raise InvalidStateError(f"the run is {run.state}")
     row = _get_named_task(tick, run, command)
@@ -340,12 +346,12 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def retry_run(tick: Tick, run_id: RunId) -> None:
-    """Try the tasks of a finished run again that did not succeed."""
+    """Reopen the unsuccessful tasks of a failed or cancelled run."""
     run = tick.runs.get_for_update(run_id)
     if run is None or run.state not in (RunState.FAILED, RunState.CANCELLED):
         return
-    if not run.tasks:  # the run ended before it was expanded
-        run.blocked = None if run.concurrency is None else False  # it was admitted for this retry
+    if not run.tasks:  # The run finished before it was expanded into tasks.
+        run.blocked = None if run.concurrency is None else False  # The run has already passed admission for this retry.
         tick.runs.transition(run, RunTransition.REPLAN)
         return
     graph = _load_complete_graph(tick, run)
@@ -355,13 +361,13 @@ def retry_run(tick: Tick, run_id: RunId) -> None:
 
 
 def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph | None:
-    """Return the course of a run; None if the run is leaving the store, or still grows."""
+    """Return a run's task graph, or None if tasks are missing because it is being archived or expanded."""
     graph = load_run_graph(tick, run)
     return None if len(graph.rows) < run.tasks else graph
 
 
 def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Run tasks of a run again: those that failed, some and all that follows, or some alone."""
+    """Rerun a run's failed tasks or the named tasks, with or without their downstream tasks."""
     detail = json.loads(command.detail or "{}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise InvalidStateError(f"the run is {run.state}")
@@ -395,14 +401,18 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             cancel_task(tick, row, "it runs again")
     if busy or graph.depends_on_cancelling(rerun):
         tick.runs.set_rerun_pending(run, is_pending=True)
-        return False  # once they have stopped
+        return False  # Try again after the active tasks have stopped.
     respecified = apply_latest_specs(tick, run, graph, rerun, fresh)
     reopen_tasks(tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named)
     return True
 
 
 def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) -> set[int]:
-    """Return tasks that run again alone, with their aftermath; raises Unfit while a task behind them is at work."""
+    """Return the tasks to rerun when downstream tasks are skipped, including the required cleanup and `finally` tasks.
+
+    Raises:
+        InvalidStateError: If a downstream task is still active.
+    """
     rerun = graph.add_required_tasks(rerun)
     downstream = graph.collect_downstream(named) - rerun
     started = [graph.rows[n] for n in sorted(downstream & graph.started_cleanups)]
@@ -415,7 +425,7 @@ def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) ->
 
 
 def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Let a run go on with another definition, other parameters or another priority."""
+    """Apply a new definition, new parameters or a new priority to an unfinished run."""
     if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.expansions:
         revise_unstarted(tick, run, json.loads(command.detail or "{}"))
         return True
@@ -428,19 +438,20 @@ def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Take over what an earlier run has done, and let a new one begin with the rest."""
+    """Mark the tasks that an earlier run completed as succeeded in this new run, and start the remaining tasks."""
     if run.state in FINAL_RUN_STATES:
         return True
     if run.state == RunState.ACCEPTED:
         return _defer_command(tick, command) if run.blocked else False
     if run.state == RunState.RUNNING and run.paused_at is None:
-        return release_held_tasks(tick, run)  # an earlier tick has taken over, and let the first tasks go
+        # An earlier tick has copied the results and released the first batch of tasks.
+        return release_held_tasks(tick, run)
     rows = {row.name: tick.get_current(row) for row in tick.tx.tasks.list_by_run(run.id)}
     if len(rows) < run.tasks:
-        return False  # not all of it is in the store yet
+        return False  # Some of the run's tasks are not in the database yet.
     for name, output in json.loads(command.detail or "{}")["done"].items():
         row = rows.get(name)
-        # A map, or a question to a person, may be open by now; the run is paused, and nothing has come of it.
+        # A map or an approval may already be open. That has had no effect, because the run is paused.
         if (
             row is not None
             and row.state in (TaskState.WAITING, TaskState.DEFERRED)
@@ -451,7 +462,7 @@ def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Let a run go on as if a task had been skipped, or had succeeded with an output."""
+    """Mark a task as skipped, or as succeeded with a given output, and continue the run from there."""
     detail = json.loads(command.detail or "{}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise InvalidStateError(f"the run is {run.state}")
@@ -487,7 +498,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             revise_run(tick, run, graph, revision, rerun, overrides=overrides)
     else:
         if revision is not None:
-            tick.mark_dirty(row)  # so that the course has this very row
+            tick.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
             revise_run(tick, run, load_run_graph(tick, run), revision)
         if run.closing is not None and has_flag(row.policy, "closes"):
             run.closing = run.closing - 1 or None
@@ -496,7 +507,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 
 def _validate_switch_case(switch: TaskRow, output: Any) -> None:
-    """Raise Unfit unless an output names a case of a switch: else every branch would be skipped without a word."""
+    """Raise `InvalidStateError` if the output is not a case of the switch, as every branch would be skipped."""
     cases = list_switch_cases(json.loads(switch.section))
     if output not in cases:
         raise InvalidStateError(
@@ -505,7 +516,7 @@ def _validate_switch_case(switch: TaskRow, output: Any) -> None:
 
 
 def _reject_large_active_run(run: RunRow) -> None:
-    """Raise Unfit if a run is too large to open tasks of it again while others of it are at work."""
+    """Raise `InvalidStateError` if a run is unfinished and too large for its tasks to be reopened in one tick."""
     if run.state not in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS:
         raise InvalidStateError(
             f"the run has {run.tasks:,} tasks; "
@@ -525,7 +536,11 @@ def _skip_task(tick: Tick, row: TaskRow, as_succeeded: Mapping[str, Any] | None)
 
 
 def _get_named_task(tick: Tick, run: RunRow, command: RunCommand) -> TaskRow:
-    """Return the one task that an intent names; raises Unfit."""
+    """Return the single task that a command names.
+
+    Raises:
+        InvalidStateError: If the run has no such task.
+    """
     (name,) = json.loads(command.detail or "{}")["tasks"]
     recent = [row for row in tick.list_changed_in_run(run.id) if row.name == name]
     stored = [TaskRef(run.id, n) for n in tick.tx.tasks.get_numbers_by_name(run.id, [name]).values()]
@@ -548,9 +563,8 @@ def _handle_cancel(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if run.rerun_pending:
         _reject_earlier_restarts(tick, run, command)
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if run.is_reopening and not _withdraw_reopening(
-        tick, run, command
-    ):  # else the parts come first: thinking them through has failed
+    # A cancel only gets here during a chunked reopening if planning the chunks has failed.
+    if run.is_reopening and not _withdraw_reopening(tick, run, command):
         return False
     return cancel_run(tick, run.id, command.reason, command.detail)
 
@@ -559,14 +573,14 @@ def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> Non
     for other in tick.tx.commands.list_by_run(run.id):
         if other.id < cancel.id and other.what in REOPENING_ACTIONS and other.id not in tick.changes.done_commands:
             tick.changes.done_commands.append(other.id)
-            tick.state.quarantined_rows.pop((run.id, other.id), None)  # SQLite may give the next one this number
+            tick.state.quarantined_rows.pop((run.id, other.id), None)  # SQLite may reuse this ID for the next command.
             _record_audit_entry(tick, other, _WITHDRAWN_MESSAGE)
 
 
 def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:
-    """Let a run stay as it ended, though people wanted before that it goes on; return whether that is done.
+    """Abandon the reopening of a finished run, and return whether that is complete.
 
-    Tasks that were opened by then are cancelled; the run keeps the counts that it ended with.
+    Tasks that were already reopened are cancelled. The run keeps its final state and task counts.
     """
     _reject_earlier_restarts(tick, run, cancel)
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)

@@ -1,4 +1,4 @@
-"""Deliveries: each is read and proved, or parked with the reason."""
+"""Decodes, authenticates and deduplicates incoming broker messages, and stores invalid ones as dead letters."""
 
 from __future__ import annotations
 
@@ -26,23 +26,28 @@ from warrener_services.scheduler.tick.tick import Tick
 log = structlog.get_logger(__name__)
 
 _DEDUPLICATED_TYPES = (CancelRunsMessage,)
-"""Only cancels are recorded in the inbox. A repeated submission is recognised by its runs' keys, a repeated claim or
-report by the state of its attempt."""
+"""The message types whose IDs are recorded in the inbox table for deduplication.
+
+Other types do not need this. A duplicate submission is recognised by its run keys, and a duplicate claim or report by
+the state of its attempt.
+"""
 _ACCEPTED_TYPES: Mapping[str, tuple[type[MessageBody], ...]] = {
     "submissions": (SubmitMessage, CancelRunsMessage),
     "reports": (ClaimBatch, ReportBatch, LogBatch, WakeupMessage),
     "control": (Heartbeat, MembershipUpdate, WakeupMessage),
 }
-"""The kinds of messages that each queue takes, by the first word of its name. So a program that may write to one queue
-cannot say everything."""
+"""The message types that each queue accepts, by the first segment of the queue's name.
+
+This keeps a service with write access to one queue from sending every type of message.
+"""
 HINT_KINDS = frozenset({Heartbeat.KIND, MembershipUpdate.KIND, WakeupMessage.KIND, LogBatch.KIND})
-"""Kinds that are soon repeated, or that nobody misses. If one cannot be handled, it is dropped instead of parked."""
+"""Message kinds that are resent soon or are safe to lose. They are dropped on failure instead of dead-lettered."""
 
 
 def decode_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[tuple[Delivery, MessageBody]]:
-    """Read the deliveries.
+    """Decode the deliveries, and return each valid one with its body.
 
-    Messages that were handled before are left out; messages without a valid form or proof are parked.
+    Duplicates are dropped. Messages that are malformed or have an invalid signature become dead letters.
     """
     decoded: list[tuple[Delivery, MessageBody]] = []
     for delivery in deliveries:
@@ -69,7 +74,7 @@ def decode_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[tuple[
 
 
 def _reply_to_invalid_submission(tick: Tick, delivery: Delivery, problem: str) -> bool:
-    """Answer a signed submission that cannot be read with its problems, if it names a queue for replies."""
+    """Send the errors to the sender of a signed but invalid submission, and return whether a reply was possible."""
     if delivery.kind != SubmitMessage.KIND or not delivery.reply_to:
         return False
     try:
@@ -84,7 +89,7 @@ def _reply_to_invalid_submission(tick: Tick, delivery: Delivery, problem: str) -
 
 
 def _drop_duplicates(tick: Tick, decoded: list[tuple[Delivery, MessageBody]]) -> list[tuple[Delivery, MessageBody]]:
-    """Leave out messages that the inbox knows; other programs may send messages without an id."""
+    """Drop messages whose ID was already handled. Messages without an ID, which other clients may send, are kept."""
     message_ids = [
         sanitize_for_storage(delivery.message_id) for delivery, body in decoded if isinstance(body, _DEDUPLICATED_TYPES)
     ]
@@ -94,14 +99,14 @@ def _drop_duplicates(tick: Tick, decoded: list[tuple[Delivery, MessageBody]]) ->
         if isinstance(body, _DEDUPLICATED_TYPES) and (name := sanitize_for_storage(delivery.message_id)):
             if name in seen:
                 continue
-            seen.add(name)  # one tick may hold the same message twice
+            seen.add(name)  # The same message may arrive twice in one tick.
             tick.changes.handled_messages.append((name, tick.now))
         fresh.append((delivery, body))
     return fresh
 
 
 def split_reports(delivery: Delivery) -> list[Delivery]:
-    """Return each report of a message as a message of its own, so that a faulty report harms no other."""
+    """Split a report batch into one message per report, so that a bad report cannot affect the others."""
     try:
         message = decode(delivery.kind, delivery.body, ReportBatch)
     except InvalidMessageError:
@@ -125,7 +130,7 @@ def _get_message_id(delivery: Delivery) -> str:
 
 
 def build_dead_letter(delivery: Delivery, reason: str, now: datetime) -> DeadLetterRow:
-    """Return a parked message as a row that every database takes: its sender chose all of its words."""
+    """Build a dead letter row. All strings come from the sender, so they are sanitized for the database."""
     return DeadLetterRow(
         0,
         _get_message_id(delivery),
@@ -140,10 +145,10 @@ def build_dead_letter(delivery: Delivery, reason: str, now: datetime) -> DeadLet
 
 
 def _build_foreign_dead_letter(delivery: Delivery, now: datetime) -> DeadLetterRow:
-    """Return a message that another program parked.
+    """Build a dead letter row for a message that another service has rejected.
 
-    Origin and reason stand in headers, which anybody may write. So both are quoted, and the exchange is the one that
-    this message itself came through.
+    The origin and the reason come from headers that any sender can forge. They are therefore only quoted, and the row
+    names the dead letter exchange instead of the claimed origin.
     """
     headers = delivery.headers
     origin = f"{headers.get('origin_exchange', '')} {headers.get('origin_routing_key', '')}".strip()

@@ -1,6 +1,8 @@
-"""Wakeups: the dispatcher has ended the wait of a task. One with an old ticket has no effect.
+"""Connects ticks with the event processor, which manages waits, the result cache, circuits and subscriptions.
 
-The beginning and the end of a tick: it reads the dispatcher's circuits and subscriptions, and tells it the news.
+The event processor ends a task's wait by writing a wakeup row. Each wait has a unique ticket, and a wakeup with an
+outdated ticket is ignored. At its start, a tick reloads the circuits and subscriptions. At its end, it writes inbox
+items that tell the event processor what has changed.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ _WAKEUP_BATCH_SIZE = 200
 
 
 def handle_wakeups(tick: Tick) -> None:
-    """Let the tasks go on whose waits are over, if there may be any."""
+    """Resume the tasks whose waits have ended, if the database may hold wakeups."""
     state = tick.state
     if not state.events.has_wakeups or not state.epochs:
         return
@@ -84,7 +86,8 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None:
         _resume_after_wait(tick, row, unresolved_spec, errand=cache_attempt, hit={**value[0], "says": wakeup.says})
     elif reason is WakeReason.LEAD:
         _resume_after_wait(tick, row, unresolved_spec, leads=wakeup.ticket)
-        if value[0]["has_followed"]:  # otherwise each handover would send the work to the end of the queue
+        # Keep the original queue time. Otherwise each handover would send the work to the back of the queue.
+        if value[0]["has_followed"]:
             requested_at = datetime.fromisoformat(unresolved_spec["passed"]["asked_at"])
             restore_queue_times(tick, [(row, requested_at, requested_at)])
     elif reason is WakeReason.MET:
@@ -105,7 +108,7 @@ def _resume_after_wait(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]
 
 
 def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
-    """Release the cache key of a leader that cannot work. The task then asks the cache again, as a follower."""
+    """Release the cache key of a leader that cannot start. The task then queries the cache again as a follower."""
     if not _is_held_back(tick, row) or fail_if_corrupt(tick, row):
         return
     unresolved_spec = parse_unresolved_spec(row)
@@ -122,7 +125,7 @@ def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
     tick.add_inbox_item(InboxItemType.RELEASED, format_task_key(row.ref))
     if row.state is TaskState.READY:
         tick.transition(row, Transition.HOLD, due_at=None)
-    if row.due_at is None:  # after a failed attempt it first waits for its retry delay
+    if row.due_at is None:  # After a failed attempt, the task first waits for its retry delay.
         start_task(tick, row)
 
 
@@ -136,7 +139,7 @@ def _is_held_back(tick: Tick, row: TaskRow) -> bool:
 
 
 def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None:
-    """End the attempt of a task that has deferred."""
+    """Finish a deferred task with the result, error or timeout that the wakeup carries."""
     output = dump_json_unicode(json.loads(wakeup.value)[0]) if wakeup.reason == WakeReason.MET else None
     if output is not None and len(output.encode()) <= MAX_OUTPUT_BYTES:
         succeed_task(tick, row, Transition.RESOLVE, output=output, cause=None, message=None)
@@ -157,21 +160,23 @@ def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None
 
 _MAX_CIRCUITS = 10_000
 _NON_URGENT_ITEM_TYPES = (InboxItemType.RUNS, InboxItemType.EVENTS)
-"""Nearly every tick has these memos; the dispatcher finds them by itself."""
+"""Inbox items that do not wake the event processor. Nearly every tick writes them, so they are left to its next poll.
+"""
 
 
 def refresh_event_state(tick: Tick) -> None:
-    """Read circuits and subscriptions if they are older than a second, before anything happens."""
+    """Reload the circuits and subscriptions at the start of a tick if they are more than a second old."""
     events, rows = tick.state.events, tick.tx.events
     if events.read_at is None or not events.read_at <= tick.now < events.read_at + SECOND:
         events.read_at, events.has_wakeups, subscriptions = tick.now, True, []
-        # By their names, those of hosts stand in between; sensors may make any number of them.
+        # Load the `framework:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
+        # can create any number of those.
         external_circuits = rows.circuits.find(_MAX_CIRCUITS, after="h", backwards=True)
         events.circuits = {
             entry.name: entry for entry in (*external_circuits, *rows.circuits.find(_MAX_CIRCUITS, after="t"))
         }
         for entry in rows.subscriptions.find(MAX_SUBSCRIPTIONS):
-            with suppress(ValueError, TypeError, AttributeError):  # a damaged one must not stop the scheduler
+            with suppress(ValueError, TypeError, AttributeError):  # A corrupt subscription must not stop the scheduler.
                 subscriptions.append((entry.name, entry.project, parse_event_filter(entry.rule)))
         events.subscriptions = subscriptions
         for ref in [*events.probing_attempts]:
@@ -182,7 +187,7 @@ def refresh_event_state(tick: Tick) -> None:
 
 
 def notify_event_processor(tick: Tick) -> bool:
-    """Write the last memos of a tick; return whether the dispatcher should be woken."""
+    """Write a tick's final inbox items, and return whether the event processor should be woken."""
     tick.cpu.next_phase()
     for row in tick.new_tasks:
         if row.templated:
@@ -219,7 +224,7 @@ def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
         if row.templated and (
             row.state is TaskState.WAITING or (row.state is TaskState.READY and change.was in IN_FLIGHT_STATES)
         ):
-            with suppress(ValueError, KeyError, TypeError):  # a damaged row is dealt with when it is used
+            with suppress(ValueError, KeyError, TypeError):  # A corrupt row is handled later, when the task is used.
                 if '"leads"' in row.section and "leads" in (wait_state := parse_unresolved_spec(row)["passed"]):
                     yield wait_state["key"]
 

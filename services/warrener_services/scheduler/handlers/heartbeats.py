@@ -1,4 +1,4 @@
-"""Heartbeats and gossip: the living workers, their attempts, and those of their earlier lives."""
+"""Handles worker heartbeats and membership updates, which show which workers and attempts are still alive."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
-    """Know the worker, extend the leases that it proves to hold, and name the attempts that it must stop."""
+    """Register the worker, extend the leases for which it has valid tokens, and tell it which attempts to stop."""
     tick.state.peers.record_delivery(tick.now)
     _register_heartbeat(tick, heartbeat)
     extended: list[AttemptModel] = []
@@ -65,7 +65,7 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
 def _handle_duplicate_name(
     tick: Tick, heartbeat: Heartbeat, duplicate: DuplicateWorkerName, *, has_proof: bool
 ) -> None:
-    """Tell the admins of two workers with one name, and tell the later worker to end."""
+    """Raise an alert about two workers with the same name, and tell the newer one to exit."""
     if has_proof:
         duplicate.mark_verified(heartbeat.boot)
     if not duplicate.is_confirmed:
@@ -92,7 +92,7 @@ def _handle_duplicate_name(
 
 
 def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -> None:
-    """Stop an attempt that its worker was granted once and no longer holds. The worker must prove the grant."""
+    """Tell a worker to stop an attempt that it no longer holds, if its token proves that it was once granted."""
     keys = tick.config.keys
     if was_granted((keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.boot or heartbeat.boot):
         tick.outbox.get_replies(heartbeat.worker, heartbeat.boot).stops.append(_build_unowned_stop(held))
@@ -101,7 +101,7 @@ def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -
 
 
 def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
-    """Take in the words of a worker about itself and its lanes."""
+    """Update the worker registry from a heartbeat, and handle the worker's pending claims and lost queues."""
     fleet = tick.state.fleet
     known = fleet.record_heartbeat(heartbeat, tick.now)
     if heartbeat.unproved:
@@ -129,13 +129,13 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
 
 
 def request_worker_attributes(tick: Tick) -> None:
-    """Ask the workers for their attributes that have named an unknown digest."""
+    """Request the attributes of workers whose heartbeats carry an unknown attribute digest."""
     if names := tick.state.fleet.take_attribute_requests(tick.now):
         tick.outbox.send_hint("rollcall", HeartbeatRequest(describe=names))
 
 
 def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
-    """Place the attempts of a worker's earlier lives anew at once. Each life needs a proof."""
+    """Immediately requeue the attempts of a worker's previous instances. Each instance needs a valid token."""
     ended = {
         instance.boot: instance for instance in heartbeat.ended if verify_instance_token(tick, heartbeat, instance)
     }
@@ -149,7 +149,8 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
     if not ended:
         return
     listed = {held.task for held in heartbeat.attempts}
-    is_harmless = heartbeat.outlives or heartbeat.state == "leaving"  # no worker dies of a job that runs elsewhere
+    # A job that runs outside the worker process cannot have crashed it.
+    is_harmless = heartbeat.outlives or heartbeat.state == "leaving"
     for row in list(tick.state.in_flight.values()):
         if row.worker != heartbeat.worker or row.boot not in ended or row.ref in listed:
             continue
@@ -162,9 +163,9 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
 
 
 def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence[EndedInstance]) -> None:
-    """Note the deaths of lives that had direct calls in hand.
+    """Record crashes of worker instances that were running direct calls.
 
-    Direct calls have no grant, so the token of the order is the proof.
+    Direct calls are not claimed, so the token from the dispatch message serves as proof.
     """
     stored = tick.tx.tasks.load([instance.task for instance in instances])
     for instance in instances:
@@ -183,7 +184,7 @@ def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence
 
 
 def handle_members(tick: Tick, message: MembershipUpdate) -> None:
-    """Mark the attempts of a failed host as unreachable. Their leases run on, and the host may come back."""
+    """Mark the attempts on failed hosts as unreachable. Their leases stay valid, because the host may come back."""
     if tick.state.fleet.record_members(message, tick.now) and (lost := tick.state.fleet.list_lost()):
         for row in list(tick.state.in_flight.values()):
             if row.state is TaskState.RUNNING and row.worker in lost:

@@ -1,18 +1,17 @@
-"""Drains and penalties: workers are told how many of their slots they may fill, and admins the reasons.
+"""Enforces drains and host quarantines, and counts the failures that lead to a quarantine.
 
-Strikes against hosts: the reasons for a strike, and the successes that take strikes away.
+Workers are told how many of their slots they may use, and administrators are alerted with the reason. The quarantine
+rules are in `warrener.scheduling.fleet.quarantine`.
 
-`warrener.scheduling.fleet.quarantine` has the rules.
+A failure is counted against a host when:
 
-A host gets a strike for
+- A worker crashes while it holds attempts. Workers that crash together count once, and so does each task that may have
+  caused crashes.
+- The worker itself attributes a failure to the host, such as a full disk or an exhausted process limit.
+- An environment build or a file transfer fails, although another host recently succeeded at that kind of task and no
+  other host failed at the same task.
 
-- a worker that died while it held something: once for all that die together, and once for each task that may have
-  killed one;
-- a failure that the worker itself puts down to the host: a full disk, no more processes;
-- an environment that could not be built, or files that could not be staged, if another host lately did such work, and
-  no other host failed at the same task.
-
-The result of a user's command or function never brings a strike.
+The result of a user's command or function never counts against a host. A success clears the host's failures.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _LIMIT_RESEND_INTERVAL = timedelta(seconds=2)
 
 
 def poll_host_restrictions(tick: Tick) -> None:
-    """Read drains and penalties if it is time, and tell each worker that obeys another limit."""
+    """Reload drains and quarantines if that is due, and send a new slot limit to each worker that has a wrong one."""
     fleet = tick.state.fleet
     restrictions = fleet.restrictions
     if (
@@ -65,7 +64,7 @@ def poll_host_restrictions(tick: Tick) -> None:
 
 
 def _alert_fleet_full(tick: Tick) -> None:
-    """Tell the admins when the fleet has no room for more workers, and when it has room again."""
+    """Raise an alert when the worker registry is full, and resolve it when there is space again."""
     fleet = tick.state.fleet
     rejected, fleet.rejected_count = fleet.rejected_count, 0
     if bool(rejected) == fleet.is_full_alerted or (fleet.is_full_alerted and len(fleet) >= fleet.max_workers):
@@ -90,7 +89,7 @@ def _alert_fleet_full(tick: Tick) -> None:
 
 
 def _recall_dispatches(tick: Tick, workers: set[str]) -> None:
-    """Place anew the orders of a worker that takes no more work, as far as they are unclaimed."""
+    """Requeue the unclaimed dispatches of workers that may no longer accept work."""
     for row in list(tick.state.in_flight.values()):
         if row.state is TaskState.DISPATCHED and row.worker in workers:
             requeue(tick, row)
@@ -108,7 +107,7 @@ def _send_slot_limits(tick: Tick) -> None:
 
 
 def save_quarantine(tick: Tick, quarantine: HostQuarantine) -> None:
-    """Keep the penalty of a host."""
+    """Save a host's failure record, and raise an alert if the host is now quarantined."""
     restrictions = tick.state.fleet.restrictions
     tick.quarantines[quarantine.host] = restrictions.quarantines[quarantine.host] = quarantine
     if quarantine.is_quarantined(tick.now):
@@ -127,7 +126,7 @@ def save_quarantine(tick: Tick, quarantine: HostQuarantine) -> None:
 
 
 def clear_quarantine(tick: Tick, host: str) -> None:
-    """Take the penalty of a host away."""
+    """Delete a host's failure record, and resolve its quarantine alert."""
     restrictions = tick.state.fleet.restrictions
     known = restrictions.quarantines.pop(host, None)
     if known is not None and known.quarantine_count:
@@ -138,7 +137,7 @@ def clear_quarantine(tick: Tick, host: str) -> None:
 
 
 def _merge_pending_quarantines(tick: Tick, stored: dict[str, HostQuarantine]) -> dict[str, HostQuarantine]:
-    """Return the penalties that the store will have after this tick."""
+    """Return the quarantine records as they will be stored after this tick."""
     known = {**stored, **tick.quarantines}
     return {host: quarantine for host, quarantine in known.items() if quarantine is not None}
 
@@ -149,10 +148,11 @@ _HOST_COMPARABLE_CAUSES = frozenset({FailureCause.ENV, FailureCause.STAGE})
 
 
 def count_worker_crash(tick: Tick, worker: str, instance_id: str, tasks: Collection[TaskRef]) -> None:
-    """Give a host a strike for a worker's life that ended while it held these tasks.
+    """Count a failure against a host because one of its worker instances crashed while it held these tasks.
 
-    A strike in this tick, or after that life was last heard, is for the same trouble: for another worker of a host that
-    has lost its power, or by another scheduler, which has noticed the death in its own shards.
+    Nothing is counted if the host already got a failure in this tick or since that instance's last heartbeat, because
+    it has the same cause. For example, all workers of a host stop in a power failure, and other schedulers see the same
+    crash in their own shards.
     """
     known = tick.state.fleet.get(worker)
     if known is None or not tick.state.host_failures.record_crash(instance_id):
@@ -163,7 +163,7 @@ def count_worker_crash(tick: Tick, worker: str, instance_id: str, tasks: Collect
 
 
 def record_attempt_failure(tick: Tick, row: TaskRow, worker: str, report: AttemptReport) -> None:
-    """Give a strike for a failed attempt if its host is to blame."""
+    """Count a failed attempt against its host if the host is at fault."""
     known = tick.state.fleet.get(worker)
     if known is None or report.cause is None:
         return
@@ -175,7 +175,7 @@ def record_attempt_failure(tick: Tick, row: TaskRow, worker: str, report: Attemp
 
 
 def record_attempt_success(tick: Tick, row: TaskRow, worker: str) -> None:
-    """Take the strikes of a host away after a task succeeded there."""
+    """Clear a host's failures after a task has succeeded on it."""
     quarantines = tick.state.fleet.restrictions.quarantines
     if not quarantines and row.kind not in _HOST_COMPARABLE_CAUSES:
         return

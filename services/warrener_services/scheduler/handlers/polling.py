@@ -1,4 +1,7 @@
-"""A look into the store, once a second: new runs, intents, due tasks, and silent workers."""
+"""Polls the database once a second for new runs, run commands and due tasks, and refills the ready queues.
+
+The same poll also runs the periodic checks, such as the detection of silent workers.
+"""
 
 from __future__ import annotations
 
@@ -25,26 +28,32 @@ from warrener_services.scheduler.tick.tick import Tick
 T = TypeVar("T")
 
 POLL_INTERVAL = timedelta(seconds=1)
-"""How often the scheduler looks into the store without a wake-up."""
+"""How often the scheduler polls the database when nothing wakes it earlier."""
 MAX_AGED_PER_POLL = 2_000
-"""How many tasks age lifts at a look. More: longer ticks; fewer: a long line is lifted late."""
+"""The maximum number of tasks whose priority is aged in one poll.
+
+A higher value makes ticks longer. A lower value delays the ageing of a long queue.
+"""
 MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES = 10_000, 256 * 1024 * 1024
-"""How many parked messages are kept, and how large they may be together. The oldest go first."""
+"""The maximum number and total size of stored dead letters. The oldest are deleted first."""
 _MAX_REFILLS_PER_TICK = 200
-"""How many windows a tick fills: there may be one for each limit, and a scheduler begins with all of them empty."""
+"""The maximum number of ready queues refilled in one tick.
+
+There may be a ready queue for every limit, and all of them are empty when a scheduler starts.
+"""
 _PAGE_SIZE = 500
 _DUE_BATCH_SIZE = 100
-"""How many due tasks a tick takes. Otherwise 10,000 leases that are extended together would delay a submission."""
+"""The maximum number of due tasks per tick. Otherwise 10,000 leases that fall due together would delay submissions."""
 
 
 def is_poll_due(tick: Tick) -> bool:
-    """Tell whether it is time to look into the store."""
+    """Return whether it is time to poll the database."""
     state = tick.state
     return bool(state.epochs) and state.next_poll_at is not None and tick.now >= state.next_poll_at
 
 
 def poll_database(tick: Tick) -> None:
-    """Look into the store if it is time: new runs, intents, due tasks."""
+    """Process new runs, run commands and due tasks if a poll is due."""
     state = tick.state
     if not is_poll_due(tick):
         return
@@ -56,11 +65,11 @@ def poll_database(tick: Tick) -> None:
     run_periodic_checks(tick)
     detect_silent_workers(tick)
     recheck_waiting(tick)
-    limit = _PAGE_SIZE + len(state.quarantined_rows)  # rows that were left aside must not hide the rows behind them
+    limit = _PAGE_SIZE + len(state.quarantined_rows)  # Read extra rows, so that quarantined rows cannot fill the page.
     accepted = tick.tx.runs.list_accepted(state.epochs, limit)
     _expand_accepted(tick, accepted, limit)
     pending = tick.tx.commands.list_pending(state.epochs, limit)
-    in_progress: set[RunId] = set()  # runs with an intent that takes longer: the next one has to wait for it
+    in_progress: set[RunId] = set()  # Runs with an incomplete command. Their later commands must wait.
     chunked = {run for run, expansion in state.expansions.items() if expansion.command is not None}
     for command in _iter_unquarantined(
         tick,
@@ -85,15 +94,15 @@ def poll_database(tick: Tick) -> None:
     poll_lost_sites(tick)
     is_page_full = limit in (len(accepted), len(pending)) or len(due) == due_limit
     if (is_page_full and tick.cpu.retry_at is None) or tick.is_full or tick.changes.forwarded_commands:
-        state.next_poll_at = tick.now  # there may be more
+        state.next_poll_at = tick.now  # There may be more work.
     elif any(not run.tasks and state.owns(run.shard) for run in tick.runs.new.values()):
-        state.next_poll_at = tick.now  # this look could not see them yet
+        state.next_poll_at = tick.now  # Runs created in this tick were not yet visible to this poll.
 
 
 def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limit: int) -> None:
-    """Expand accepted runs, those of quiet workflows first, even if they are queued behind this page."""
+    """Expand accepted runs, starting with workflows that use little CPU, even if their runs are beyond this page."""
     found = {run.id: (run, definition) for run, definition in page}
-    # A page of long definitions is cut short, so its length does not show whether there are more runs.
+    # A page of large definitions is truncated, so its length does not show whether there are more runs.
     for exclusion in tick.cpu.get_exclusions("runs") if page else ():
         found |= {entry[0].id: entry for entry in tick.tx.runs.list_accepted(tick.state.epochs, limit, exclusion)}
     tick.cpu.next_phase()
@@ -106,7 +115,7 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
 
 
 def _with_quiet_intents(tick: Tick, page: Sequence[RunCommand], limit: int) -> list[RunCommand]:
-    """Return a page of intents, followed by those of quiet workflows that are queued behind it."""
+    """Return a page of commands, plus the later commands of workflows that use little CPU."""
     found = {entry.id: entry for entry in page}
     for exclusion in tick.cpu.get_exclusions("intents") if len(page) == limit else ():
         found |= {entry.id: entry for entry in tick.tx.commands.list_pending(tick.state.epochs, limit, exclusion)}
@@ -114,13 +123,13 @@ def _with_quiet_intents(tick: Tick, page: Sequence[RunCommand], limit: int) -> l
 
 
 def _overtakes_rerun(tick: Tick, command: RunCommand) -> bool:
-    """Return whether an intent goes ahead of a rerun that waits for tasks to end. That wait may depend on it."""
+    """Return whether a command may overtake a rerun that is waiting for tasks to stop, because it may unblock it."""
     may_unblock = command.what in ("cancel", "pause", "resume", "approve", "reject")
     return may_unblock and any(run.rerun_pending for run in tick.runs.read_many({command.run}).values())
 
 
 def _run_command(tick: Tick, command: RunCommand) -> bool:
-    """Carry out a command if the CPU budget allows it; return whether it is done. A cancel never waits."""
+    """Execute a command if the CPU budget allows, and return whether it is complete. A cancel is never postponed."""
     run = tick.runs.read_many({command.run}).get(command.run)
     if run is None:
         return True
@@ -131,19 +140,19 @@ def _run_command(tick: Tick, command: RunCommand) -> bool:
 
 
 def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
-    """Handle due tasks, those of quiet workflows first, even if they are queued behind this page."""
+    """Handle due tasks, starting with workflows that use little CPU, even if their tasks are beyond this page."""
     found = {row.ref: row for row in page}
     for exclusion in tick.cpu.get_exclusions("tasks") if len(page) == limit else ():
         found |= {row.ref: row for row in tick.tx.tasks.list_due(tick.state.epochs, tick.now, limit, exclusion)}
     tick.cpu.next_phase()
     for row in _iter_valid_tasks(tick, sorted(found.values(), key=tick.cpu.get_tier)):
-        # A task that has to wait keeps its place in the queue, and costs no write.
+        # A postponed task is left unchanged, so it keeps its position and costs no write.
         if row.state is not TaskState.WAITING or not row.templated or tick.cpu.allows(row):
             handle_due_task(tick, row)
 
 
 def _iter_valid_tasks(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
-    """Yield the sound rows, and all cancelled ones: a cancel is how a person gets rid of a damaged task."""
+    """Yield the valid rows, and all rows being cancelled, because cancelling is how a user removes a corrupt task."""
     yield from _iter_unquarantined(
         tick, [row for row in due if row.state is TaskState.CANCELLING], lambda row: (*row.ref, "cancel")
     )
@@ -152,7 +161,7 @@ def _iter_valid_tasks(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
 
 
 def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterator[RunCommand]:
-    """Yield the intents that are not behind one of the same run that is left aside; only a cancel overtakes it."""
+    """Yield the commands that are not behind a quarantined command of the same run. Only a cancel may overtake one."""
     stuck: set[RunId] = set()
     for command in pending:
         if tick.state.is_quarantined((command.run, command.id), tick.now):
@@ -162,13 +171,16 @@ def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterat
 
 
 def age_priorities(tick: Tick) -> None:
-    """Lift ready tasks by their age, in the store; a bounded number at a look, before any task moves."""
+    """Raise the priority level of a batch of long-waiting ready tasks in the database.
+
+    Call this before the tick changes any task.
+    """
     for ready_queue in tick.tx.tasks.age_priorities(tick.state.epochs, tick.now, MAX_AGED_PER_POLL):
         tick.state.ready_queues.edit_window(ready_queue).mark_stale()
 
 
 def retry_quarantined_rows(tick: Tick) -> None:
-    """Read the ready tasks again that were left aside long enough: the windows went on without them."""
+    """Reload the ready queues when a row quarantine has expired, because they were filled without that row."""
     if tick.state.expire_row_quarantines(tick.now):
         tick.state.maps.mark_all_pending()
         for ready_queue in tick.tx.tasks.list_ready_queues(tick.state.epochs):
@@ -176,16 +188,15 @@ def retry_quarantined_rows(tick: Tick) -> None:
 
 
 def refill_windows(tick: Tick) -> None:
-    """Fill windows that run low from the store; of very many, the others in the next ticks."""
+    """Refill the in-memory windows of ready queues that are running low. Later ticks handle any excess."""
     state = tick.state
     low = state.ready_queues.take_to_refill(_MAX_REFILLS_PER_TICK)
     if len(low) == _MAX_REFILLS_PER_TICK:
         state.schedule_poll(tick.now)
     for ready_queue in low:
         window = state.ready_queues.edit_window(ready_queue.name)
-        limit = window.capacity + len(
-            state.quarantined_rows
-        )  # rows that were left aside must not hide the rows behind them
+        # Read extra rows, so that quarantined rows cannot fill the page.
+        limit = window.capacity + len(state.quarantined_rows)
         shards = window.shards if window.shards is not None and len(window.shards) == 1 else state.epochs
         stored = tick.tx.tasks.list_ready(shards, ready_queue.name, limit)
         rows = [
@@ -199,14 +210,14 @@ def refill_windows(tick: Tick) -> None:
 
 
 def _get_cached_row(tick: Tick, loaded: TaskRow) -> TaskRow:
-    """Return the one object of a ready task, at the level that the store has."""
+    """Return the in-memory object of a ready task, updated with the priority level from the database."""
     row = tick.state.ready.get(loaded.ref, loaded)
     row.level = loaded.level
     return row
 
 
 def _iter_unquarantined(tick: Tick, items: Iterable[T], name: Callable[[T], Hashable]) -> Iterator[T]:
-    """Go through rows of the store, without those left aside; note the row at work."""
+    """Yield the rows that are not quarantined, and keep `tick.current_row` set to the row being processed."""
     for item in items:
         if not tick.state.is_quarantined(name(item), tick.now):
             tick.current_row = name(item)

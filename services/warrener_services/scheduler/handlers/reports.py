@@ -1,4 +1,4 @@
-"""Reports: the ends of attempts, and the checks that a report must pass."""
+"""Validates and applies the reports that workers send when attempts finish."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def handle_reports(tick: Tick, message: ReportBatch) -> None:
-    """Apply each report whose attempt, holder and token match."""
+    """Apply each report whose attempt number, worker and claim token match the task's current attempt.
+
+    Reports for the shards of other schedulers are forwarded.
+    """
     unmatched: list[AttemptReport] = []
     foreign: list[AttemptReport] = []
     for report in message.reports:
@@ -64,9 +67,9 @@ def _accept(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptRepor
 
 
 def _postpone(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptReport) -> None:
-    """Keep a report for a later tick, and keep its attempt alive until then.
+    """Save a report for a later tick, and extend its attempt's lease until then.
 
-    If the scheduler stops first, the report counts as lost: the worker sends it again, or the attempt is repeated.
+    If the scheduler stops first, the report is lost. The worker then resends it, or the attempt is repeated.
     """
     tick.state.postponed_reports.setdefault(report.ref, (message, report))
     until = tick.now + tick.config.get_lease(row)
@@ -74,24 +77,26 @@ def _postpone(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptRep
 
 
 def apply_postponed_reports(tick: Tick) -> None:
-    """Handle the reports that earlier ticks have postponed, oldest first."""
+    """Handle the reports that earlier ticks postponed, oldest first."""
     postponed, tick.state.postponed_reports = tick.state.postponed_reports, {}
     for message, report in postponed.values():
         handle_reports(tick, message.model_copy(update={"reports": [report]}))
 
 
 def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str) -> None:
-    """Move a task as its worker's report says, and as its retry rule allows."""
+    """Change a task's state according to its worker's report and its retry policy."""
     if _handle_uncounted_attempt(tick, row, report):
         return
     if report.used is not None or report.progress is not None:
         save_usage(tick, row, report)
     seconds = min(report.seconds, 1e9)
     tick.state.queue_loads[row.lane].record_completion(seconds)
-    started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))  # a long call asks late
+    # A long direct call is claimed only after it has started.
+    started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))
     if row.started_at and row.ordered_at:
         started_at = max(started_at, row.ordered_at)
-    worker = row.worker if row.boot else WorkerName(reporter)  # quick calls run without a lease
+    # Short function calls run without a lease, so the row has no worker.
+    worker = row.worker if row.boot else WorkerName(reporter)
     aborts = _abort_run_if_requested(tick, row, report)
     if report.outcome is AttemptOutcome.SUCCEEDED:
         output = _serialize_output(report.output)
@@ -113,13 +118,15 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
     can_requeue = not report.begun or parse_policy(row.policy).on_lost == "retry"
     if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
         row.started_at = started_at if report.begun else None
-        requeue(tick, row, report.message)  # lost with its node, for example, or its lease ran out at the worker first
+        # For example, the job's node failed, or the lease expired on the worker first.
+        requeue(tick, row, report.message)
         return
     if report.cause is FailureCause.POISON:
         if is_isolated_retry(tick, row) and row.state in LEASED_STATES:
             fail_as_poison(tick, row, report.message)
             return
-        report = report.model_copy(update={"cause": FailureCause.EXIT})  # no worker died of the attempt
+        # The attempt did not crash any worker, so this is an ordinary failure.
+        report = report.model_copy(update={"cause": FailureCause.EXIT})
     record_attempt_failure(tick, row, reporter, report)
     fail_attempt(
         tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker, no_retry=aborts
@@ -127,7 +134,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
 
 
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Go on after an errand, or a fault of the target; return whether the attempt was one of these."""
+    """Handle a cache attempt or a `target_down` failure, which use no retry. Return whether the report was one."""
     if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
         return handle_target_down(tick, row, report.message)
     if row.templated and handle_cache_attempt_end(tick, row, report):
@@ -137,14 +144,14 @@ def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -
     return False
 
 
-def _apply_success(  # noqa: PLR0917 - what the row of the task keeps
+def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
-    """Let a task succeed, unless it is to begin again, or to add tasks that cannot be."""
+    """Mark a task as succeeded, unless it repeats, defers, or generates tasks that cannot be added."""
     if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):
         return
     if has_flag(row.policy, "adds") and row.state is TaskState.CANCELLING:
-        # Its tasks are not added, so it must not count as done: a retry would leave them out.
+        # Its generated tasks are not added, so it must not count as succeeded. A retry would then omit them.
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
     if has_flag(row.policy, "adds") and (problem := insert_generated_tasks(tick, row, output)):
@@ -158,13 +165,14 @@ def _apply_success(  # noqa: PLR0917 - what the row of the task keeps
 
 
 def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """End a whole run if an exit code of one of its tasks says so; return whether it does."""
+    """Abort the run if the task's exit code matches its `abort_on`, and return whether it did."""
     abort_on = parse_policy(row.policy).abort_on if has_flag(row.policy, "abort_on") else None
     code = 0 if report.outcome is AttemptOutcome.SUCCEEDED else report.exit_code
     run = None if abort_on is None or abort_on.exit != code else tick.runs.get_for_update(row.run)
     if abort_on is None or run is None:
         return False
-    if run.outcome != RunState.FAILED or has_flag(row.policy, "closes"):  # of two aborts, the failure counts
+    # If two tasks abort the run, a `failed` outcome wins.
+    if run.outcome != RunState.FAILED or has_flag(row.policy, "closes"):
         run.outcome = abort_on.outcome
     tick.set_flag(row, "aborted")
     request_halt(tick, run, f"{row.name} ended the run with exit code {code}", include_running=True)
@@ -172,14 +180,14 @@ def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> 
 
 
 def _serialize_output(output: Json) -> str | None:
-    """Write an output; None if it holds an infinite number, or one that nobody could read back."""
+    """Serialize an output to JSON, or return None if it has a number that JSON cannot represent."""
     if output is None:
         return "null"
     try:
         text = json.dumps(output, separators=(",", ":"), allow_nan=False)
         if len(text) <= MAX_OUTPUT_BYTES:
             return text
-        # Escapes take up to three times the bytes of the letters, which workers count.
+        # Workers measure the size in UTF-8, and ASCII escapes can take up to three times as many bytes.
         return json.dumps(output, separators=(",", ":"), allow_nan=False, ensure_ascii=False)
     except ValueError:
         return None
@@ -189,9 +197,9 @@ def fail_attempt(
     tick: Tick, row: TaskRow, cause: FailureCause, message: str, exit_code: int | None = None, *,
     worker: WorkerName | None = None, no_retry: bool = False,
 ) -> None:  # fmt: skip
-    """End an attempt badly: the task is tried again, or it has failed.
+    """Record a failed attempt, and either schedule a retry or fail the task.
 
-    `worker` had the attempt, if the row names none. `for_good`: it is not tried again.
+    `worker` names the worker that ran the attempt if the row does not. If `no_retry` is set, the task is not retried.
     """
     worker = row.worker or worker
     if row.state is TaskState.CANCELLING:
@@ -220,10 +228,11 @@ def fail_attempt(
 
 
 def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[AttemptReport]) -> None:
-    """Tell duplicates, late reports and forged ones apart.
+    """Handle reports that do not match a current attempt: duplicates, late reports and forgeries.
 
-    Only the worker that was granted the attempt gets a receipt, and then forgets the report. A late report, or one from
-    another program with a token of the attempt, is kept as evidence. Any other has no effect.
+    Only the worker that was granted the attempt gets a receipt, after which it stops resending the report. A late
+    report, or a report from another sender with a valid token for the attempt, is stored as a stale report. Any other
+    report is ignored.
     """
     rows = tick.tx.tasks.load([report.task for report in reports])
     for report in reports:
@@ -233,14 +242,15 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
         granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.boot)
         if granted and not before_restore and _is_task_quarantined(tick, report, row):
             tick.state.count_ignored("a report of a task that is left aside")
-            continue  # the report comes again until a scheduler can work with the task
+            continue  # Without a receipt, the worker resends the report until the row can be processed.
         if granted:
             _send_receipt(tick, message, report, applied=duplicate)
         if not before_restore and (row is None or not (granted or has_known_token(tick, row, report))):
             tick.state.count_ignored("a report without proof")
         elif not duplicate:
             if not granted:
-                record_silence(tick, report.ref)  # a direct call ends or is claimed soon, unless it blocks its worker
+                # A direct call finishes or is claimed quickly, so a late report suggests that it blocked its worker.
+                record_silence(tick, report.ref)
             running = row is not None and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
             _record_stale_report(
                 tick, message, report, "its token does not prove this attempt" if running else "its attempt is over"
@@ -248,21 +258,21 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
 
 
 def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None) -> bool:
-    """Tell whether the attempt is in flight in a row that was left aside."""
+    """Return whether the reported attempt is in flight in a quarantined row."""
     if row is None:
         return report.task in tick.tx.tasks.unreadable
     return report.task not in tick.state.in_flight and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
 
 
 def dismiss_reports(tick: Tick, message: ReportBatch) -> None:
-    """Let a worker forget reports that no scheduler can handle: the attempts end with their leases."""
+    """Tell a worker to stop resending reports that cannot be processed. The attempts end when their leases expire."""
     for report in message.reports:
         if was_granted([tick.config.keys.claims], report, message.worker, message.boot):
             _send_receipt(tick, message, report, applied=False)
 
 
 def _was_applied(row: TaskRow, report: AttemptReport) -> bool:
-    """Tell a repeated report that ended its attempt from one that came too late."""
+    """Return whether a report duplicates the one that finished its attempt, as opposed to arriving too late."""
     if row.attempt != report.attempt:
         return False
     if report.outcome is AttemptOutcome.SUCCEEDED:

@@ -1,8 +1,9 @@
-"""Submissions: runs come in by message, or from a gateway through the store.
+"""Accepts submitted runs and expands them into tasks.
 
-A run is one row when it is accepted; the owner of its shard expands it into tasks. By message to an owner both happen
-in one tick; a run of a shard that is not ours stays `accepted` until its owner looks. A large run is planned beside the
-ticks, and stays `accepted` until they have written all of its parts.
+Runs arrive either as broker messages or as rows that a gateway has written. An accepted run is a single row, which the
+leader of its shard expands into tasks. If a message reaches that leader, both steps happen in one tick. Otherwise the
+run stays `accepted` until the leader polls the database. A large run is planned in the background, and stays `accepted`
+until all of its chunks are written.
 """
 
 from __future__ import annotations
@@ -52,28 +53,28 @@ log = structlog.get_logger(__name__)
 _REPLY_QUEUE_PATTERN = re.compile(r"(?:replies|amq\.rabbitmq\.reply-to)\.[!-~]{1,230}")
 _MAX_KEY_LENGTH, _MAX_NAME_LENGTH = 200, 64
 _MAX_PARSE_S = 1.0
-"""The most time for reading a definition in a tick: all other runs wait meanwhile."""
+"""The maximum estimated time for parsing a definition inside a tick, during which all other runs wait."""
 _TOO_COSTLY_MESSAGE = (
     "workflow: its templates take too long to read for a message; submit it to the gateway, or let tasks share"
     " templates"
 )
 _COST_PER_CHARACTER = 1_000
-"""The cost of reading a character of a definition, as a number of characters that are looked through in the same time.
-"""
+"""The planning cost of parsing one character of a definition. One unit of cost is the time to scan one character."""
 
 
 def check_reply_to(delivery: Delivery) -> None:
-    """Raise InvalidMessage if a submission names a queue that is not for replies."""
+    """Raise `InvalidMessageError` if a submission's `reply_to` does not name a reply queue."""
     if delivery.reply_to and not _REPLY_QUEUE_PATTERN.fullmatch(delivery.reply_to):
         raise InvalidMessageError("reply_to must name a queue `replies.…`, or be amq.rabbitmq.reply-to")
 
 
 def build_rejections(raw: bytes, problem: str) -> list[SubmissionResult]:
-    """Answer a submission that cannot be read, with a result for each run whose key is readable."""
+    """Build the reply to an invalid submission, with an error for each run whose key can be extracted."""
     try:
         runs = json.loads(raw)["runs"]
         texts = [run["key"] for run in runs if isinstance(run["key"], str) and len(run["key"]) <= _MAX_KEY_LENGTH]
-        keys = [text.encode(errors="replace").decode() for text in texts]  # half a surrogate pair has no UTF-8
+        # A lone surrogate cannot be encoded as UTF-8.
+        keys = [text.encode(errors="replace").decode() for text in texts]
     except (ValueError, TypeError, KeyError, RecursionError):
         keys = []
     named = keys[:MAX_RUNS_PER_MESSAGE] or [""]
@@ -83,15 +84,15 @@ def build_rejections(raw: bytes, problem: str) -> list[SubmissionResult]:
 def handle_submit(
     tick: Tick, message: SubmitMessage, earlier: Sequence[SubmissionResult] = ()
 ) -> list[SubmissionResult]:
-    """Accept runs; the same owner and key always give the same run.
+    """Accept the runs of a submission. Submitting the same owner and key again returns the existing run.
 
     Args:
         tick: The current tick.
         message: The submission.
-        earlier: The results of its first runs, which earlier ticks have handled.
+        earlier: The results of the runs at the start of the submission that earlier ticks have handled.
 
     Returns:
-        The results so far. If there are fewer than runs, the CPU budget has left the others to a later tick.
+        The results so far. If there are fewer results than runs, the CPU budget has postponed the remaining runs.
     """
     name = message.workflow.get("workflow")
     sender = _Sender(message.owner, name[:_MAX_NAME_LENGTH] if isinstance(name, str) else "", message.project)
@@ -116,7 +117,7 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
         problems = deployment_problems(tick, definition)
     except InvalidWorkflowError as error:
         tick.planning_cost += _COST_PER_CHARACTER * len(text)
-        # Of many runs, only the first result has all problems: a thousand sentences for each would be too much.
+        # Only the first result lists all problems. Repeating them for every run would make the reply too large.
         return [
             SubmissionResult(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
             for n, run in enumerate(requests)
@@ -126,7 +127,8 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
     parsed_s = tick.config.cpu_clock()
     for request in requests:
         results.append(_accept_run(tick, message, planner, request, problems))
-        if tick.config.cpu_clock() - parsed_s > 2 * TIER_SHARE_S:  # the next tick has to read the message again
+        # Allow twice the usual share, because the next tick has to parse the message again.
+        if tick.config.cpu_clock() - parsed_s > 2 * TIER_SHARE_S:
             break
     tick.planning_cost += _COST_PER_CHARACTER * len(text) + planner.cost
     if any(result.new and result.run for result in results):
@@ -135,12 +137,12 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
 
 
 def deployment_problems(tick: Tick, definition: WorkflowDefinition) -> list[str]:
-    """Return why this deployment cannot run a valid definition: the targets of its sub-workflows, and its limits."""
+    """Return why this installation cannot run a valid definition, checking its limits and sub-workflow targets."""
     return [*tick.config_files.check_child_jobs(definition), *_check_limits(tick, definition)]
 
 
 def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
-    """Return the problems of limits that nobody has set, or that are too small, as far as the store knows now."""
+    """Return an error for each limit in a definition that is undefined or too small, according to the database."""
     uses = definition.limits
     if not uses or not check_limit_uses(uses, tick.state.limits.maximums):
         return []
@@ -149,7 +151,7 @@ def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
 
 
 def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
-    """Accept a run that this scheduler has made of a definition of the store."""
+    """Accept a run that this scheduler has created from a stored definition."""
     tick.runs.add(run)
     tick.planning_cost += _COST_PER_CHARACTER * len(text)
     if _should_expand_now(tick, run):
@@ -157,7 +159,7 @@ def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
 
 
 def _should_expand_now(tick: Tick, run: RunRow) -> bool:
-    """Tell whether this tick expands a new run; if not, its owner takes it up from the store."""
+    """Return whether this tick should expand a new run. If not, arrange for its shard leader to poll for it."""
     if not tick.state.owns(run.shard):
         tick.outbox.wake(run.shard)
     elif tick.is_full or run.concurrency is not None or run.not_before or run.expires_at:
@@ -194,10 +196,10 @@ def _accept_run(
 
 
 def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
-    """Expand a run that another program accepted; `text` is its definition, None if that is long."""
+    """Expand a run that is stored as `accepted`. `text` is its definition, or None if that is too large to inline."""
     run = tick.runs.get_current(loaded)
     if run.state != RunState.ACCEPTED or run.id in tick.state.expansions:
-        return  # the run was cancelled in this very tick, or its parts are on their way
+        return  # The run was cancelled in this tick, or it is already being planned in the background.
     if run.expires_at is not None and run.expires_at <= tick.now and not run.tasks:
         cancel_waiting_run(tick, run, format_expiry_reason(run.expires_at))
         return
@@ -206,7 +208,7 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     if run.previous_state is not None or run.paused_at is not None:
         release_deferred_commands(tick, run)
     if run.previous_state is not None:
-        return  # its intent restarts it
+        return  # The run is a queued restart, which its command will perform.
     if run.paused_at is not None:
         tick.state.paused.add(run.id)
     if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
@@ -222,8 +224,8 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
             )
     except InvalidWorkflowError as error:
         if limit.exceeded:
-            tick.runs.expand_in_chunks(run)  # a separate process has the time
-        else:  # another version of a program, or of the targets file, accepted the run
+            tick.runs.expand_in_chunks(run)  # The planning subprocess can take as long as it needs.
+        else:  # The run was accepted by a different software version, or under a different targets file.
             _fail_unplannable_run(tick, run, str(error))
         return
     finally:
@@ -239,7 +241,7 @@ def _start_expansion(tick: Tick, run: RunRow, plan: RunPlan) -> None:
 
 
 def format_expiry_reason(moment: datetime) -> str:
-    """Return the reason of a run that is cancelled by its `expires`."""
+    """Return the cancellation reason for a run that has reached its `expires` time."""
     return f"expired: none of its tasks had started by {format_timestamp(moment)}"
 
 
@@ -250,7 +252,7 @@ def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
 
 
 def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
-    """Make the tasks of a run; tasks without needs are ready at once."""
+    """Create a run's tasks. Tasks without dependencies become ready immediately."""
     run.tasks = run.unfinished = len(plan.tasks)
     tick.runs.transition(run, RunTransition.EXPAND)
     fanout = [0] * len(plan.tasks)
@@ -267,16 +269,16 @@ def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
 
 
 def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
-    """Return the deadline of the task that a run works for; NEVER if there is none."""
+    """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
     ref = run.parent_task
     row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
     return NEVER if row is None else (parse_policy(row.policy).own or row).deadline_at
 
 
 def write_new_run_chunk(tick: Tick, run: RunRow, chunk: PlanChunk | RejectedPlan) -> bool:
-    """Write a part of a new large run; return whether it was the last one, which completes the run."""
+    """Write one chunk of a new large run, and return whether the expansion is finished."""
     if run.state != RunState.ACCEPTED:
-        return True  # it was cancelled before any part was written
+        return True  # The run was cancelled before any chunk was written.
     if isinstance(chunk, RejectedPlan):
         _fail_unplannable_run(tick, run, chunk.reason)
         return True

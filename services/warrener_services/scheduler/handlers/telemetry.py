@@ -1,7 +1,4 @@
-"""Words of workers about attempts, besides their ends: what they have used, and how far they are.
-
-Logs of tasks.
-"""
+"""Stores the progress, resource usage and log output that workers report for attempts."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
-    """Keep how far a running attempt is, if that is news."""
+    """Save a running attempt's progress and emit an event, if the progress has changed."""
     known = tick.state.progress.get(row.ref)
     if known is not None and (known.share, known.words) == (reported.share, reported.words):
         return
@@ -30,7 +27,7 @@ def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
 
 
 def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
-    """Keep what an attempt that has ended used, and how far it came."""
+    """Save the resource usage and final progress of a finished attempt."""
     last_known = (
         tick.state.progress.get(row.ref) if report.progress is None else _to_known_progress(tick, report.progress)
     )
@@ -42,7 +39,7 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
 
 
 def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
-    """Return how far the attempts before these ones came, as lines; only of attempts that did the same work."""
+    """Return the last progress line of each task's previous attempts, counting only those it can resume from."""
     first_attempts = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
     if not first_attempts:
         return {}
@@ -70,7 +67,7 @@ def _serialize_progress(progress: ProgressSnapshot) -> str:
 
 
 def handle_logs(tick: Tick, message: LogBatch) -> None:
-    """Keep the text that the holder of an attempt printed, also after the attempt's end, and for other owners."""
+    """Save the log chunks that have a valid token, even if the attempt has finished or is in another shard."""
     known = tick.state.in_flight
     uncached = [chunk.task for chunk in message.chunks if chunk.task not in known]
     rows = tick.tx.tasks.load(list(dict.fromkeys(uncached))) if uncached else {}
@@ -84,7 +81,10 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
 
 
 def _save_log_chunk(tick: Tick, chunk: LogChunkRow) -> None:
-    """Keep a piece. Of several with one beginning the longest stays: a worker's next life cuts anew."""
+    """Save a log chunk. If several start at the same offset, keep the longest.
+
+    A restarted worker may split the same output into different chunks.
+    """
     key = (TaskRef(chunk.run, chunk.n), chunk.attempt, chunk.stream, chunk.start)
     known = tick.log_chunks.get(key)
     if known is None or len(known.text) < len(chunk.text):

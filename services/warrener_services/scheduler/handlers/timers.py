@@ -1,6 +1,7 @@
-"""Tasks for which it is time: for a retry, for the end of a grace, or because an order or a lease ran out.
+"""Handles tasks whose `due_at` time has passed.
 
-One index serves all.
+One column and one index serve all task timers: retry delays, start timeouts, dispatch timeouts and leases. The task's
+state determines which timer has expired.
 """
 
 from __future__ import annotations
@@ -37,17 +38,17 @@ from warrener_services.scheduler.tick.tick import Tick
 _HELD_MESSAGES = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
 _RECHECK_DELAY = timedelta(seconds=5)
 _RECALL_AFTER = timedelta(seconds=2)
-"""By then a worker has claimed an order for which it has room."""
+"""The time within which a worker claims a dispatch if it has capacity for it."""
 
 
 def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
-    """Do the due step of a task."""
+    """Handle a task's expired timer according to the task's state."""
     row = tick.get_current(loaded)
     if row.due_at is None or row.due_at > tick.now:
         return
     if row.run in tick.state.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
         tick.mark_dirty(row)
-        row.due_at = tick.now + _RECHECK_DELAY  # the run is about to go on, in parts
+        row.due_at = tick.now + _RECHECK_DELAY  # The run is being reopened in chunks.
         return
     match row.state:
         case TaskState.WAITING:
@@ -70,7 +71,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
 
 
 def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
-    """Do what a task says for the case that nobody has answered in time."""
+    """Apply a task's default decision after its approval has timed out."""
     approve = parse_policy(row.policy).approve
     if approve is not None and approve.default == "approve" and row.kind == TaskKind.APPROVE:
         specs = parse_params(get_approval_fields(row.section), [])
@@ -84,7 +85,7 @@ def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
 
 def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
     if row.templated and not tick.cpu.allows(row):
-        return  # it stays due
+        return  # The task stays due, so a later tick handles it.
     if row.templated and (fault := check_next_spec(tick, row)) is not None:
         tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=fault)
         return
@@ -95,7 +96,10 @@ def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
 
 
 def expire_overdue(tick: Tick) -> bool:
-    """Expire the tasks that became ready after their grace, before they are ordered; return whether there were any."""
+    """Expire the tasks that became ready after their start deadline, and return whether there were any.
+
+    This runs before the dispatch pass, so that such tasks never start.
+    """
     overdue, tick.overdue = tick.overdue, {}
     for row, need in overdue.values():
         if row.state is TaskState.READY:
@@ -104,7 +108,10 @@ def expire_overdue(tick: Tick) -> bool:
 
 
 def _enforce_start_timeout(tick: Tick, row: TaskRow, need: str | None = None) -> None:
-    """Expire a ready task whose grace is over, or look again when it is. `need` is the task that ended too late."""
+    """Expire a ready task if its start deadline has passed, and otherwise set its timer to that deadline.
+
+    `need` is the name of the dependency that finished too late, if any.
+    """
     if not expire_if_late(tick, row, need):
         tick.mark_dirty(row)
         row.due_at = get_start_deadline(tick, row)
@@ -118,8 +125,8 @@ def _handle_due_dispatched(tick: Tick, row: TaskRow) -> None:
 
 
 def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
-    """Requeue a task that no worker has claimed, unless its order may stand for longer; return whether it does."""
-    if can_be_claimed(tick, row) and not _is_overbooked(tick, row):  # else its worker is not to blame
+    """Requeue an unclaimed task unless its dispatch can be extended, and return whether it was extended."""
+    if can_be_claimed(tick, row) and not _is_overbooked(tick, row):  # Otherwise the worker is not at fault.
         if _extend_direct_dispatch(tick, row):
             return True
         if row.worker is not None:
@@ -129,14 +136,14 @@ def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
 
 
 def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
-    """Return whether an order has stood for its whole time, and no worker of its lane has a slot for it."""
+    """Return whether a dispatch has timed out while no worker of its task queue has enough free slots for it."""
     if row.ordered_at is None or tick.now - row.ordered_at < tick.config.dispatch_timeout:
         return False
     return all(worker.free < row.weight for worker in tick.state.fleet.list_available(row.lane, tick.now))
 
 
 def recall_overbooked(tick: Tick) -> None:
-    """Requeue the orders that wait for one worker whose slots other orders have taken first."""
+    """Requeue the dispatches that are waiting for a specific worker whose slots other tasks have taken first."""
     state = tick.state
     if state.recalled_at is not None and tick.now - state.recalled_at < _RECALL_AFTER:
         return
@@ -159,7 +166,7 @@ def recall_overbooked(tick: Tick) -> None:
 
 
 def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether others took the room of an order first: tasks of the shared queue, or of another scheduler."""
+    """Return whether tasks from the shared queue or another scheduler have taken the capacity of a dispatch."""
     state, worker = tick.state, tick.state.fleet.get(row.worker or "")
     if worker is None or not state.fleet.is_alive(worker.name, tick.now):
         return False
@@ -167,7 +174,7 @@ def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
 
 
 def _extend_direct_dispatch(tick: Tick, row: TaskRow) -> bool:
-    """Let an order for one worker stand for its whole time while that worker is heard; return whether it waits on."""
+    """Extend a dispatch to a specific live worker, up to the dispatch timeout, and return whether it was extended."""
     if row.worker is None or row.ordered_at is None or not tick.state.fleet.is_alive(row.worker, tick.now):
         return False
     ends_at = row.ordered_at + tick.config.dispatch_timeout
@@ -207,7 +214,7 @@ def _handle_due_cancelling(tick: Tick, row: TaskRow) -> None:
 
 
 def _persist_extended_lease(tick: Tick, row: TaskRow) -> bool:
-    """Write down a lease that heartbeats have extended; return whether there is one."""
+    """Write a lease that heartbeats have extended in memory to the task's row, and return whether there was one."""
     lease = tick.state.leases.get(row.ref)
     if lease is None or lease <= tick.now:
         return False
@@ -217,9 +224,10 @@ def _persist_extended_lease(tick: Tick, row: TaskRow) -> bool:
 
 
 def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
-    """Postpone the end of a lease or an order while its worker cannot reach us; return whether it was postponed.
+    """Postpone a lease expiry or dispatch timeout during a broker outage, and return whether it was postponed.
 
-    The attempt may have ended well. After an outage of the broker, each worker has `HEARTBEAT_OVERDUE_AFTER` to reconnect.
+    The attempt may have succeeded without being able to report. After an outage, each worker has
+    `HEARTBEAT_OVERDUE_AFTER` to reconnect.
     """
     peers, worker = tick.state.peers, tick.state.fleet.get(row.worker or "")
     if not peers.is_broker_down(tick.now):
@@ -227,7 +235,8 @@ def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
         if reconnected_at is None or tick.now - reconnected_at >= HEARTBEAT_OVERDUE_AFTER:
             return False
         if row.state is not TaskState.DISPATCHED and worker is not None and worker.last_heartbeat_at >= reconnected_at:
-            return False  # its heartbeat would have extended the lease
+            # The worker has reconnected, and its heartbeat would have extended the lease if it still held the attempt.
+            return False
     tick.mark_dirty(row)
     row.due_at = tick.now + _RECHECK_DELAY
     return True

@@ -1,4 +1,4 @@
-"""Proofs of attempts: only a worker with the token of the order or the grant may speak of an attempt."""
+"""Verifies attempt tokens. A worker may report on an attempt only with the token from its dispatch or its grant."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def verify_attempt_token(tick: Tick, row: TaskRow, worker: str, part: AttemptReport | LogChunk) -> bool:
-    """Tell whether the token of a part proves that this worker may speak of the attempt."""
+    """Return whether the token in a report or log chunk authorizes this worker to report on the attempt."""
     keys = tick.config.keys.claims
     if row.boot is None:
         app = get_queue_app(row.lane)
@@ -26,12 +26,15 @@ def verify_attempt_token(tick: Tick, row: TaskRow, worker: str, part: AttemptRep
 def was_granted(
     keys: Iterable[ClaimKey], part: AttemptReport | HeldAttempt, worker: WorkerName, instance_id: InstanceId
 ) -> bool:
-    """Tell whether this life of a worker was granted an attempt; past keys are those before a restore."""
+    """Return whether a token shows that this worker instance was granted the attempt under any of the keys.
+
+    Pass the previous claim keys to recognise grants from before a database restore.
+    """
     return any(is_same_token(part.token, key.token(part.ref, worker, instance_id)) for key in keys)
 
 
 def has_known_token(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Tell whether a report carries the token of its order, or that of the attempt's holder."""
+    """Return whether a report carries the attempt's dispatch token or the token of the attempt's holder."""
     keys = tick.config.keys
     app = get_queue_app(row.lane) or ""
     if any(
@@ -43,12 +46,12 @@ def has_known_token(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
 
 
 def verify_instance_token(tick: Tick, heartbeat: Heartbeat, instance: EndedInstance) -> bool:
-    """Tell whether a worker proves that an attempt was granted to its earlier life."""
+    """Return whether a heartbeat proves that an attempt was granted to a previous instance of the worker."""
     return is_same_token(instance.token, tick.config.keys.claims.token(instance.ref, heartbeat.worker, instance.boot))
 
 
 def verify_holder_token(tick: Tick, row: TaskRow, heartbeat: Heartbeat, token: str) -> bool:
-    """Tell whether a token proves that a worker holds an attempt."""
+    """Return whether a token proves that the sender of a heartbeat holds the task's current attempt."""
     if row.worker != heartbeat.worker or row.boot is None:
         return False
     return is_same_token(token, tick.config.keys.claims.token(row.attempt_ref, row.worker, row.boot))

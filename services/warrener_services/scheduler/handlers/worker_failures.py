@@ -1,30 +1,30 @@
-"""Poison: a task that workers die of is not given to one worker after another for ever.
+"""Detects silent workers, and stops poison tasks from crashing one worker after another.
 
-A *death* is the end of a worker's life while it held an attempt: its lease ran out in silence while other workers were
-heard, or the worker came back as another life without having said that it leaves. Other tasks on the same worker may be
-innocent, so blame comes in three steps:
+**Silent workers.** The attempts of a silent worker become unreachable, and an alert is raised. A worker counts as
+silent only while the broker works, which the scheduler checks by receiving its own messages back. There is no alert for
+a worker that shut down cleanly or is drained, or whose host has failed or has only just come back.
 
-1. From its first death on, a task travels alone, to one worker, and is claimed. So its place is known.
-2. With two deaths it is a *suspect*, and no host gets two suspects at a time. So an innocent suspect is parted from the
-   culprit, and succeeds.
-3. With three deaths of three lives it is *poison* and has failed, unless another suspect was lost with it on that host,
-   or several workers of that host were lost at a time together with other work: then the host may be to blame.
+**Poison tasks.** A *crash* is the end of a worker instance while it holds an attempt. Either the lease expired while
+other workers kept sending heartbeats, or the worker restarted without announcing a shutdown. Other tasks on the same
+worker may be innocent, so the cause is narrowed down in three steps:
 
-A call has a trial first: its next attempt has a process of its own. If that process dies, the call is poison. A worker
-that is killed meanwhile, by a person or with its host, proves nothing; ten deaths are enough without proof. So three
-restarts within one long call do not end it, also where there is one worker.
+1. After one crash, a task is dispatched on its own to a specific worker and must be claimed, so its location is known.
+2. After two crashes, the task is a *suspect*. No host runs two suspects at a time, so an innocent suspect is separated
+  from the real cause and succeeds.
+3. After crashes of three different instances, the task fails as *poison*. It does not fail if another suspect was lost
+  with it, or if several workers with other tasks were lost on that host at the same time, because the host may be at
+  fault.
 
-A life that sends another heartbeat was not dead, and its deaths are forgotten. So a broker that is away, a frozen
-worker and a cut cable kill nobody. A retry by a person begins the count anew.
+A function call first gets an isolated retry in its own process, and is poison only if that process dies. A worker that
+is killed in the meantime, by a user or with its host, proves nothing. Three restarts during one long call therefore do
+not fail the call, even with a single worker. After ten crashes, the call fails without this proof.
 
-A function that holds Python's interpreter for longer than its lease makes its worker fall silent, and be heard again.
-Such a worker looks like one on a frozen host, so the call is not blamed: after some silences the call has a process of
-its own, and the worker can answer. There it succeeds, or fails by its time-out.
+If an instance sends another heartbeat, it did not crash, and its crashes are deleted. A broker outage, a frozen worker
+or a network partition therefore never marks a task as poison. A manual retry resets the count.
 
-Workers that fall silent: their attempts become unreachable, and the admins are told.
-
-A worker counts as silent only while the broker carries messages: the scheduler's own messages must come back. No alert
-tells of a worker that said goodbye, that was drained, or whose host has failed or has only just come back.
+A function that holds the GIL for longer than its lease makes its worker go silent and then come back. This looks the
+same as a frozen host, so the call is not blamed. After several such silences, the call runs in its own process, which
+keeps the worker responsive. The call then succeeds or reaches its timeout.
 """
 
 from __future__ import annotations
@@ -49,19 +49,22 @@ from warrener_services.scheduler.handlers.host_restrictions import count_worker_
 from warrener_services.scheduler.tick.tick import Tick
 
 POISON_CRASH_COUNT = 3
-"""How many deaths make a task poison."""
+"""The number of worker crashes after which a task is poison."""
 MAX_CRASHES_WITHOUT_ISOLATION = 10
-"""With this many deaths a call is poison without a trial."""
+"""The number of worker crashes after which a function call is poison even without an isolated retry."""
 ISOLATE_AFTER_SILENCES = 5
-"""After this many attempts with silent workers, a call has a process of its own."""
+"""The number of attempts with silent workers after which a function call runs in its own process."""
 
 _FLEET_HEARTBEAT_WINDOW = timedelta(seconds=20)
 _SILENT_LEASE_FRACTION = 0.6
-"""The part of a lease for which a dead worker has been silent; a living one beats every third of the lease."""
+"""The fraction of a lease for which a worker must be silent to count as dead.
+
+A live worker sends a heartbeat every third of the lease.
+"""
 
 
 def is_holder_dead(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether the life that held an attempt is over, and not merely out of our reach, as far as can be known."""
+    """Return whether the worker instance that held an attempt appears to be dead, rather than merely unreachable."""
     worker = tick.state.fleet.get(row.worker or "")
     if worker is not None and worker.instance_id != row.boot:
         return True
@@ -73,7 +76,7 @@ def is_holder_dead(tick: Tick, row: TaskRow) -> bool:
 
 
 def record_worker_crash(tick: Tick, row: TaskRow) -> bool:
-    """Note that the holder of an attempt died; return whether the task is poison by that, and has ended."""
+    """Record that an attempt's worker crashed, and return whether the task has now failed as poison."""
     assert row.worker is not None
     assert row.boot is not None
     held_tasks = _get_instance_attempts(tick, row)
@@ -88,7 +91,7 @@ def record_worker_crash(tick: Tick, row: TaskRow) -> bool:
 
 
 def fail_as_poison(tick: Tick, row: TaskRow, proof: str = "") -> None:
-    """End a task that several lives died of."""
+    """Fail a task because it has crashed several worker instances."""
     crashes = tick.state.worker_crashes.get(row.ref, ())
     names = ", ".join(dict.fromkeys(entry.worker for entry in crashes))
     message = f"workers died {len(crashes)} times while they did this ({names}); it is not tried again by itself"
@@ -98,9 +101,9 @@ def fail_as_poison(tick: Tick, row: TaskRow, proof: str = "") -> None:
 
 
 def record_silence(tick: Tick, ref: AttemptRef) -> None:
-    """Note that a worker fell silent with an attempt of an unfinished task, or reports it too late.
+    """Record that the worker of an unfinished task went silent during an attempt, or reported it too late.
 
-    Each attempt counts once, because any program that may claim can repeat such a report.
+    Each attempt counts only once, because any sender that is allowed to claim could repeat such a report.
     """
     row = tick.state.find(ref.task)
     if row is not None and 0 < ref.attempt <= row.attempt:
@@ -108,7 +111,7 @@ def record_silence(tick: Tick, ref: AttemptRef) -> None:
 
 
 def needs_isolation(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether a call must run in a process of its own, because workers fell silent or died with it."""
+    """Return whether a function call must run in its own process, because workers crashed or went silent with it."""
     crashes, silences = tick.state.worker_crashes, tick.state.silences
     if row.kind != TaskKind.CALL or not (crashes or silences):
         return False
@@ -116,7 +119,7 @@ def needs_isolation(tick: Tick, row: TaskRow) -> bool:
 
 
 def is_isolated_retry(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether a call is on trial: so many workers died of it that its next process decides."""
+    """Return whether a function call has crashed so many workers that an isolated retry decides if it is poison."""
     return (
         row.kind == TaskKind.CALL
         and len({entry.boot for entry in tick.state.worker_crashes.get(row.ref, ())}) >= POISON_CRASH_COUNT
@@ -132,9 +135,9 @@ def _can_isolate(tick: Tick, row: TaskRow) -> bool:
 def record_direct_crash(
     tick: Tick, row: TaskRow, worker: WorkerName, instance_id: InstanceId, held_tasks: Collection[TaskRef]
 ) -> None:
-    """Note that a life died with a direct call in hand.
+    """Record that a worker instance crashed while it was running a direct call.
 
-    A repeated note counts once. From now on the call is claimed.
+    Repeated reports of the same crash count once. Later attempts of the call must be claimed.
     """
     if all(crash.boot != instance_id for crash in tick.state.worker_crashes.get(row.ref, ())):
         _add_crash(tick, row, worker, instance_id)
@@ -151,7 +154,7 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
 
 
 def list_suspect_hosts(tick: Tick) -> set[str]:
-    """Return the hosts that have a suspect now."""
+    """Return the hosts that have an in-flight task that is suspected of crashing workers."""
     state = tick.state
     found = set()
     for ref, crashes in state.worker_crashes.items():
@@ -163,7 +166,7 @@ def list_suspect_hosts(tick: Tick) -> set[str]:
 
 
 def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:
-    """Forget the deaths of a life that was heard again."""
+    """Delete the crashes recorded for a worker instance that has sent another heartbeat."""
     state = tick.state
     state.crashed_instances.discard(instance_id)
     affected = [
@@ -180,10 +183,10 @@ def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:
 
 
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
-    """Return our other attempts that the same life held."""
+    """Return the tasks of this scheduler that were held by the same worker instance as this task."""
     assert row.boot is not None
     held_tasks = tick.attempts_of_dead_workers.get(row.boot)
-    if held_tasks is None:  # once a tick: a life may have held thousands
+    if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
         held = {other.ref for other in tick.state.in_flight.values() if other.boot == row.boot}
         died = {
             ref
@@ -195,7 +198,7 @@ def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
 
 
 def _get_silent_host_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
-    """Return the attempts on workers of the same host that have been silent for as long."""
+    """Return the tasks held by other workers on the same host that have been silent for as long."""
     worker = tick.state.fleet.get(row.worker or "")
     if worker is None:
         return set()
@@ -218,20 +221,20 @@ def _has_other_suspects(tick: Tick, row: TaskRow, held_tasks: set[TaskRef]) -> b
 
 
 _MAX_HEARTBEAT_INTERVAL = timedelta(seconds=10)
-"""The longest time between two heartbeats of a worker."""
+"""The maximum time between two heartbeats of a worker."""
 _MAX_UNREACHABLE_PER_POLL = 500
-"""How many attempts become unreachable at a look. More would delay submissions."""
+"""The maximum number of attempts marked as unreachable in one poll. More would delay submissions."""
 _MAX_LOST_ALERTS = 1_000
 
 
 def load_alerted_lost_workers(tx: Transaction) -> set[str]:
-    """Return the workers that the admins know to be lost."""
+    """Return the workers that have an open `WORKER_LOST` alert."""
     alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.WORKER_LOST], limit=_MAX_LOST_ALERTS))
     return {row.alert.subject for row in alerts if row.over_at is None}
 
 
 def detect_silent_workers(tick: Tick) -> None:
-    """Find the workers that have fallen silent, and those that are back."""
+    """Raise alerts for workers that have gone silent, and resolve the alerts of those that are back."""
     state, fleet = tick.state, tick.state.fleet
     for name in [name for name in state.lost_workers if fleet.is_alive(name, tick.now)]:
         state.lost_workers.remove(name)
@@ -246,7 +249,7 @@ def detect_silent_workers(tick: Tick) -> None:
 
 
 def _is_silent(tick: Tick, name: str) -> bool:
-    """Tell whether a worker has missed a heartbeat while the broker still carried our own messages."""
+    """Return whether a worker missed a heartbeat while the broker was still delivering this scheduler's messages."""
     worker = tick.state.fleet.get(name)
     last_heartbeat_at = tick.state.fleet.get_left_at(name) if worker is None else worker.last_heartbeat_at
     if last_heartbeat_at is None:
@@ -257,7 +260,7 @@ def _is_silent(tick: Tick, name: str) -> bool:
 
 
 def _mark_unreachable(tick: Tick, silent: set[str]) -> None:
-    """Mark the attempts of silent workers as unreachable; the next heartbeat makes them running again."""
+    """Mark the attempts of silent workers as unreachable. The worker's next heartbeat makes them running again."""
     if not silent:
         return
     held = (row for row in tick.state.in_flight.values() if row.state is TaskState.RUNNING and row.worker in silent)

@@ -1,1 +1,1 @@
-"""The course of a run: which tasks follow, in which way, and what a person changes of it."""
+"""The lifecycle of runs and tasks: admission, expansion, dependencies, maps, child runs, reruns and revisions."""

@@ -1,26 +1,27 @@
-"""Admission: the one place that decides whether a run may be active.
+"""Admission control, the only place that decides whether a run may become active.
 
-Every run passes the same three checks in this order, whether it is new or restarts after its end:
+Every run passes the same three checks in this order, whether it is new or is restarting after it finished:
 
 1. **The owner's quota** (`max_queued`). A new run is checked before it is created, because it counts as soon as it
-   exists: a submission is refused, and a schedule, backfill or trigger creates its run later. A restart waits.
-2. **The bound of its origin:** the `overlap` of its schedule, the `parallel` of its backfill, or one run for a trigger
-   with `consume: latest`. Only the scheduler that owns the shard of the deployed workflow gives out these slots. It
-   creates scheduled runs when a slot is free. For a waiting run in another scheduler's shard it writes an `admit`
-   intent, and counts the slot as taken from that commit on.
-3. **Its `concurrency` key.** All runs with one key are in one shard, so the owner of that shard decides.
+  exists. If the quota is full, a submission is refused, and a schedule, backfill or trigger creates its run later. A
+  restart waits.
+2. **The limit of the run's origin:** the `overlap` of its schedule, the `parallel` of its backfill, or one run for a
+  trigger with `consume: latest`. Only the leader of the deployed workflow's shard assigns these slots. It creates
+  scheduled runs when a slot is free. For a waiting run in another scheduler's shard, it writes an `admit` command, and
+  counts the slot as taken from that commit on.
+3. **The run's `concurrency` key.** All runs with the same key are in one shard, so that shard's leader decides.
 
-Each bound thus has one deciding scheduler at a time, and the epoch of its shard fences the decision. The order of the
-checks is fixed, so two runs never hold each other's slots.
+Each limit is therefore enforced by one scheduler at a time, and the shard's epoch fences its decisions. Because the
+order of the checks is fixed, two runs cannot deadlock on each other's slots.
 
-A run that waits is `accepted` and `blocked`. A restart that waits keeps its ended tasks and remembers its previous end;
-the request stays in the store as a deferred intent, and is carried out after admission.
+A waiting run is `accepted` and `blocked`. A waiting restart keeps its finished tasks and remembers its previous final
+state. Its command stays in the database, marked as deferred, and is executed after admission.
 
-An inner run normally works under the slots of its outermost run. If someone restarts it on its own, it inherits the
-bounds of that run.
+A child run normally uses the slots of its top-level run. If a user restarts the child on its own, it inherits the
+limits of that run.
 
-There is one exception. An active run that does nothing but await a queued run does not count against that run, because
-neither of them could ever finish otherwise.
+There is one exception to the limits. An active run that is only waiting for a queued run does not count against that
+queued run, because neither could ever finish otherwise.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ from warrener_services.scheduler.tick.tick import Tick
 
 SUPERSEDED = "superseded"
 _MAX_READ_PER_KEY = 1_100
-"""How many runs of a key are read. This is more than the largest `concurrency.max`."""
+"""The maximum number of runs read for one concurrency key. It exceeds the largest allowed `concurrency.max`."""
 _PAGE_SIZE = 100
-"""How many waiting runs are checked at a time, for one origin and in one periodic check."""
+"""The number of waiting runs checked at a time, both per origin and per periodic check."""
 _RECHECK_INTERVAL = timedelta(seconds=1)
 _MAX_HOLDERS_CHECKED, _MAX_INNER_RUNS, _MAX_WAITS = 10, 50, 200
-"""Bounds on the search for active runs that await a queued one."""
+"""Limits on the search for active runs that are waiting for a queued run."""
 
 _by_arrival = attrgetter("accepted_at", "id")
 
@@ -65,7 +66,7 @@ _by_arrival = attrgetter("accepted_at", "id")
 
 
 def check_admission(tick: Tick, run: RunRow) -> str | None:
-    """Return why a submission is refused before its run is created, or None after counting it in the quota."""
+    """Return why a submitted run must be refused, or count it against its owner's quota and return None."""
     if run.when_full == "reject":
         new_with_key = sum(other.concurrency == run.concurrency for other in tick.runs.new.values())
         if message := get_concurrency_rejection(tick.tx, run, new_with_key):
@@ -74,13 +75,13 @@ def check_admission(tick: Tick, run: RunRow) -> str | None:
 
 
 def check_quota(tick: Tick, owner: str) -> str | None:
-    """Return why an owner may not have another unfinished run, or None after counting that run."""
+    """Return why an owner may not have another unfinished run, or count one more run and return None."""
     max_queued = tick.state.scheduling.policy.get_quota(owner).max_queued
     return tick.state.open_runs.try_admit(tick.tx, owner, 1, max_queued, tick.now)
 
 
 def is_admitted(tick: Tick, run: RunRow) -> bool:
-    """Return whether an accepted run may be active. A run that was not checked yet is checked now."""
+    """Return whether an accepted run may become active, running the admission checks if that has not happened yet."""
     if run.blocked is None:
         if run.concurrency is None and run.waits_for is None:
             return True
@@ -90,7 +91,7 @@ def is_admitted(tick: Tick, run: RunRow) -> bool:
 
 
 def queue_restart(tick: Tick, run: RunRow) -> None:
-    """Make an ended run wait for admission like a new one. Runs without any bound are left as they are."""
+    """Queue a finished run for admission like a new run. A run to which no limit applies is left unchanged."""
     if run.parent is not None:
         _inherit_bounds(tick, run)
     has_quota = run.parent is None and tick.state.scheduling.policy.get_quota(run.owner).max_queued is not None
@@ -100,7 +101,7 @@ def queue_restart(tick: Tick, run: RunRow) -> None:
 
 
 def handle_admit(tick: Tick, run: RunRow, _: RunCommand) -> bool:
-    """Take the slot that the scheduler of the run's origin has given it, or return a slot that is no longer needed."""
+    """Handle an `admit` command: take the origin slot granted to the run, or return it if it is no longer needed."""
     if run.waits_for == "origin":
         _check_key(tick, run)
     else:
@@ -109,7 +110,7 @@ def handle_admit(tick: Tick, run: RunRow, _: RunCommand) -> bool:
 
 
 def admit_next(tick: Tick) -> None:
-    """Admit waiting runs in place of those that ended in this tick."""
+    """Admit waiting runs into the slots of the runs that finished in this tick."""
     for key in sorted({run.concurrency for run in tick.runs.ended if run.concurrency is not None}):
         _admit_by_key(tick, key)
     for run in tick.runs.ended:
@@ -118,9 +119,10 @@ def admit_next(tick: Tick) -> None:
 
 
 def recheck_waiting(tick: Tick) -> None:
-    """Check the next page of waiting runs again.
+    """Repeat the admission checks for the next page of waiting runs.
 
-    No event tells a scheduler that a quota has room, or that an active run has begun to await a queued one.
+    Polling is needed because no event signals that a quota has freed up, or that an active run has started to wait for
+    a queued one.
     """
     state = tick.state
     if state.recheck_after is None or (state.rechecked_at and abs(tick.now - state.rechecked_at) < _RECHECK_INTERVAL):
@@ -136,7 +138,7 @@ def recheck_waiting(tick: Tick) -> None:
 
 
 def cancel_waiting_run(tick: Tick, run: RunRow, reason: str) -> None:
-    """Cancel a run that waits for admission."""
+    """Cancel a run that is waiting for admission."""
     if run.previous_state is None:
         tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
     else:
@@ -145,12 +147,12 @@ def cancel_waiting_run(tick: Tick, run: RunRow, reason: str) -> None:
 
 
 def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
-    """Return a queued restart to its previous end, and refuse its deferred intents.
+    """Return a run that is queued to restart to its previous final state, and reject its deferred commands.
 
     Args:
         tick: The current tick.
         run: A run with a `previous_state`.
-        before: Restart requests with a lower id than this are refused too, even if they are not deferred.
+        before: Restart commands with a lower ID are also rejected, even if they are not deferred.
     """
     for command in tick.tx.commands.list_by_run(run.id):
         is_deferred = command.deferred or command.id in tick.deferred_commands
@@ -158,7 +160,9 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
             is_deferred or (command.id < before and command.what in REOPENING_ACTIONS)
         ):
             tick.changes.done_commands.append(command.id)
-            tick.state.quarantined_rows.pop((run.id, command.id), None)  # SQLite may give the next intent this id
+            tick.state.quarantined_rows.pop(
+                (run.id, command.id), None
+            )  # SQLite may reuse this ID for the next command.
             problem = "the run was cancelled while it waited to restart"
             tick.changes.audit_entries.append(
                 AuditEntry(run.id, command.what, tick.now, command.who, command.reason, command.detail, problem)
@@ -168,7 +172,7 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
 
 
 def release_deferred_commands(tick: Tick, run: RunRow) -> None:
-    """Let the scheduler carry out the intents that were deferred until the admission of a run."""
+    """Make the commands that were deferred until a run's admission eligible for execution."""
     for command in tick.tx.commands.list_by_run(run.id):
         if command.deferred or command.id in tick.deferred_commands:
             tick.deferred_commands[command.id] = False
@@ -176,7 +180,7 @@ def release_deferred_commands(tick: Tick, run: RunRow) -> None:
 
 
 def get_queue_priority(tick: Tick, run: RunRow) -> int:
-    """Return the priority of a run among waiting runs: that of its submission, or else of its submission's class."""
+    """Return a run's priority in the admission queue: its own priority, else that of its class, else the default."""
     fields = tick.state.scheduling.policy.classes.get(run.task_class or "")
     class_priority = None if fields is None else fields.priority
     return next(priority for priority in (run.priority, class_priority, DEFAULT_PRIORITY) if priority is not None)
@@ -186,7 +190,7 @@ def get_queue_priority(tick: Tick, run: RunRow) -> int:
 
 
 def _run_admission_checks(tick: Tick, run: RunRow) -> None:
-    """Take a run through the checks that it has not passed yet."""
+    """Run the admission checks that a run has not passed yet."""
     if run.parent is not None and _shares_slots(tick, run):
         run.waits_for, run.blocked = None, False
         tick.runs.mark_dirty(run)
@@ -211,7 +215,8 @@ def _check_origin(tick: Tick, run: RunRow) -> None:
     if name in tick.runs.schedules_to_refresh:
         return
     if (row := tick.tx.schedules.load([name]).get(name)) is None:
-        _check_key(tick, run)  # the run was restored from the archive of another installation
+        # The schedule does not exist here, because the run was restored from another installation's archive.
+        _check_key(tick, run)
         return
     if tick.owns(row.shard):
         OriginSlots(tick, [name]).admit_waiting(row)
@@ -224,7 +229,8 @@ def _check_key(tick: Tick, run: RunRow) -> None:
     tick.state.schedule_poll(tick.now)
     if run.concurrency is None:
         run.blocked = False
-    elif run.concurrency not in tick.runs.decided_keys:  # otherwise the next tick decides for all such runs together
+    # Otherwise the next tick decides for all runs with this key together.
+    elif run.concurrency not in tick.runs.decided_keys:
         _admit_by_key(tick, run.concurrency)
 
 
@@ -239,13 +245,13 @@ def _block(tick: Tick, run: RunRow) -> None:
 def _choose_admitted(
     tick: Tick, holders: Collection[RunId], waiting: Iterable[RunRow], get_maximum: Callable[[RunRow], int | None]
 ) -> list[RunRow]:
-    """Return the waiting runs that get a slot of one bound: by priority, and then in the order of their arrival.
+    """Return the waiting runs that get a slot under one limit, by priority and then in order of arrival.
 
     Args:
         tick: The current tick.
-        holders: The runs that have a slot.
-        waiting: The runs that want one.
-        max_of: Returns how many slots there are for a run; None means no bound.
+        holders: The runs that already have a slot.
+        waiting: The runs that need a slot.
+        get_maximum: Returns the number of slots that applies to a run, or None if there is no limit.
     """
 
     def rank(run: RunRow) -> tuple[int, datetime, str]:
@@ -272,9 +278,9 @@ def _has_free_slot(active: int, max_active: int | None) -> bool:
 
 
 class OriginSlots:
-    """The slots of the schedules, backfills and triggers of some deployed workflows, as this tick leaves them.
+    """Tracks the run slots of the schedules, backfills and triggers of some deployed workflows during a tick.
 
-    Only the scheduler that owns the shards of these workflows may use it.
+    Only the scheduler that leads the shards of these workflows may use it.
     """
 
     def __init__(self, tick: Tick, names: Collection[str]) -> None:
@@ -301,21 +307,21 @@ class OriginSlots:
                 self._waiting[name].setdefault(origin, []).append(run_id)
 
     def get_holders(self, schedule: str, origin: str) -> Sequence[RunId]:
-        """Return the runs that have a slot of an origin."""
+        """Return the runs that hold a slot of an origin."""
         return self._holders[schedule, origin]
 
     def has_capacity(self, schedule: str, origin: str, max_active: int | None, runs: int = 1) -> bool:
-        """Return whether an origin may create this many runs. Runs that wait already go first."""
+        """Return whether an origin may create this many new runs. Runs that are already waiting take precedence."""
         taken = len(self._holders[schedule, origin]) + len(self._waiting[schedule].get(origin, ()))
         return _has_free_slot(taken + runs - 1, max_active)
 
     def assign_slot(self, run: RunRow) -> None:
-        """Give a slot to a run."""
+        """Record that a run holds a slot of its origin."""
         assert run.origin is not None
         self._holders[run.origin_schedule, run.origin].append(run.id)
 
     def admit_waiting(self, row: ScheduleRow) -> None:
-        """Give the free slots of a deployed workflow to the runs that wait for them."""
+        """Assign a deployed workflow's free slots to the runs that are waiting for them."""
         tick = self._tick
         for origin, waiting in self._waiting[row.name].items():
             page = tick.runs.read_many({*waiting[:_PAGE_SIZE]}).values()
@@ -330,7 +336,7 @@ class OriginSlots:
 
 
 def _get_origin_maximum(row: ScheduleRow, run: RunRow) -> int | None:
-    """Return the bound of a run's origin. A removed schedule has none, and a damaged one has the default of 1."""
+    """Return the run limit of a run's origin. A removed schedule has no limit, and a corrupt one has a limit of 1."""
     if run.origin_max is not None or row.deployed.rule is None:
         return run.origin_max
     schedule = try_load_schedule(row.deployed.rule)
@@ -338,7 +344,7 @@ def _get_origin_maximum(row: ScheduleRow, run: RunRow) -> int | None:
 
 
 def _admit_by_key(tick: Tick, key: str) -> None:
-    """Admit runs with a `concurrency` key, and apply `when_full` to the new runs that do not fit."""
+    """Admit the runs with a `concurrency` key, and apply `when_full` to the new runs that do not fit."""
     tick.runs.decided_keys.add(key)
     runs = _list_runs_with_key(tick, key)
     holders = [run.id for run in runs if run.blocked is False]
@@ -352,7 +358,8 @@ def _admit_by_key(tick: Tick, key: str) -> None:
     for run in (other for other in runs if other.blocked is not False):
         when_full = run.when_full if run.blocked is None and run.previous_state is None else None
         _block(tick, run)
-        if when_full == "reject":  # it arrived at the same moment as another run, or was delayed or scheduled
+        # The run passed the check at submission because it raced with another run, or was delayed or scheduled.
+        if when_full == "reject":
             cancel_waiting_run(tick, run, f"rejected: {format_concurrency_full(run, active)}")
             continue
         if when_full in ("replace_waiting", "cancel_running"):
@@ -361,7 +368,7 @@ def _admit_by_key(tick: Tick, key: str) -> None:
 
 
 def _list_runs_with_key(tick: Tick, key: str) -> list[RunRow]:
-    """Return the first runs that hold or want a key as this tick leaves them, the oldest first."""
+    """Return the oldest runs that hold or need a concurrency key, in order, including this tick's changes."""
     stored = tick.tx.runs.list_by_concurrency_key(key, _MAX_READ_PER_KEY + len(tick.runs.ended))
     known = {run.id: run for run in (*map(tick.runs.get_current, stored), *tick.runs.changed.values())}
     runs = (run for run in known.values() if run.concurrency == key and not run.is_finished)
@@ -369,14 +376,14 @@ def _list_runs_with_key(tick: Tick, key: str) -> list[RunRow]:
 
 
 def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Sequence[RunRow]) -> list[RunRow]:
-    """Cancel the runs that a new run replaces, and return those that still wait."""
+    """Cancel the runs that a new run replaces, and return the runs that are still waiting."""
 
     def is_replaceable(other: RunRow) -> bool:
         return other.owner == run.owner and other.when_full is not None
 
     reason = f"{SUPERSEDED} by run {run.id}"
     replaced = [*filter(is_replaceable, waiting)]
-    if run.when_full == "cancel_running":  # the newest runs stay
+    if run.when_full == "cancel_running":  # Keep the newest runs.
         too_many = len(active) + len(replaced) + 1 - (run.most_runs or 1)
         replaced = [*filter(is_replaceable, active), *replaced][: max(0, too_many)]
     for other in replaced:
@@ -390,11 +397,11 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
     return [other for other in waiting if other.state not in FINAL_RUN_STATES]
 
 
-# ── Inner runs ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Child runs ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _inherit_bounds(tick: Tick, run: RunRow) -> None:
-    """Give a restarting inner run the bounds of its outermost run, unless its workflow task waits for it."""
+    """Give a restarting child run the limits of its top-level run, unless its parent task is waiting for it."""
     if _is_awaited_by_task(tick, run):
         run.concurrency = run.most_runs = run.origin = run.origin_max = run.origin_workflow = None
         return
@@ -405,7 +412,10 @@ def _inherit_bounds(tick: Tick, run: RunRow) -> None:
 
 
 def _shares_slots(tick: Tick, run: RunRow) -> bool:
-    """Return whether a run around an inner run is active. The inner run may outlive it, so it keeps its own slots."""
+    """Return whether any ancestor of a child run is active, in which case the child is admitted immediately.
+
+    The child still holds its own slots, because it may outlive that ancestor.
+    """
     return any(other.state in (RunState.RUNNING, RunState.CANCELLING) for other in list_run_ancestry(tick, run.id)[1:])
 
 
@@ -419,23 +429,26 @@ def _is_awaited_by_task(tick: Tick, run: RunRow) -> bool:
 
 
 def _may_be_awaited(run: RunRow) -> bool:
-    """Return whether a run can be queued behind a run of a later logical time. `Runs.queued` selects the same runs."""
+    """Return whether a run can be queued behind a run with a later logical time.
+
+    The database query `runs.list_queued` selects the same runs.
+    """
     return run.previous_state is not None or run.origin is not None
 
 
 @dataclass(slots=True)
 class _AwaitedSet:
-    """What the open waits of one run ask for."""
+    """The runs and data sets that the open waits of one run refer to."""
 
     waiter: RunRow
     runs: set[str] = field(default_factory=set)
     times: set[tuple[str, str]] = field(default_factory=set)
-    """Pairs of a workflow and a logical time."""
+    """The awaited runs that are identified by workflow name and logical time."""
     datasets: set[str] = field(default_factory=set)
 
 
 class _IdleHolders:
-    """The oldest holders of a bound that do nothing but wait for other runs or for data sets."""
+    """Finds, among the oldest slot holders, the runs that are only waiting for other runs or for data sets."""
 
     def __init__(self, tick: Tick, holders: Collection[RunId]) -> None:
         self._tick = tick
@@ -445,7 +458,7 @@ class _IdleHolders:
         self.idle = [other for other in found if other is not None]
 
     def count(self, run: RunRow) -> int:
-        """Return how many holders await a run, directly or through one another."""
+        """Return how many idle holders are waiting for a run, directly or through each other."""
         outermost = run if run.parent is None else list_run_ancestry(self._tick, run.id)[-1]
         runs: dict[str, RunRow] = {run.id: outermost, **{other.waiter.id: other.waiter for other in self.idle}}
         found = find_downstream(
@@ -456,7 +469,7 @@ class _IdleHolders:
     def _awaits(self, awaited: _AwaitedSet, run: RunRow) -> bool:
         if run.id in awaited.runs or (run.workflow, get_time_key(run.logical_time)) in awaited.times:
             return True
-        # A run does not wait for the data of a later run of its own workflow.
+        # A run never waits for data from a later run of its own workflow.
         is_later = run.workflow == awaited.waiter.workflow and _get_logical_time(run) >= _get_logical_time(
             awaited.waiter
         )
@@ -474,7 +487,7 @@ class _IdleHolders:
         return self._produced[run.digest]
 
     def _read_awaited(self, run: RunRow) -> _AwaitedSet | None:
-        """Return what a run and its inner runs wait for, or None if one of their tasks has other work."""
+        """Return what a run and its child runs are waiting for, or None if any of their tasks has other work."""
         tick, awaited, family = self._tick, _AwaitedSet(run), [run.id]
         for run_id in islice(family, _MAX_INNER_RUNS):
             for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run_id, is_open=True):

@@ -1,4 +1,4 @@
-"""The cancelling of one task."""
+"""Cancels a single task, whatever its state."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_CONFIRM_TIMEOUT = timedelta(seconds=5)
-"""How long an attempt without a lease (a direct call, a held one) may still report after it was cancelled."""
+"""How long a cancelled attempt without a lease (a direct call or a held attempt) may still send its report."""
 
 
 def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown: bool = False) -> None:
-    """Cancel a task that is not over; the reason becomes its message.
+    """Cancel an unfinished task, and store the reason as its message.
 
-    One with a run of its own ends with that run, and a map with its items. `everything`: also what cleans up there.
+    A task with a child run finishes when that run does, and a map finishes when its items do. With `include_teardown`,
+    the child run's cleanup and `finally` tasks are cancelled too.
     """
     old_state = row.state
     open_map = tick.state.maps.get(row.ref)
@@ -52,15 +53,16 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
         tick.transition(row, Transition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
         return
     direct = old_state is TaskState.DISPATCHED and get_queue_app(row.lane) is not None
-    # A held task (`on_lost: hold`) has no lease any more: its worker gets a last chance to confirm.
+    # A held task (`on_lost: hold`) no longer has a lease, so its worker gets a short time to confirm.
     due_at = row.due_at if row.due_at is not None and not direct else tick.now + CANCEL_CONFIRM_TIMEOUT
     if row.boot is None:
         tick.state.leases.pop(row.ref, None)
     is_damaged = row.ref not in tick.state.in_flight
     tick.transition(row, Transition.CANCEL, due_at=due_at, message=reason)
     if is_damaged:
-        tick.state.untrack(row)  # it stays out of the book, whose rows are read unchecked, and ends when it is due
+        # Keep the corrupt row out of memory, where rows are used without validation. Its timer finishes the task.
+        tick.state.untrack(row)
     if row.boot is not None:
         tick.outbox.stop(row, "cancelled")
-    elif not direct:  # the order must be claimed, and the claim will be refused
+    elif not direct:  # The task cannot start any more, because its claim will be refused.
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)

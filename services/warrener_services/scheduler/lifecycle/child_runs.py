@@ -1,4 +1,4 @@
-"""Runs that work for a task of another run: a workflow within a workflow."""
+"""Child runs (sub-workflows): a `workflow` task starts another run, waits for it, and takes its result."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from warrener_services.scheduler.lifecycle.loops import repeat_if_needed
 from warrener_services.scheduler.tick.tick import Tick
 
 _COST_PER_RUN, _COST_PER_TASK = 1_500_000, 50_000
-"""The cost of writing a run and a task, as numbers of characters that are looked through in the same time."""
+"""The evaluation cost of creating a run and a task. One unit of cost is the time to scan one character."""
 _PARENT_RERUN_REASON = "the task that it works for runs again"
 _RECHECK_DELAY = timedelta(seconds=1)
 _RETRYABLE_STATES = frozenset({RunState.FAILED, RunState.CANCELLED})
@@ -38,10 +38,10 @@ _ACTIVE_STATES = frozenset({RunState.ACCEPTED, RunState.RUNNING})
 
 
 def start_child_run(tick: Tick, row: TaskRow) -> None:
-    """Start the inner run of a task. A retry of the same work resumes the previous inner run.
+    """Start the child run of a task. A retry of the same work resumes the previous child run.
 
     Raises:
-        TaskFailed: The inner run cannot be planned.
+        TaskFailedError: If the child run cannot be planned.
     """
     loaded = tick.tx.runs.get_child(row.ref)
     previous = None if loaded is None else tick.runs.get_current(loaded)
@@ -49,9 +49,10 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     if previous is None:
         _create_child_run(tick, row)
     elif row.can_resume and previous.state in _ACTIVE_STATES:
-        _defer_to_child(tick, row, previous)  # an operator has already retried it
+        _defer_to_child(tick, row, previous)  # An operator has already retried the child run.
     elif _find_active_child(tick, row) is not None and not (row.can_resume and previous.state in FINAL_RUN_STATES):
-        # An operator has restarted the previous run. It has to end first, or its cleanup could hit the new run.
+        # An operator has restarted the previous child run. It must finish first, or its cleanup tasks could interfere
+        # with the new run.
         _request_cancel(tick, previous, _PARENT_RERUN_REASON)
         tick.mark_dirty(row)
         row.due_at = tick.now + _RECHECK_DELAY
@@ -63,7 +64,8 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
             propagate_urgency_to_child(tick, row)
         _defer_to_child(tick, row, previous)
     elif previous.state == RunState.SUCCEEDED and (row.tries or _has_same_work(tick, row, previous)):
-        # An operator has repaired it. It may be one iteration of a loop, so it ends the task in the usual way.
+        # An operator has repaired the child run. It may be one iteration of a loop, so finish the task through the
+        # usual path.
         _defer_to_child(tick, row, previous)
         finish_parent_task(tick, previous)
     else:
@@ -71,7 +73,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
 
 
 def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
-    """Start an attempt of a task that consists of waiting for an inner run."""
+    """Start an attempt of a task that consists of waiting for its child run."""
     timeout_s = parse_policy(build_attempt_policy(tick, row)).timeout_s
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.transition(
@@ -81,14 +83,14 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
 
 
 def _get_child_priority(tick: Tick, row: TaskRow) -> int | None:
-    """Return the priority of the run that works for a task; None if the tasks there keep their own."""
+    """Return the priority for a task's child run, or None if the child's tasks keep their own priorities."""
     parent = tick.runs.read_many({row.run})[row.run]
     priority = (parse_policy(row.policy).own or row).priority
     return None if parent.priority is None and priority == DEFAULT_PRIORITY else priority
 
 
 def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool = True) -> None:
-    """Have the run that works for a task take the present priority and deadline of that task."""
+    """Send a command that applies a task's current priority and deadline to its child run."""
     if (child := _find_active_child(tick, row)) is not None:
         detail = dump_json({"priority": _get_child_priority(tick, row)} if with_priority else {})
         tick.changes.forwarded_commands.append(
@@ -98,23 +100,24 @@ def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool 
 
 
 def on_parent_due(tick: Tick, row: TaskRow) -> None:
-    """Handle a due task that has an inner run: its end was postponed, or its timeout is over.
+    """Handle the timer of a task with a child run: either its completion was postponed, or it has timed out.
 
-    After a timeout the inner run is cancelled, and the task fails when that run has ended.
+    After a timeout, the child run is cancelled, and the task fails once that run has finished.
     """
     loaded = tick.tx.runs.get_child(row.ref)
     assert loaded is not None, "its time began with that run"
     child = tick.runs.get_current(loaded)
     if child.state == RunState.SUCCEEDED and not tick.cpu.allows(row):
-        return  # it stays due
+        return  # The task stays due, so a later tick handles it.
     tick.mark_dirty(row)
-    row.due_at, row.message = None, _format_child_message(child)  # due tasks are read without their messages
+    # Restore the message, because due tasks are loaded without it.
+    row.due_at, row.message = None, _format_child_message(child)
     if child.state == RunState.SUCCEEDED:
         finish_parent_task(tick, child)
         return
     timeout_s = parse_policy(build_attempt_policy(tick, row)).timeout_s
     if timeout_s is None or row.ordered_at is None:
-        return  # an operator restarted the inner run while the end of the task was postponed
+        return  # An operator restarted the child run while the task's completion was postponed.
     if (timeout_at := row.ordered_at + timedelta(seconds=timeout_s)) > tick.now:
         row.due_at = timeout_at
         return
@@ -124,9 +127,10 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
 
 
 def _has_same_work(tick: Tick, row: TaskRow, previous: RunRow) -> bool:
-    """Tell whether an earlier run did what the task says now, or what a person has made of that since.
+    """Return whether a previous child run matches the task's current spec, or was revised by an operator.
 
-    Raises TaskFailed(TEMPLATE).
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if the task's spec cannot be rendered.
     """
     body = json.loads(render_next_spec(tick, row))
     has_same_params = json.loads(previous.params) == body.get("params", {})
@@ -137,7 +141,7 @@ def _has_same_work(tick: Tick, row: TaskRow, previous: RunRow) -> bool:
 
 
 def _has_base_definition(tick: Tick, run: RunRow, definition: WorkflowDefinition) -> bool:
-    """Return whether a run has a definition, apart from the tasks that its own tasks have added."""
+    """Return whether a run uses this definition, ignoring the tasks that its own tasks have generated."""
     if definition.digest == run.digest:
         return True
     current = tick.runs.get_definition(run.digest)
@@ -145,7 +149,11 @@ def _has_base_definition(tick: Tick, run: RunRow, definition: WorkflowDefinition
 
 
 def _get_child_definition(tick: Tick, row: TaskRow, workflow: str) -> WorkflowDefinition:
-    """Return the definition for the inner run of a task. Raises TaskFailed(TEMPLATE)."""
+    """Return the workflow definition for a task's child run.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if the definition is missing or invalid.
+    """
     parent = tick.runs.get_for_update(row.run)
     text = None if parent is None else tick.runs.get_definition(parent.digest)
     if parent is None or text is None:
@@ -160,7 +168,7 @@ def _get_child_definition(tick: Tick, row: TaskRow, workflow: str) -> WorkflowDe
 
 
 def _format_child_message(child: RunRow) -> str:
-    """Return the message of a task while this run works for it."""
+    """Return the status message of a task that is waiting for this child run."""
     return f"run {child.id}"
 
 
@@ -172,8 +180,8 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         parent.owner, definition, request, now=tick.now, shards=tick.config.shards, rng=tick.config.rng,
         project=parent.project,
     )  # fmt: skip
-    child.shard = parent.shard  # one scheduler has both
-    if previous is not None:  # the latest inner run of a task is the one with the greatest id
+    child.shard = parent.shard  # The same scheduler must manage both runs.
+    if previous is not None:  # The ID must increase, because a task's latest child run is the one with the greatest ID.
         child.accepted_at = max(tick.now, previous.accepted_at + timedelta(milliseconds=2))
     child.id = new_run_id(child.accepted_at, parent.shard, tick.config.rng)
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
@@ -196,7 +204,8 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     tick.runs.add(child)
     if parse_policy(row.policy).own is not None:
         tick.changes.forwarded_commands.append(NewRunCommand(child.id, "lend", tick.now))
-    _defer_to_child(tick, row, child)  # first, because the inner tasks share the slot that this task takes
+    # This comes first, because the child's tasks share the slot that the parent task takes.
+    _defer_to_child(tick, row, child)
     if is_large_plan(plan):
         tick.runs.expand_in_chunks(child)
     else:
@@ -204,7 +213,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
 
 
 def _count_sibling_runs(tick: Tick, row: TaskRow) -> int:
-    """Return how many runs there would be like that of a task, if every item of the maps around it had as many."""
+    """Estimate how many child runs like this task's there are, by multiplying the sizes of all enclosing maps."""
     number, current = 1, row
     while True:
         if current.parent is not None:
@@ -219,13 +228,13 @@ def _count_sibling_runs(tick: Tick, row: TaskRow) -> int:
 
 
 def finish_parent_task(tick: Tick, child: RunRow) -> None:
-    """Let a task end with the run that worked for it, or try again as its retry rule allows."""
+    """Finish the parent task of a finished child run, or retry that task if its retry policy allows."""
     ref = child.parent_task
     assert ref is not None
     row = tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
     if row is None or row.state is not TaskState.DEFERRED or row.message != _format_child_message(child):
-        return  # by now, another run works for it
-    # Like any other task, it succeeds if its work was done before the cancel took effect.
+        return  # The task is no longer waiting for this child run.
+    # Like any other task, it succeeds if its work was done before the cancellation took effect.
     is_done = child.state == RunState.SUCCEEDED and not has_flag(row.policy, "repeats")
     if row.cause == FailureCause.CANCELLED and not is_done:
         tick.transition(row, Transition.CANCEL, message=f"its run {child.id} was cancelled with it")
@@ -247,7 +256,10 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
 
 
 def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
-    """Apply the result of an inner run. Many can end at once, so the CPU budget may leave this to `on_parent_due`."""
+    """Apply the result of a successful child run to its parent task.
+
+    Many child runs can finish at the same time, so the CPU budget may postpone this to `on_parent_due`.
+    """
     has_templates = has_flag(row.policy, "repeats") or has_flag(row.policy, "dispatched")
     if has_templates and not tick.cpu.allows(row):
         tick.mark_dirty(row)
@@ -260,22 +272,22 @@ def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
 
 
 def _collect_child_outputs(tick: Tick, child: RunRow) -> str:
-    """Return the outputs of a child's tasks by name, unless they are too long together, and its id."""
+    """Return JSON with a child run's ID and its task outputs by name. The outputs are omitted if they are too large."""
     if tick.tx.tasks.get_output_length(child.id) > MAX_OUTPUT_BYTES:
-        return dump_json({"run": child.id})  # none of it is read
+        return dump_json({"run": child.id})  # Avoid loading the outputs at all.
     rows = {row.ref: row for row in tick.tx.tasks.list_by_run(child.id, collapse_maps=True)}
     rows |= {row.ref: row for row in tick.finished if row.run == child.id and row.parent is None}
     numbers = {row.name: row.n for row in rows.values() if row.state is TaskState.SUCCEEDED}
     try:
         results = tick.get_upstream_results(child.id, {"ends": numbers})
-    except TaskFailedError:  # those of a map alone are too long
+    except TaskFailedError:  # The outputs of a single map are already too large.
         return dump_json({"run": child.id})
     text = dump_json({"run": child.id, "outputs": {name: result["output"] for name, result in results.items()}})
     return text if len(text) <= MAX_OUTPUT_BYTES else dump_json({"run": child.id})
 
 
 def stop_child(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown: bool = False) -> bool:
-    """Cancel the run that works for a task, which ends with that run; return False if none does."""
+    """Cancel a task's active child run, and return whether there is one. The task finishes when that run does."""
     child = _find_active_child(tick, row)
     if child is not None:
         _request_cancel(tick, child, reason, CANCEL_ALL_DETAIL if include_teardown else None)
@@ -285,7 +297,7 @@ def stop_child(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown
 
 
 def halt_child(tick: Tick, row: TaskRow, reason: str | None) -> None:
-    """Let the inner run of a task start nothing new, for `on_failure: stop`. The task is not tried again."""
+    """Stop a task's child run from starting more tasks, for `on_failure: stop`. The task is not retried."""
     if row.cause != FailureCause.CANCELLED and (child := _find_active_child(tick, row)) is not None:
         _request_command(tick, child, "halt", reason)
         tick.mark_dirty(row)
@@ -293,20 +305,20 @@ def halt_child(tick: Tick, row: TaskRow, reason: str | None) -> None:
 
 
 def resume_child(tick: Tick, row: TaskRow) -> None:
-    """End the pause of a task's inner run, because the run of the task is being cancelled and has to end."""
+    """Resume a task's paused child run, so that the parent run can complete its cancellation."""
     child = _find_active_child(tick, row)
     if child is not None and (child.paused_at is not None or "pause" in _list_pending_actions(tick, child)):
         _request_command(tick, child, "resume", "its parent run was cancelled")
 
 
 def cancel_child(tick: Tick, row: TaskRow) -> None:
-    """Cancel what still works for a task that was cancelled."""
+    """Cancel the child run of a cancelled task, if it is still active."""
     if (child := _find_active_child(tick, row)) is not None:
         _request_cancel(tick, child, None)
 
 
 def _find_active_child(tick: Tick, row: TaskRow) -> RunRow | None:
-    """Return the run that works for a task, or is about to; the store lacks one that began in this tick."""
+    """Return a task's child run if it is active or about to be retried, including one created in this tick."""
     for new in tick.runs.new.values():
         if new.parent_task == row.ref and new.state not in FINAL_RUN_STATES:
             return new
@@ -320,14 +332,14 @@ def _find_active_child(tick: Tick, row: TaskRow) -> RunRow | None:
 
 
 def _list_pending_actions(tick: Tick, child: RunRow) -> list[CommandAction]:
-    """Return the kinds of the commands for a run that have not been carried out yet, oldest first."""
+    """Return the actions of a run's pending commands, oldest first."""
     stored = [entry for entry in tick.tx.commands.list_by_run(child.id) if entry.id not in tick.changes.done_commands]
     commands: list[RunCommand | NewRunCommand] = [*stored, *tick.changes.forwarded_commands]
     return [entry.what for entry in commands if entry.run == child.id]
 
 
 def _request_cancel(tick: Tick, child: RunRow, reason: str | None, detail: str | None = None) -> None:
-    """Cancel an inner run, unless this would only repeat a cancel that it already has."""
+    """Send a cancel command to a child run, unless that would only repeat an earlier cancellation."""
     pending = _list_pending_actions(tick, child)
     is_cancelled = pending[-1] == "cancel" if pending else child.state == RunState.CANCELLING
     if detail is not None or not is_cancelled:

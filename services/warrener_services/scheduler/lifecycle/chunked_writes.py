@@ -1,9 +1,10 @@
-"""A large run that has ended goes on: thought through beside the ticks, and written in parts.
+"""Writes large runs to the database one chunk per tick, and plans the reopening of large finished runs.
 
-Until the last part is written, the run stays as it ended, and is paused, so that nothing of it begins. A scheduler that
-takes over finds the intent, and thinks anew.
+A retry or rerun of a large finished run is planned in the background and split into chunks. Until the last chunk is
+written, the run keeps its final state and is paused, so none of its tasks start. If another scheduler takes over, it
+finds the pending command and plans it again.
 
-The next part of a large run is written: of a new one, or of one that had ended and goes on.
+`write_next_chunk` also writes the chunks of new large runs, which `expansion.py` plans.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
 CHUNK_TASKS = 2_000
-"""How many tasks a part has, unless their sections are long. A tick writes it in some 100 ms."""
+"""The number of tasks per chunk, or fewer if their specs are large. A tick writes a chunk in about 100 ms."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReopenPlanningJob:
-    """The source of the parts by which a large run goes on; `epoch`: that of its shard."""
+    """A background job that plans the reopening of a large run. `epoch` is the epoch of the run's shard."""
 
     command: RunCommand
     shard: int
@@ -46,7 +47,7 @@ class ReopenPlanningJob:
     now: datetime
 
     def plan(self, tx: Transaction) -> Iterator[ReopenChunk]:
-        """Carry the intent out on a tick that nobody writes, and return what it changes."""
+        """Execute the command in a scratch tick that is never committed, and return its changes as chunks."""
         tick = Tick(
             SchedulerState(epochs={self.shard: self.epoch}, paused={self.command.run}), self.config, tx, self.now
         )
@@ -56,15 +57,16 @@ class ReopenPlanningJob:
         run.paused_at = self.now
         execute_command(tick, run, self.command)
         is_open = run.state not in FINAL_RUN_STATES
-        run.parent = None  # whoever it works for is not of this tick
+        run.parent = None  # This scratch tick must not update the parent run.
         propagate_task_results(tick)
         return _split_into_chunks(tick.finalize(), run if is_open else None)
 
 
 def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[ReopenChunk]:
-    """Cut the changes of a run.
+    """Split the changes to a run into chunks.
 
-    Whatever has ended, or has items, comes last: by these, a scheduler that has to think anew finds the same.
+    Finished tasks and maps go in the last chunk. The plan is derived from them, so a scheduler that has to plan again
+    after some chunks were written gets the same result.
     """
     attempts: dict[int, list[AttemptRow]] = defaultdict(list)
     for attempt in changes.attempts:
@@ -114,7 +116,7 @@ def _batch_task_changes(changes: Sequence[TaskChange]) -> Iterator[Sequence[Task
 
 
 def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
-    """Write a part of a run that goes on; return whether it was the last one."""
+    """Write one chunk of a run that is being reopened, and return whether it was the last."""
     tick.merge_changes(chunk.changes)
     if chunk.is_last:
         end_pause(tick, run)
@@ -122,10 +124,11 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
         for name in ("unfinished", "failed", "cancelled", "closing", "on_failure", "outcome", "stale_outputs"):
             setattr(run, name, getattr(chunk.run, name))
         reopen_run(tick, run)
-        for change in chunk.changes.tasks:  # nobody hears the tick that has ended them
+        # Emit these events here, because the messages of the scratch tick were never sent.
+        for change in chunk.changes.tasks:
             if change.row.state in FINAL_TASK_STATES and change.row.state is not change.was:
                 tick.outbox.add_task_event(change.row)
-        if not run.unfinished:  # its tasks have ended again without any work
+        if not run.unfinished:  # All reopened tasks have finished again without running.
             tick.runs.transition(
                 run, choose_final_transition(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
             )
@@ -134,7 +137,7 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
 
 
 def write_next_chunk(tick: Tick) -> None:
-    """Write the next part of a large run, if there is one."""
+    """Write the next planned chunk of a large run, if one is available."""
     run_id, expansion = next(
         ((run, expansion) for run, expansion in tick.state.expansions.items() if expansion.chunks), (None, None)
     )
@@ -155,4 +158,4 @@ def write_next_chunk(tick: Tick) -> None:
         tick.runs.crash_points.append(
             "scheduler.half-written" if expansion.command is None else "scheduler.half-reopened"
         )
-    tick.state.schedule_poll(tick.now)  # the next part may be there already
+    tick.state.schedule_poll(tick.now)  # The next chunk may already be available.

@@ -1,4 +1,4 @@
-"""Tasks whose row in the database is damaged: they fail before their run waits for them."""
+"""Fails tasks whose database row is corrupt, so that their runs do not wait for them forever."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def fail_if_corrupt(tick: Tick, row: TaskRow) -> bool:
-    """Fail a task that nobody can work with; return whether it is one."""
+    """Fail a task if its row is corrupt, and return whether it was."""
     fault = find_row_fault(row)
     if fault is None:
         return False
@@ -19,7 +19,7 @@ def fail_if_corrupt(tick: Tick, row: TaskRow) -> bool:
     tick.transition(
         row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its row in the database is damaged: {fault}"
     )
-    if was_active:  # it may not tell any more in which groups it was counted: count all anew
+    if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
         tick.state.throttles.pop(row.run, None)
         tick.get_throttle(row.run)
         tick.unthrottled_runs.add(row.run)

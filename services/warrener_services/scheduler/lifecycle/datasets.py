@@ -1,4 +1,8 @@
-"""The products of tasks: promised when a task is made, and announced in the transaction of its success."""
+"""Publishes the data sets that tasks produce.
+
+A task's expected data sets are registered when the task is created. The actual ones are announced in the same
+transaction as its success.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,10 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
-    """Tell the dispatcher which partitions a task will make, so that their waiters lend its run their urgency."""
+    """Tell the event processor which partitions a task will produce.
+
+    The task's run can then inherit the priority of the tasks that are waiting for those partitions.
+    """
     if "dispatched" not in row.policy or row.parent is not None or row.state in FINAL_TASK_STATES:
         return
     unresolved_spec, partitions = parse_unresolved_spec(row), []
@@ -30,7 +37,8 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
         *unresolved_spec["data"].get("produces", ()),
         *unresolved_spec.get("item_data", {}).get("produces", ()),
     ):
-        path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"  # if it depends on an output, or there is no time for it
+        # Use a wildcard if the path depends on an output, or if the CPU budget does not allow rendering it.
+        path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"
         if tick.cpu.allows(row):
             with tick.cpu.step(row), suppress(ValueError):
                 budget = RenderBudget(eval_budget=tick.new_evaluation_budget())
@@ -43,7 +51,7 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
 
 
 def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any) -> None:
-    """Let a task succeed by its work. It fails instead if its products cannot be named."""
+    """Mark a task as succeeded and publish its results. The task fails instead if a `produces` template fails."""
     if "dispatched" in row.policy:
         try:
             unresolved_spec = parse_unresolved_spec(row)
@@ -63,7 +71,11 @@ def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any
 
 
 def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:
-    """Tell the dispatcher of products and results; return a sentence for each check that has not passed."""
+    """Send a task's data sets and cacheable result to the event processor.
+
+    Returns:
+        A message for each data quality check that did not pass.
+    """
     produced = []
     if products := unresolved_spec["data"].get("produces"):
         context = {

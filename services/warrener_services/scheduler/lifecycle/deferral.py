@@ -1,7 +1,8 @@
-"""Attempts that do not end their task as usual: errands of the cache, and programs that defer.
+"""Handles attempts that do not finish their task in the usual way: cache attempts, and attempts that defer.
 
-Only a worker sees files. So a cached job with `inputs` has an errand that digests them, and a hit with `outputs` one
-that fetches them from the folder of the run that made them.
+Only workers can access files, so the result cache uses extra *cache attempts*, stored under the key `errand`. For a
+cached job with `inputs`, a cache attempt computes the digest of those files. For a cache hit with `outputs`, a cache
+attempt copies the files from the directory of the run that produced them.
 """
 
 from __future__ import annotations
@@ -32,7 +33,11 @@ _CLOCK_SKEW_MARGIN = timedelta(seconds=2)
 
 
 def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Go on after an errand; return False if the attempt was none, or has failed like any other."""
+    """Continue a task after a cache attempt.
+
+    Returns:
+        False if this was not a cache attempt, or if its failure must be handled like that of any other attempt.
+    """
     unresolved_spec = parse_unresolved_spec(row)
     cache_attempt, is_done = unresolved_spec["passed"].get("errand"), report.outcome is AttemptOutcome.SUCCEEDED
     if cache_attempt is None or report.cause is FailureCause.LOST or ("digest" in cache_attempt and not is_done):
@@ -52,10 +57,10 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
 
 
 def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
-    """Defer a task whose program says `{"deferred": true}`; return whether it does.
+    """Defer a task if its output is `{"deferred": true}`, and return whether the output was handled as a deferral.
 
-    The launch of a framework adds the `id` of its job, and the `job` that looks need. In the output of any other
-    task these words mean nothing: no worker would answer its looks.
+    A task that launches an external job also returns the job's `id`, and a `job` value that is needed to poll it. These
+    keys are ignored in the output of any other task, because no worker would answer the polls.
     """
     if not isinstance(output, dict) or output.get("deferred") is not True:
         return False
@@ -92,7 +97,10 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
 
 
 def stop_external_job(tick: Tick, row: TaskRow) -> bool:
-    """Have the job of a deferred task killed at its framework; return False without one. The task ends with it."""
+    """Request that a deferred task's external job be killed, and return whether there is such a job.
+
+    The task finishes when the job does.
+    """
     if row.cause not in (DEFERRED_WAIT, FailureCause.CANCELLED) or "job" not in parse_unresolved_spec(row)["passed"]:
         return False
     if row.cause == DEFERRED_WAIT:

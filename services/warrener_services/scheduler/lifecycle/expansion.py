@@ -1,7 +1,7 @@
-"""A large run in parts, so that a scheduler writes it over many ticks while other runs go on.
+"""Builds task rows from a plan, and splits large runs into chunks that are written over many ticks.
 
-Each task is written after all of its successors, so it may start as soon as the store has it. A run that is half
-written goes on with its missing tasks.
+Chunking lets other runs make progress in the meantime. Each task is written after all of its successors, so it may
+start as soon as it is in the database. After an interruption, only the missing tasks are written.
 """
 
 from __future__ import annotations
@@ -46,26 +46,28 @@ DEFAULT_DURATION_S = 1.0
 """The expected run time of a task that has no history."""
 
 LARGE_RUN_TASKS = 5_000
-"""A run of more tasks is written in parts."""
+"""A run with more tasks than this is written in chunks."""
 LARGE_RUN_BYTES = 8 * 1024 * 1024
-"""A run whose sections are longer together is written in parts too."""
+"""A run whose specs exceed this total size is also written in chunks."""
 
 CHUNK_ROWS = 2_000
-"""How many tasks and needs a part has, unless one task alone has more successors. A tick writes a part in some 100 ms.
+"""The number of task and dependency rows per chunk, unless a single task has more successors than this.
+
+A tick writes a chunk in about 100 ms.
 """
 CHUNK_BYTES = 2 * 1024 * 1024
-"""How long the sections of a part are together, without the last one."""
+"""The maximum total size of the specs in a chunk, not counting its last task."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewRunPlanningJob:
-    """The source of a new large run's parts."""
+    """A background job that plans a new large run and splits it into chunks."""
 
     run: RunId
     now: datetime
 
     def plan(self, tx: Transaction) -> Iterable[PlanChunk | RejectedPlan]:
-        """Return the parts that the store does not have yet; none if they are not wanted any more."""
+        """Return the chunks that are not in the database yet, or none if the run is no longer `accepted`."""
         run = tx.runs.load([self.run]).get(self.run)
         definition = None if run is None else tx.runs.get_definition(run.digest)
         if run is None or definition is None or run.state != RunState.ACCEPTED:
@@ -82,9 +84,10 @@ class NewRunPlanningJob:
 
 @dataclass(frozen=True, slots=True)
 class ExpansionInput:
-    """A large run, before it is cut.
+    """Everything that is needed to plan a large run without database access.
 
-    `means_s`: earlier run times; `there`: the tasks that the store has already.
+    `means_s` holds the historical run times by task name. `existing` holds the numbers of the tasks that are already in
+    the database.
     """
 
     run: RunRow
@@ -94,17 +97,21 @@ class ExpansionInput:
     now: datetime
     targets: TargetsConfig = EMPTY_TARGETS_CONFIG
     parent_deadline: datetime = NEVER
-    """The deadline of the task that the run works for."""
+    """The deadline of the parent task, if this is a child run."""
     scheduling: SchedulingPolicy = DEFAULT_POLICY
 
 
 def is_large_plan(plan: RunPlan) -> bool:
-    """Tell whether a run is too large for one tick."""
+    """Return whether a run is too large to be written in one tick."""
     return len(plan.tasks) > LARGE_RUN_TASKS or plan.size_bytes > LARGE_RUN_BYTES
 
 
 def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
-    """Plan a run and cut it; raises InvalidWorkflow."""
+    """Plan a run and yield it in chunks.
+
+    Raises:
+        InvalidWorkflowError: If the run cannot be planned.
+    """
     run = inputs.run
     plan = WorkflowDefinition.load_stored(inputs.definition).plan(json.loads(run.params), run=get_run_context(run))
     plan = apply_targets(apply_task_classes(plan, inputs.scheduling), inputs.targets)
@@ -112,7 +119,8 @@ def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
     followers = build_successor_lists(needs)
     paths_s = compute_upward_ranks(needs, [_get_expected_s(task, inputs.means_s) for task in plan.tasks])
     missing = [n for n in _iter_reverse_topological(needs, followers) if n not in inputs.existing]
-    # Closing tasks have to be there when all others have ended, and all tasks when one of them adds more.
+    # Write `finally` tasks first, because they must exist when all other tasks have finished. Write tasks that generate
+    # tasks, and their upstream tasks, last, because the run must be complete before it can be extended.
     late = find_downstream((task.n for task in plan.tasks if task.policy.adds), needs.__getitem__)
     missing.sort(key=lambda n: (not plan.tasks[n].policy.closes, n in late))
     end = 0
@@ -146,7 +154,7 @@ def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
 
 
 def _iter_reverse_topological(needs: Sequence[Sequence[int]], followers: Sequence[Sequence[int]]) -> Iterator[int]:
-    """Yield all tasks, each after its successors; chain by chain, so that the first can start soon."""
+    """Yield every task after its successors, one chain at a time, so that the first tasks can start early."""
     remaining = [len(batch) for batch in followers]
     free = [n for n in reversed(range(len(needs))) if not remaining[n]]
     while free:
@@ -165,11 +173,15 @@ def _get_expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
 def build_task_row(
     run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, latest_deadline: datetime
 ) -> TaskRow:
-    """Return a task as a row of the store. `fanout` counts its successors; `by` is the latest deadline it can have."""
+    """Build the database row of a planned task.
+
+    `fanout` is the number of its successors, `path_s` is its critical path, and `latest_deadline` caps its deadline.
+    """
     deadline_s = task.policy.deadline_s
     if task.policy.deadline_at is not None:
         latest_deadline = min(latest_deadline, get_next_wall_time(task.policy.deadline_at, run.counts_from or now))
-    if task.policy.within != "path":  # all have one path, but that of a later run is a trifle longer with `lifo`
+    # Give all tasks the same path length. With `lifo`, a later run gets a slightly longer one, so it sorts first.
+    if task.policy.within != "path":
         path_s = DEFAULT_DURATION_S + (task.policy.within == "lifo") * run.accepted_at.timestamp() * 1e-11
     return TaskRow(
         run=run.id,
@@ -198,12 +210,12 @@ def build_task_row(
 
 
 def build_item_rows(run: RunRow, task: TaskPlan) -> list[MapItemsRow]:
-    """Return the items of a map as rows of the store."""
+    """Build the database rows that hold a map's item list."""
     return [MapItemsRow(run.id, task.n, first, text) for first, text in task.items]
 
 
 def _plan_or_reject(inputs: ExpansionInput) -> Iterable[PlanChunk | RejectedPlan]:
     try:
         yield from plan_in_chunks(inputs)
-    except InvalidWorkflowError as error:  # a program of another version accepted the run
+    except InvalidWorkflowError as error:  # The run was accepted by a different software version.
         yield RejectedPlan(str(error))

@@ -1,4 +1,4 @@
-"""Repeating: a task begins again, with its last output, until its condition holds."""
+"""Task loops: a task with `repeat` runs again, with access to its previous output, until its condition is true."""
 
 from __future__ import annotations
 
@@ -18,11 +18,18 @@ from warrener_services.scheduler.lifecycle.waits import get_approval_cause
 from warrener_services.scheduler.tick.tick import Tick
 
 _CONTINUE_DELAY = timedelta(seconds=1)
-"""When a job that asks to be continued begins again: one that does so at once must not keep a scheduler busy."""
+"""The delay before a job that exited with `continue_exit` is started again.
+
+It keeps a job that exits immediately from overloading the scheduler.
+"""
 
 
 def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
-    """Let a task that worked once more begin again, or fail, if it has `repeat`; return False if it is done."""
+    """Start the next iteration of a `repeat` task after a successful attempt, or fail the task if it cannot continue.
+
+    Returns:
+        False if the task does not repeat or its loop is complete, in which case the caller marks it as succeeded.
+    """
     if not has_flag(row.policy, "repeats"):
         return False
     if is_reader(row):
@@ -56,7 +63,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
 
 
 def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bool:
-    """Let a job that has saved its state go on with another attempt, if its exit code asks for that."""
+    """Schedule another attempt if a job saved a checkpoint and exited with `continue_exit`. Return whether it did."""
     if exit_code is None or not has_flag(row.policy, "continue_exit") or row.state is TaskState.CANCELLING:
         return False
     if exit_code != parse_policy(row.policy).continue_exit:
@@ -78,7 +85,7 @@ def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bo
 
 
 def reset_iterations(tick: Tick, row: TaskRow) -> None:
-    """Let a task with `repeat` that a person runs again begin with its first iteration."""
+    """Reset a `repeat` task to its first iteration for a manual rerun."""
     unresolved_spec = json.loads(row.section)
     tick.replace_spec(
         row,
@@ -94,7 +101,8 @@ def _start_next_iteration(tick: Tick, row: TaskRow, unresolved_spec: dict[str, A
         **unresolved_spec,
         "item": {**unresolved_spec["item"], "iteration": iteration + 1, "former": output},
     }
-    unresolved_spec.get("passed", {}).pop("met", None)  # its conditions may name the iteration
+    # Its `awaits` conditions may depend on the iteration, so they must be checked again.
+    unresolved_spec.get("passed", {}).pop("met", None)
     tick.record_attempt(row, Transition.REPEAT, None, f"iteration {iteration:,}", row.exit_code)
     tick.transition(
         row,

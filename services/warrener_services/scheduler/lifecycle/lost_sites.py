@@ -1,11 +1,11 @@
-"""Stranded tasks are ready, but their run's site is lost. Those with `on_site_lost: fail` are failed here.
+"""Handles runs whose site is unavailable. Decision record 040 explains the design.
 
-Each scheduler checks its own runs at lost sites in turn, a few at a time. Decision 040 has the reasons.
+The first task that uses files pins its run to the site where it runs. If that task is lost with its host and no other
+task has succeeded there, the run needs nothing from the site. It is then unpinned, so that another site can take it.
+The same applies when all tasks that succeeded there are rerun.
 
-Runs whose site is out of reach: another site may take a run of which no task has finished.
-
-The first task that works with files binds its run to the place where it runs. When that task is lost with its host, and
-no other task has finished there, the run needs nothing of that place. The same holds once all of them run again.
+A run that stays pinned has ready tasks that cannot start. Those with `on_site_lost: fail` are failed here. Each
+scheduler cycles through its own runs at lost sites, a few per poll.
 """
 
 from __future__ import annotations
@@ -27,12 +27,13 @@ from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.tick.tick import Tick
 
 RUNS_PER_POLL, _TASKS_PER_POLL = 20, 1_000
-"""How many runs a look takes, and after how many of their tasks it stops. More would delay submissions."""
+"""The maximum number of runs checked per poll, and the task count at which a poll stops. More would delay submissions.
+"""
 _IDLE_POLL_INTERVAL = timedelta(seconds=10)
 
 
 def poll_lost_sites(tick: Tick) -> None:
-    """Look at the next runs whose sites are lost, at most once a second."""
+    """Check the next few runs whose site is lost, at most once a second."""
     state, monitor, lost_after = tick.state, tick.state.site_monitor, tick.config.site_lost_after
     if not state.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
         return
@@ -56,20 +57,23 @@ def _check_next_runs(tick: Tick, lost: set[str]) -> None:
             continue
         run = tick.runs.read_many({name})[name]
         tasks += run.tasks
-        if tick.list_changed_in_run(name) or _fail_blocked_tasks(
-            tick, run
-        ):  # the store has to know first what this tick has done
+        # Check the run again after this tick's changes to it are committed.
+        if tick.list_changed_in_run(name) or _fail_blocked_tasks(tick, run):
             state.site_monitor.runs_to_check.append(name)
     tick.current_row = None
 
 
 def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
-    """Fail the stranded tasks of a run that ask for it; return whether any failed, so that others may follow."""
+    """Fail a run's blocked tasks that have `on_site_lost: fail`, and return whether there were any.
+
+    If there were, their successors may become ready and need the same check.
+    """
     ready = map(
         tick.get_current,
         filter_valid_tasks(tick.state, tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
     )
-    # A pool may start its first worker only once a task is ready, so the task has to wait that long, too.
+    # An autoscaled pool may start its first worker only when a task is ready, so the task itself must also have waited
+    # for the full timeout.
     cutoff = tick.now if run.id in tick.state.site_monitor.failing else tick.now - tick.config.site_lost_after
     blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)
     failing = [row for row in blocked if parse_policy(row.policy).on_site_lost == "fail"]
@@ -84,7 +88,10 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
 
 
 def unpin_lost_runs(tick: Tick) -> None:
-    """Free the runs that lost an attempt in this tick from their sites, unless a finished task binds them."""
+    """Unpin each run that lost an attempt in this tick from its site.
+
+    A run stays pinned if an in-flight or succeeded task has files there.
+    """
     lost = tick.runs_with_lost_attempts & tick.state.sites.keys()
     if not lost:
         return
@@ -100,7 +107,7 @@ def unpin_lost_runs(tick: Tick) -> None:
 
 
 def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
-    """Free a run from its site if no worker is there, and none of its tasks has left anything there."""
+    """Unpin a run from its site if no worker is available there and no in-flight or succeeded task has files there."""
     location = tick.state.sites.get(run.id)
     if location is None or any(
         uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows

@@ -1,9 +1,10 @@
-"""Readers: a map over a file that a task has made gets its items from a worker of its site.
+"""Reader tasks, which load a map's items from a file that an earlier task wrote at the run's site.
 
-Such a map opens without items, and makes one task of staging: its reader. Each attempt of the reader reports a page,
-which is kept under the reader's number in the same transaction as the bookmark of the next one. After the last page
-the map takes them all as its list. A reader belongs to its map as an item of an earlier list does: it is cancelled with
-the map, and never runs again.
+Such a map opens without items and creates one staging task, its *reader*. Each attempt of the reader reports one page
+of lines. The page is stored under the reader's task number, in the same transaction as the position of the next page.
+After the last page, the map joins all pages into its item list.
+
+A reader is treated like an item from an earlier list of the map: it is cancelled with the map, and is never rerun.
 """
 
 from __future__ import annotations
@@ -35,18 +36,22 @@ from warrener_services.scheduler.tick.tick import Tick
 _MAX_PATH_LENGTH = 4_096
 _MAX_STORED_BYTES = 2 * MAX_ITEM_FILE_BYTES
 _MIN_PAGE_BYTES = 8_192
-"""A page counts as this long at least: each one costs an attempt, and a query in the tick that makes the list."""
+"""The minimum size charged for a page, because each page costs an attempt and a query when the list is built."""
 _COST_PER_LINE, _COST_PER_BYTE = 2_000, 20
-"""The costs of making a list of pages, as characters that are looked through in the same time."""
+"""The evaluation cost of joining pages into a list. One unit of cost is the time to scan one character."""
 
 
 def is_reader(row: TaskRow) -> bool:
-    """Tell whether a task reads the file of a map: the key of an item is never empty."""
+    """Return whether a task is a map's reader. It is named `map[]`, whereas an item always has a non-empty key."""
     return row.parent is not None and row.name.partition("[")[2] == "]"
 
 
 def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
-    """Make the reader of a map, with this number. Raises TaskFailed(TEMPLATE)."""
+    """Create a map's reader task with task number `n`.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if the file path cannot be rendered or is invalid.
+    """
     map_task, item_policy = template.task, parse_policy(template.policy)
     policy = TaskPolicy(
         allow_failure=True,
@@ -103,7 +108,7 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemsSpec
 
 
 def save_page(tick: Tick, row: TaskRow, output: str) -> None:
-    """Keep the page that a reader reports; the reader goes on with the next one, or ends."""
+    """Save the page that a reader reported, and either schedule the next page or finish the reader."""
     if row.state is TaskState.CANCELLING:
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
@@ -125,7 +130,11 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
 
 
 def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec, str]:
-    """Return the order after a page, and the items of the page as JSON; raises ValueError."""
+    """Return the reader's spec for the next page, and the items of this page as JSON.
+
+    Raises:
+        ValueError: If the page is malformed, or the file has too many lines or bytes.
+    """
     try:
         page = ItemPage.model_validate_json(output)
     except ValidationError:
@@ -144,7 +153,11 @@ def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec
 
 
 def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
-    """Return the items of all pages of an ended reader; raises TaskFailed unless it has read the whole file."""
+    """Return the items from all pages of a finished reader.
+
+    Raises:
+        TaskFailedError: If the reader did not read the whole file.
+    """
     request = ReadItemsSpec.model_validate_json(reader.section)
     if not request.is_whole:
         raise TaskFailedError(

@@ -1,10 +1,11 @@
-"""Maps: a task with `for_each` runs once for each item, and ends by its items.
+"""Maps: a task with `for_each` runs once for each item, and its result depends on the results of the items.
 
-The items are found once and kept. They become tasks bit by bit, as the line of their lane gets short, so a long list
-costs rows in proportion to the items that run and are done.
+The item list is computed once and stored. Items become tasks gradually, whenever their ready queue runs low. A long
+list therefore needs task rows only for the items that are active or finished.
 
-A failed item counts against the `tolerate` of its own map only. In a map that follows it with `each: true`, the item
-behind it is `upstream_failed`, and so is that whole map unless the followed map succeeds.
+A map can *follow* another map with `each: true`, so that each of its items depends on the corresponding item of the
+followed map. A failed item counts only against the `tolerate` of its own map. The item that follows it becomes
+`upstream_failed`, and so does the whole following map unless the followed map succeeds.
 """
 
 from __future__ import annotations
@@ -59,19 +60,27 @@ from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_shor
 from warrener_services.scheduler.tick.tick import Tick
 
 _EXPANSION_WAIT = timedelta(seconds=1)
-"""How long a map waits while its run is still being written, or was just revised: until then, the store does not know
-the numbers of its tasks, nor what follows it."""
+"""How long a map waits before it tries to open again, if its run is still being written or was just revised.
+
+Until then, the database has neither the run's task numbers nor the map's successors.
+"""
 EMPTY_SPEC = "{}"
-"""The section of an item that ended as it began. Its map gives it one if it runs again: a copy of the templates and
-their parameters for each of many skipped items would fill the store."""
+"""The spec of an item that finished as soon as it was created. The item gets a real spec if it is rerun.
+
+Storing the templates and their parameters for each of many skipped items would fill the database.
+"""
 _COST_PER_BYTE = 50
-"""The cost of writing a byte of a section, as characters that are looked through in the same time."""
+"""The evaluation cost of writing one byte of a spec. One unit of cost is the time to scan one character."""
 _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 
 
 def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
-    """Open a map whose needs are met: find its items, unless that was done before. Raises TaskFailed(TEMPLATE)."""
+    """Open a map whose dependencies are met, and compute its items unless it already has them.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if the items cannot be computed.
+    """
     run = tick.runs.get_for_update(row.run)
     if run is None or run.state == RunState.ACCEPTED or run.id in tick.revised_edges:
         tick.mark_dirty(row)
@@ -122,7 +131,7 @@ def _register_map(tick: Tick, active_map: ActiveMap) -> None:
 
 
 def _wait_for_items(tick: Tick, row: TaskRow) -> None:
-    if row.state is not TaskState.DEFERRED:  # else it has waited for its reader
+    if row.state is not TaskState.DEFERRED:  # A map that was waiting for its reader is already deferred.
         tick.transition(row, Transition.DEFER, due_at=None)
     tick.state.maps.mark_pending(row.ref)
     if row.fanout:
@@ -130,10 +139,10 @@ def _wait_for_items(tick: Tick, row: TaskRow) -> None:
 
 
 def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> None:
-    """Keep the items of a map, in place of those that it had before."""
+    """Store a map's item list, replacing any previous list."""
     rows = [MapItemsRow(run, n, first, text) for first, text in chunks]
     removed = {*tick.tx.maps.list_chunk_starts(TaskRef(run, n))} - {row.first for row in rows}
-    if tick.get_changed(TaskRef(run, n)) is not None:  # this tick may have kept another list
+    if tick.get_changed(TaskRef(run, n)) is not None:  # This tick may already have saved a different list.
         tick.changes.new_items[:] = [chunk for chunk in tick.changes.new_items if chunk.n != n or chunk.run != run]
         tick.changes.removed_items[:] = [chunk for chunk in tick.changes.removed_items if chunk[:2] != (run, n)]
     tick.changes.removed_items.extend((run, n, first) for first in removed)
@@ -141,7 +150,10 @@ def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> N
 
 
 def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
-    """Let a map end like the one that it follows, if that never had items; its join may tolerate that end."""
+    """Skip or fail a map if the map that it follows ended that way without items, and return whether it did.
+
+    This check is needed because the map's join mode may have tolerated that result.
+    """
     if get_map_row(tick, followed) is not None:
         return False
     upstream = tick.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
@@ -153,13 +165,17 @@ def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
 
 
 def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
-    """End a map as `upstream_failed`, naming the first map of the chain that failed."""
+    """Mark a map as `upstream_failed`, with a message that names the first failed map in the chain."""
     first = followed.message if followed.state is TaskState.UPSTREAM_FAILED else None
     tick.transition(row, Transition.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
 
 
 def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
-    """Return how many items the map has that another one follows. Raises TaskFailed(TEMPLATE) if it never had any."""
+    """Return the number of items in the followed map.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if an operator skipped that map, so that it never had an item list.
+    """
     if (active_map := get_map_row(tick, followed)) is not None:
         return active_map.size
     upstream = tick.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
@@ -170,24 +186,24 @@ def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
 
 
 def get_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
-    """Return a map as this tick left it, open or closed; None for a task that is none, or had no items."""
+    """Return an open or closed map's row, including this tick's changes, or None if the task has no items."""
     row = get_cached_map_row(tick, ref) or tick.tx.maps.load([ref]).get(ref)
     return row if row is not None and row.size else None
 
 
 def get_cached_map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
-    """Return a map if it is open, or if this tick has changed it."""
+    """Return a map's row without a database query, if the map is open or this tick has changed it."""
     active_map = tick.state.maps.get(ref)
     return active_map.row if active_map is not None else tick.get_changed_map(ref)
 
 
 def counts_as_failed(item: TaskRow) -> bool:
-    """Return whether an ended item counts against the `tolerate` of its map."""
+    """Return whether a finished item counts against the `tolerate` of its map."""
     return item.has_failed or item.state is TaskState.CANCELLED
 
 
 def record_item_end(tick: Tick, row: TaskRow) -> None:
-    """Count an item that has ended into its map."""
+    """Add a finished item to its map's counts."""
     active_map = _get_parent_map(tick, row)
     if active_map is not None:
         active_map.row.ended += 1
@@ -197,13 +213,13 @@ def record_item_end(tick: Tick, row: TaskRow) -> None:
 
 
 def _get_parent_map(tick: Tick, item: TaskRow) -> ActiveMap | None:
-    """Return the map of an item while it goes on; None for an item of an earlier list."""
+    """Return the open map of an item, or None if the map is closed or the item is from an earlier list."""
     active_map = None if item.parent is None else tick.state.maps.get(TaskRef(item.run, item.parent))
     return active_map if active_map is not None and active_map.row.is_waiting_for(item.n) else None
 
 
 def reopen_item(tick: Tick, row: TaskRow) -> None:
-    """Take an item out of the counts of its map, if it has ended and the map goes on."""
+    """Remove a finished item from the counts of its open map, because the item is about to run again."""
     active_map = _get_parent_map(tick, row) if row.state in FINAL_TASK_STATES else None
     if active_map is not None:
         active_map.row.ended -= 1
@@ -212,34 +228,34 @@ def reopen_item(tick: Tick, row: TaskRow) -> None:
 
 
 def close_map(tick: Tick, ref: TaskRef) -> None:
-    """Begin no more items of a map that is over."""
+    """Close a map, so that it starts no more items."""
     active_map = tick.state.maps.remove(ref)
     if active_map is not None:
         active_map.row.is_open = False
         tick.save_map(active_map.row)
-        tick.state.maps.mark_all_pending(ref.run)  # others may follow its items
+        tick.state.maps.mark_all_pending(ref.run)  # Other maps may be following this one.
 
 
 def discard_items(tick: Tick, row: TaskRow) -> None:
-    """Forget the items that a map had before, if it has run again and ended without any, or is a map no more."""
+    """Discard the previous items of a task that was rerun and finished without items, or that is no longer a map."""
     if row.templated and '"for_each"' in row.section and (old := get_map_row(tick, row.ref)) is not None:
         tick.save_map(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
 
 def reopen_map(tick: Tick, row: MapRow, retried: int, failed: int) -> None:
-    """Let a map go on that has ended, with the same items.
+    """Reopen a finished map with the same items.
 
-    `again`: how many of them are tried again; `failed`: how many stay failed.
+    `retried` is the number of items that run again, and `failed` is the number that stay failed.
     """
     if not row.size:
-        return  # it finds some
+        return  # The map has no list yet, and computes one when it starts.
     row.ended, row.failed, row.is_open = row.made - retried, failed, True
     tick.save_map(row)
     tick.state.maps.add(ActiveMap(row))
 
 
 def advance_maps(tick: Tick) -> None:
-    """Look at the maps that may begin further items, or end; what does not fit into this tick waits for the next."""
+    """Start more items of the pending maps, or finish them. Work that does not fit in this tick is postponed."""
     postponed: list[TaskRef] = []
     while not (tick.is_full or tick.is_over_budget) and (active_map := tick.state.maps.pop_pending()) is not None:
         run = tick.runs.get_for_update(active_map.row.run)
@@ -250,7 +266,7 @@ def advance_maps(tick: Tick) -> None:
         ):
             continue
         if run.id in tick.revised_edges:
-            tick.postponed_maps.add(active_map.row.ref)  # once the store knows what follows its items now
+            tick.postponed_maps.add(active_map.row.ref)  # Wait until the revised dependencies are committed.
         elif tick.cpu.allows(run):
             with tick.cpu.step(run):
                 _advance_map(tick, active_map, run)
@@ -265,17 +281,17 @@ def advance_maps(tick: Tick) -> None:
 
 
 def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
-    """Begin items of a map, or end it."""
+    """Start more items of a map, or finish the map."""
     template = active_map.template or _load_item_template(tick, active_map)
     task = tick.get_changed(active_map.row.ref)
     if template is None or (task is not None and (task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING)):
-        return  # one that runs again may end before it begins
+        return  # A map that is being rerun may finish before it starts again.
     if active_map.is_cancelling:
         if active_map.row.ended == active_map.row.made:
             _finish_map(tick, active_map, template)
         return
     if run.state != RunState.RUNNING and not is_teardown(template.policy):
-        return  # it is about to be cancelled
+        return  # The map is about to be cancelled.
     if not active_map.row.size:
         _advance_file_reader(tick, active_map.row, template, run)
         return
@@ -291,21 +307,21 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
 
 
 def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run: RunRow) -> None:
-    """Begin the reader of a map; once that has ended, open the map with the lines."""
+    """Start a map's reader, or, once the reader has finished, open the map with the lines that it read."""
     stored = tick.tx.tasks.load([row.ref, row.reader])
     task = tick.get_current(stored[row.ref])
-    tick.save_map(row, is_new=True)  # its first number changes
+    tick.save_map(row, is_new=True)  # Write the whole row, because its first task number changes.
     try:
         if not row.made:
             start_reader(tick, template, n := _get_next_task_number(tick, run.id))
             row.first, row.made = n, 1
             _add_to_run_counts(tick, run, row, 1)
         elif row.ended and tick.get_changed(row.reader) is not None:
-            tick.postponed_maps.add(row.ref)  # once the store has its last page
+            tick.postponed_maps.add(row.ref)  # Wait until the last page is committed.
         elif row.ended:
             save_items(tick, run.id, row.reader.n, ())
             fields = {**template.unresolved_spec["for_each"], "over": collect_lines(tick, stored[row.reader])}
-            row.first += 1  # the reader is of the past, also if the list is empty
+            row.first += 1  # Move the item range past the reader, even if the list turns out to be empty.
             _compute_items_and_open(
                 tick, task, fields, build_context(template.unresolved_spec, template.upstream_results)
             )
@@ -314,19 +330,18 @@ def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run
 
 
 def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
-    """Begin as many items as there is room for."""
+    """Start as many items of a map as its bounds and its run's throttle allow."""
     row = active_map.row
     is_short = is_ready_queue_short(tick.state, active_map.last_item or template.task)
-    # Others would wait for the throttle of their run, each as a row.
+    # Items beyond the throttle's capacity would only wait, and each would need a task row.
     number = min(
         count_startable_items(row, active_map.policy, is_queue_short=is_short),
         tick.get_throttle_capacity(template.task),
     )
     started = 0
     while started < number and _load_next_items(tick, active_map):
-        if (
-            tick.is_full or tick.is_over_budget or (started and not tick.cpu.allows(run))
-        ):  # an item may be a whole sub-workflow
+        # Check the budget for every item, because an item may be a whole sub-workflow.
+        if tick.is_full or tick.is_over_budget or (started and not tick.cpu.allows(run)):
             tick.postponed_maps.add(row.ref)
             break
         _start_item(tick, active_map, template, active_map.items[row.made - active_map.items_offset])
@@ -345,14 +360,15 @@ def _add_to_run_counts(tick: Tick, run: RunRow, row: MapRow, started: int) -> No
 
 
 def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> bool:
-    """Make an item for each one of the followed map that has begun; it needs that one, like any task.
+    """Create an item for each started item of the followed map, with an ordinary dependency on that item.
 
-    Return whether no other will come: a map that fails fast ends before it has begun all of its items.
+    Returns:
+        Whether no more items will be created. A fail-fast map can finish before it has started all of its items.
     """
     row, fields = active_map.row, template.unresolved_spec["for_each"]
     followed = get_map_row(tick, TaskRef(run.id, fields["of"]))
     if followed is None:
-        return True  # it runs again alone, and has no list now
+        return True  # The followed map is being rerun on its own, and currently has no list.
     indexes = range(row.made, min(followed.made, row.made + MAX_ITEMS_PER_TICK))
     refs = [TaskRef(run.id, followed.first + index) for index in indexes]
     stored = tick.tx.tasks.load([ref for ref in refs if tick.get_changed(ref) is None])
@@ -379,7 +395,7 @@ def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemT
 def _start_following_item(
     tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json, upstream: TaskRow
 ) -> None:
-    """Make the task of an item that waits for one of another map."""
+    """Create the task for an item that depends on the corresponding item of the followed map."""
     row = _build_item_row(active_map, template, f"{template.task.name}[{upstream.name.partition('[')[2]}")
     _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_item=upstream.n))
     row.unmet = 1
@@ -390,13 +406,13 @@ def _start_following_item(
         tick.finished_upstream_items.append((upstream, row))
         return
     tick.following_items[upstream.ref].append(row)
-    if not upstream.fanout:  # it began before its run was revised
+    if not upstream.fanout:  # The upstream item started before a revision added this map.
         upstream.fanout = 1
         tick.replace_spec(upstream, upstream.section, templated=upstream.templated)
 
 
 def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str) -> TaskRow:
-    """Return the row of the next item of a map."""
+    """Build the task row for a map's next item."""
     map_task = template.task
     active_map.last_item = TaskRow(
         run=map_task.run,
@@ -425,7 +441,7 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
 
 
 def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | None:
-    """Read what the items of a map have in common; None if the map waits again, has ended, or is left aside."""
+    """Load the data shared by a map's items, or return None if the map is waiting, finished or quarantined."""
     stored = tick.tx.tasks.load([active_map.row.ref]).values()
     task = next(map(tick.get_current, filter_valid_tasks(tick.state, list(stored), tick.now)), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
@@ -443,22 +459,23 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
 
 
 def get_item_policy(map_task: TaskRow) -> str:
-    """Return the policy of a map's items. An item fails for itself: only the map counts, as its bounds say."""
+    """Return the policy for a map's items. Items may fail without failing the run, because only the map counts."""
     policy = parse_policy(map_task.policy).model_copy(update={"allow_failure": True})
     return policy.model_dump_json(exclude_defaults=True, exclude={"recovers", "join", "delay_s", "approve", "outdated"})
 
 
 def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None = None) -> bool:
-    """Have the next items at hand; return False if there are none, or if they are not committed yet.
+    """Load the chunk that holds a map's next item. Return False if there is none, or if it is not committed yet.
 
-    `of`: the map whose list it is, if that is another one.
+    `source_map` is the number of the map that owns the list, if that is a different map.
     """
     row = active_map.row
     if row.made >= row.size:
         return False
     if not active_map.items_offset <= row.made < active_map.items_offset + len(active_map.items):
         ref = row.ref if source_map is None else TaskRef(row.run, source_map)
-        is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.new_items)  # the store may have an old list
+        # The database may still hold the previous list.
+        is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.new_items)
         if is_new or (chunk := tick.tx.maps.get_item_chunk(ref, row.made)) is None:
             tick.postponed_maps.add(row.ref)
             return False
@@ -467,7 +484,7 @@ def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None =
 
 
 def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json) -> None:
-    """Make the task of the next item; it is ready at once, or skipped, or fails because of its templates."""
+    """Create the task for a map's next item, and make it ready, skip it, or fail it on a template error."""
     map_task, unresolved_spec, index = template.task, template.unresolved_spec, active_map.row.made
     fields = unresolved_spec["for_each"]
     named = {fields["as"]: item}
@@ -492,7 +509,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             row,
             resolve_spec(unresolved_spec, template.upstream_results, named, eval_budget=tick.new_evaluation_budget()),
         )
-        if unresolved_spec.get("attempt"):  # each attempt is filled in anew
+        if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
         if row.kind == TaskKind.WORKFLOW:
             start_child_run(tick, row)
@@ -505,15 +522,15 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
 
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
-    """Give a new item a section with open templates. The parameters in it may be long, so its length counts."""
+    """Give a new item a spec with unrendered templates, and charge for its size, since parameters can be large."""
     row.section, row.templated = dump_json(spec), True
     tick.evaluation_cost += _COST_PER_BYTE * len(row.section)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:
-    """End a map whose items have all ended."""
+    """Finish a map whose items have all finished."""
     row = active_map.row
-    task = tick.get_current(tick.tx.tasks.load([row.ref])[row.ref])  # the pattern has it as it was
+    task = tick.get_current(tick.tx.tasks.load([row.ref])[row.ref])  # The row in `template.task` may be out of date.
     if active_map.is_cancelling:
         tick.transition(task, Transition.CANCEL)
         return
@@ -531,7 +548,7 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
 
 
 def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
-    """Return the map that this one follows item by item, if it has ended without success."""
+    """Return the map that this map follows, if it has finished unsuccessfully."""
     if (n := template.unresolved_spec["for_each"].get("of")) is None:
         return None
     ref = TaskRef(run, n)
@@ -544,7 +561,7 @@ def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate)
 
 
 def _cancel_items(tick: Tick, active_map: ActiveMap) -> None:
-    """Cancel the items of a map that fails fast."""
+    """Cancel the unfinished items of a fail-fast map."""
     for stored in tick.tx.tasks.list_open_items(active_map.row.ref, _CANCEL_BATCH_SIZE):
         row = tick.get_current(stored)
         if row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):

@@ -1,4 +1,7 @@
-"""Pause and resume: a paused run begins nothing new, and what runs goes on."""
+"""Pauses and resumes runs, and releases held tasks. A paused run starts no new tasks, but running tasks continue.
+
+A task is *held* if its dependencies are met but a pause or a `max_parallel` throttle keeps it in the `waiting` state.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +19,17 @@ from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.tick.tick import Tick
 
 _BATCH_SIZE = 2_000
-"""How many tasks of a run a tick takes out of their line, or puts back."""
+"""The maximum number of a run's tasks that one tick holds or releases."""
 
 
 def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], None]) -> None:
-    """Let held tasks of throttled runs go on, as far as there is room now; `begin` those with runs of their own."""
+    """Release the held tasks of throttled runs that now have capacity. `start_task` starts sub-workflow tasks."""
     while tick.unthrottled_runs:
+        # Release child runs before their parents.
         freed, tick.unthrottled_runs = (
             sorted(tick.unthrottled_runs, reverse=True),
             set(),
-        )  # inner runs before the runs that started them
+        )
         for run in freed:
             _release_run(tick, run, start_task)
 
@@ -58,7 +62,7 @@ def _is_held(row: TaskRow) -> bool:
 
 
 def release_task(tick: Tick, row: TaskRow) -> None:
-    """Let a task go on if it is held. One that has an inner run has no line to stand in."""
+    """Release a task if it is held. A sub-workflow task has no ready queue, so its timer starts it instead."""
     if not _is_held(row) or fail_if_corrupt(tick, row):
         return
     if row.kind == TaskKind.WORKFLOW:
@@ -70,7 +74,7 @@ def release_task(tick: Tick, row: TaskRow) -> None:
 
 
 def pause_run(tick: Tick, run: RunRow) -> bool:
-    """Pause a run; return whether all of its ready tasks are held."""
+    """Pause a run, and return whether all of its ready tasks are now held."""
     if run.state in FINAL_RUN_STATES:
         return True
     if run.paused_at is None:
@@ -87,7 +91,7 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
 
 
 def resume_run(tick: Tick, run: RunRow) -> bool:
-    """Let a paused run go on; return whether all of its held tasks are ready again, or wait for others to end."""
+    """Resume a paused run, and return whether all of its held tasks are now released or waiting for a throttle."""
     if run.state in FINAL_RUN_STATES:
         return True
     if run.paused_at is not None:
@@ -98,39 +102,39 @@ def resume_run(tick: Tick, run: RunRow) -> bool:
 
 
 def release_held_tasks(tick: Tick, run: RunRow) -> bool:
-    """Let held tasks of a run go on, unless it is paused; return whether none is left that could."""
+    """Release a batch of a run's held tasks unless it is paused, and return whether no more can be released."""
     if run.paused_at is not None:
         return True
     throttle = tick.state.throttles.get(run.id)
     read = partial(tick.tx.tasks.list_held, run.id, _BATCH_SIZE, [] if throttle is None else throttle.full_groups)
     found, is_complete = tick.state.run_cursors.read_next(run.id, _BATCH_SIZE, read)
     stored = [*map(tick.get_current, found)]
-    rows = {row.ref: row for row in (*stored, *tick.list_changed_in_run(run.id))}  # a pause of this very tick, too
+    # Include tasks that a pause held earlier in this tick.
+    rows = {row.ref: row for row in (*stored, *tick.list_changed_in_run(run.id))}
     held = [row for row in rows.values() if _is_held(row)]
     for row in held:
         release_task(tick, row)
-    # Also rows that this tick had moved before hide others behind them, until the store knows.
+    # Rows that this tick has already changed still fill the page until they are committed, and can hide other rows.
     return _continue_next_tick(tick, is_done=is_complete or all(map(_is_held, (*stored, *held))))
 
 
 def _continue_next_tick(tick: Tick, *, is_done: bool) -> bool:
-    """Return whether all tasks are dealt with; if not, the next tick follows at once."""
+    """Return `is_done`, and request an immediate tick if work remains."""
     if not is_done:
         tick.state.schedule_poll(tick.now)
     return is_done
 
 
 def _emit_pause_event(tick: Tick, run: RunRow) -> None:
-    """Tell watchers of a pause, or of its end. A run that is only accepted tells of its pause with its first event."""
+    """Emit an event for a pause or a resume. A run that is still `accepted` reports its pause in its first event."""
     if run.state == RunState.RUNNING:
         tick.outbox.add_run_event(run)
 
 
 def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None:
-    """Have the runs within a run paused or resumed, too."""
-    commanded = tick.runs.read_many(
-        {command.run for command in tick.changes.forwarded_commands}
-    )  # they may be about to go on
+    """Send the same pause or resume command to a run's child runs."""
+    # Runs with a pending command may be about to restart.
+    commanded = tick.runs.read_many({command.run for command in tick.changes.forwarded_commands})
     new = [child.id for child in (*tick.runs.new.values(), *commanded.values()) if child.parent == run.id]
     children = dict.fromkeys((*tick.tx.runs.list_active_children(run.id), *new))
     reason = f"the run that it works for was {action}d"
@@ -139,16 +143,16 @@ def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None
 
 
 def start_pause(tick: Tick, run: RunRow) -> None:
-    """Let no new tasks of a run begin; those in line stay there."""
+    """Mark a run as paused, without holding the tasks that are already ready."""
     run.paused_at = tick.now
     tick.runs.mark_dirty(run)
     tick.state.paused.add(run.id)
 
 
 def end_pause(tick: Tick, run: RunRow) -> None:
-    """Let new tasks of a run begin; those that are held stay so."""
+    """Mark a run as no longer paused, without releasing its held tasks."""
     if run.is_reopening:
-        tick.runs.ended.append(run)  # it has held its slots while it was being reopened
+        tick.runs.ended.append(run)  # The finished run held its admission slots while it was being reopened.
     run.paused_at = None
     tick.runs.mark_dirty(run)
     tick.state.paused.discard(run.id)

@@ -1,4 +1,4 @@
-"""Loans: the tasks of a run that others wait for are as urgent as these, until they go."""
+"""Priority inheritance: while tasks wait for a run, that run's tasks are at least as urgent as the waiting ones."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _BATCH_SIZE = 1_000
 
 
 def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Give some tasks of a run the urgency that the store has for them, and leave the others to a further intent."""
+    """Apply the stored inherited urgency to one batch of a run's tasks, and queue a command for the next batch."""
     detail = json.loads(command.detail or "{}")
     first = detail.get("first", 0)
     numbers = [detail["only"]] if "only" in detail else range(first, first + min(_BATCH_SIZE, max(run.tasks, 50)))
@@ -54,7 +54,7 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
 
 
 def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
-    """Have the loans of a run brought up to date, if it has or had any: its tasks begin anew, or have changed."""
+    """Request an update of a run's inherited urgency after its tasks were reopened or changed, if it may have any."""
     names = [ancestor.id for ancestor in list_run_ancestry(tick, run.id)]
     if any(
         has_flag(row.policy, "own") or has_flag(row.policy, "dispatched") for row in rows
@@ -64,7 +64,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
 
 
 def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -> None:
-    """Give a task its own urgency, or that of a loan where this is greater."""
+    """Set a task's priority, deadline and critical path to the more urgent of its own and the inherited values."""
     policy, current = parse_policy(row.policy), Urgency(row.priority, row.deadline_at, -row.minus_path_s)
     own = policy.own or current
     effective = own if inherited is None else inherit_urgency(own, inherited)

@@ -1,8 +1,7 @@
-"""Requeueing: an attempt that was lost or never started is followed by another one, which costs no retry.
+"""Requeues a task whose attempt was lost or never started. A requeue does not count against the task's retries.
 
-Every such way back to `ready` goes through `requeue`, which delays repeated attempts and limits their number.
-
-Orders that were lost with their queues are placed anew.
+Every such return to `ready` goes through `requeue`, which applies a backoff and limits the number of repetitions. This
+includes dispatches that were lost with their broker queue.
 """
 
 from __future__ import annotations
@@ -18,21 +17,21 @@ from warrener_services.scheduler.lifecycle.waits import get_approval_cause
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_LOST_ATTEMPTS = 10
-"""A task fails when this many attempts in a row were lost after they had started."""
+"""A task fails when this many consecutive attempts were lost after they had started."""
 MAX_REQUEUES = 100
-"""A task fails when this many attempts in a row were lost or never started. The delays add up to about 90 minutes."""
+"""A task fails when this many consecutive attempts were lost or never started. The delays total about 90 minutes."""
 _IMMEDIATE_REQUEUES = 3
 _MAX_DELAY_S = 60
 
 
 def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool = True) -> None:
-    """End the current attempt of a task, and let the task become ready again, or fail it.
+    """End a task's current attempt and make the task ready again, or fail it if it was requeued too often.
 
     Args:
         tick: The current tick.
-        row: A task in flight. Its `started_at` is None if the attempt never started.
-        why: The reason, if it is known.
-        counts: False if the attempt only waited for a busy worker until its time was over. That is not a fault.
+        row: An in-flight task. Its `started_at` is None if the attempt never started.
+        reason: Why the attempt was lost, if that is known.
+        counts: False if the dispatch timed out only because the workers were busy, which is not a fault.
     """
     count = row.requeues + counts
     if (message := _get_give_up_message(tick, row, count, reason)) is not None:
@@ -45,9 +44,8 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
         row, Transition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
     )
     row.requeues = count
-    due_at = min(row.ordered_at or tick.now, tick.now) + get_requeue_delay(
-        count
-    )  # the time of the attempt counts as delay
+    # The time since the dispatch counts towards the delay.
+    due_at = min(row.ordered_at or tick.now, tick.now) + get_requeue_delay(count)
     if due_at <= tick.now or not counts:
         tick.make_ready(row, Transition.REQUEUE)
     else:
@@ -65,7 +63,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
 
 
 def get_requeue_delay(requeues: int) -> timedelta:
-    """Return the minimum time between the last attempt of a task and the next one, after this many requeues."""
+    """Return the minimum time between a task's last dispatch and its next one, after this many requeues."""
     doublings = requeues - _IMMEDIATE_REQUEUES - 1
     return timedelta(seconds=0 if doublings < 0 else min(2 ** min(doublings, 10), _MAX_DELAY_S))
 
@@ -91,7 +89,7 @@ MAX_RECALLS_PER_TICK = 500
 
 
 def requeue_lost_dispatches(tick: Tick) -> None:
-    """Place some of the lost orders anew; look again at once while there are more."""
+    """Requeue a batch of the dispatches that were lost with their queue, and request another tick if more remain."""
     lost = tick.state.lost_queues
     if not lost:
         return

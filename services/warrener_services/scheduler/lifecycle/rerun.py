@@ -1,4 +1,4 @@
-"""Tasks of a finished run that go on: what ended badly, and everything that follows it."""
+"""Reopens tasks for a retry, rerun, skip or revision, together with the downstream tasks that they affect."""
 
 from __future__ import annotations
 
@@ -65,26 +65,32 @@ _UNSUCCESSFUL_STATES = frozenset({TaskState.FAILED, TaskState.EXPIRED, TaskState
 
 
 class InvalidStateError(Exception):
-    """An intent that does not fit the state of its run; the sentence says why."""
+    """A command is not possible in the run's current state. The message explains why to the user."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunGraph:
-    """The tasks of a run by their numbers, and its edges in order: (upstream, n, condition)."""
+    """The task graph of a run.
+
+    Attributes:
+        rows: The tasks by task number.
+        needs: The sorted dependency edges, as (upstream number, downstream number, condition).
+    """
 
     rows: Mapping[int, TaskRow]
     needs: Sequence[tuple[int, int, str | None]]
 
     @property
     def unsuccessful(self) -> set[int]:
-        """The tasks that failed without an excuse, or were not reached."""
+        """The tasks that failed, expired, were cancelled or had an upstream failure, unless the failure is excused."""
         return {n for n, row in self.rows.items() if row.state in _UNSUCCESSFUL_STATES and not row.excused}
 
     @property
     def retry_roots(self) -> set[int]:
-        """The tasks with which a retry begins: those that ended badly, unless their needs would fail them again.
+        """The tasks from which a retry starts: the unsuccessful ones, except those that a dependency would fail again.
 
-        Such a task follows its need if that runs again. Behind an excused failure it stays, as does a join after it.
+        Such a task is rerun only if that dependency is rerun. If the dependency's failure is excused, the task stays as
+        it is, and so does any join downstream of it.
         """
         seen: dict[int, EdgeVerdict] = defaultdict(lambda: EdgeVerdict.NEUTRAL)
         for need, n, condition in self.needs:
@@ -102,7 +108,7 @@ class RunGraph:
 
     @property
     def result_setters(self) -> set[int]:
-        """The tasks that may have decided the end of the run though none of them failed."""
+        """The tasks with `decides` or `abort_on`, which can set the run's result even if no task failed."""
         return {
             n
             for n, row in self.rows.items()
@@ -111,14 +117,15 @@ class RunGraph:
 
     @property
     def final_tasks(self) -> set[int]:
-        """The tasks that begin once all others have ended."""
+        """The `finally` tasks, which start after all other tasks have finished."""
         return {n for n, row in self.rows.items() if row.parent is None and has_flag(row.policy, "closes")}
 
     @property
     def started_cleanups(self) -> set[int]:
-        """The cleanup tasks that have begun, by themselves or by an item, and were not needless since.
+        """The cleanup tasks that have started, directly or through an item, and were not later skipped as unnecessary.
 
-        One that waits for its needs again does not count: its task was reopened together with it.
+        A cleanup task that is waiting for its dependencies again is excluded, because it was reopened together with the
+        task that it cleans up after.
         """
         worked = [row for row in self.rows.values() if row.has_worked and is_cleanup(row) and not is_reader(row)]
         started = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
@@ -127,35 +134,35 @@ class RunGraph:
 
     @property
     def torn_down(self) -> set[int]:
-        """The tasks whose cleanup has started."""
+        """The tasks whose cleanup task has started."""
         started = self.started_cleanups
         return {need for need, n, condition in self.needs if condition == ON_STARTED and n in started}
 
     def are_all_final_tasks(self, tasks: Iterable[int]) -> bool:
-        """Tell whether all of these are closing tasks, or their items."""
+        """Return whether all of these tasks are `finally` tasks or items of one."""
         return all(has_flag(self.rows[n].policy, "closes") for n in tasks)
 
     def collect_downstream(self, tasks: Iterable[int]) -> set[int]:
-        """Return these tasks and everything that follows them, the closing tasks included."""
+        """Return these tasks and everything downstream of them, including the `finally` tasks."""
         final_tasks, started_cleanups = self.final_tasks, self.started_cleanups
         downstream: dict[int, list[int]] = defaultdict(list)
         for need, n, condition in self.needs:
             downstream[need].append(n)
             if condition == ON_STARTED and n in started_cleanups:
-                downstream[n].append(need)  # what was cleaned up has to be made anew
+                downstream[n].append(need)  # A resource that was cleaned up must be created again.
         start = set(tasks)
         return find_downstream(
             start if self.are_all_final_tasks(start) else start | final_tasks, downstream.__getitem__
         )
 
     def add_required_tasks(self, tasks: set[int]) -> set[int]:
-        """Return the least that has to run for these tasks to run again: see `add_cleaned_up_tasks`, and `finally`."""
+        """Return the minimum set needed to rerun these tasks: `add_cleaned_up_tasks` plus the `finally` tasks."""
         return tasks if self.are_all_final_tasks(tasks) else self.add_cleaned_up_tasks(tasks) | self.final_tasks
 
     def add_cleaned_up_tasks(self, tasks: set[int]) -> set[int]:
-        """Return these tasks, the cleanups that wait for them, and what those cleanups have already torn down.
+        """Return these tasks, the cleanup tasks that depend on them, and the tasks that those have already torn down.
 
-        The tasks between a re-created resource and its user are included, since they order the two.
+        The tasks between a re-created resource and its user are included, because they enforce the order of the two.
         """
         followers: dict[int, list[int]] = defaultdict(list)
         needs: dict[int, list[int]] = defaultdict(list)
@@ -174,7 +181,7 @@ class RunGraph:
             work |= recreated | between
 
     def group_items_by_map(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
-        """Return the items among these tasks, by the numbers of their maps."""
+        """Return the map items among these tasks, grouped by the task number of their map."""
         items: dict[int, list[TaskRow]] = defaultdict(list)
         for row in map(self.rows.__getitem__, sorted(tasks)):
             if row.parent is not None:
@@ -182,16 +189,16 @@ class RunGraph:
         return items
 
     def depends_on_cancelling(self, rerun: Collection[int]) -> bool:
-        """Tell whether these tasks need one that is still being cancelled: they would never hear of its end."""
+        """Return whether these tasks depend on a task that is being cancelled, whose result would never reach them."""
         return any(n in rerun and need not in rerun and _is_stopping(self.rows[need]) for need, n, _ in self.needs)
 
     def get_finished_parent_maps(self, rerun: Collection[int]) -> set[int]:
-        """Return the ended maps of these items that do not run again themselves."""
+        """Return the finished maps that have items in `rerun` but are not in `rerun` themselves."""
         parents = {self.rows[n].parent for n in rerun}
         return {n for n in parents if n is not None and n not in rerun and self.rows[n].state in FINAL_TASK_STATES}
 
     def list_active(self, rerun: Collection[int]) -> list[TaskRow]:
-        """Return what would run twice if these tasks ran again: themselves, and the items of their maps."""
+        """Return the tasks that would run twice: the active tasks in `rerun`, and the unfinished items of its maps."""
         return [
             row
             for n, row in self.rows.items()
@@ -210,18 +217,18 @@ def _is_stopping(row: TaskRow) -> bool:
 
 
 def is_cleanup(row: TaskRow) -> bool:
-    """Tell whether a task cleans up after another one."""
+    """Return whether a task is a cleanup task."""
     return has_flag(row.policy, "cleans")
 
 
 def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for its end") -> None:
-    """Raise Unfit if tasks are at work that would run again."""
+    """Raise `InvalidStateError` if any task that would be rerun is still active."""
     if busy:
         raise InvalidStateError(f"{busy[0].name} is {busy[0].state}, and would run twice; {advice}")
 
 
 def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> None:
-    """Raise Unfit if an item is named that its map does not have any more."""
+    """Raise `InvalidStateError` if a named item is no longer in its map's list."""
     for row in map(graph.rows.__getitem__, named):
         if row.parent is None:
             continue
@@ -232,7 +239,7 @@ def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> N
 
 
 def reject_replaced_item(graph: RunGraph, item: TaskRow, rerun: set[int]) -> None:
-    """Raise Unfit if an item is to be skipped whose map would find its items anew: the skip would be lost."""
+    """Raise `InvalidStateError` if skipping an item would make its map recompute its list and lose the skip."""
     if item.parent is not None and item.parent in rerun & find_maps_to_relist(graph, rerun, ()):
         name = graph.rows[item.parent].name
         message = f"a task before {name} was cleaned up, and would run again with all items of {name}"
@@ -240,13 +247,16 @@ def reject_replaced_item(graph: RunGraph, item: TaskRow, rerun: set[int]) -> Non
 
 
 def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
-    """Read the course of a run.
+    """Load the task graph of a run.
 
-    In a run that has ended, a task that waits was opened by a scheduler that did not come to the end of that. It counts
-    as cancelled, so whoever goes on opens it again. Raises ValueError for a damaged row: others depend on what it says.
+    If a finished run has an unfinished task, a scheduler was interrupted while it was reopening the run. Such a task is
+    marked as cancelled, so that the next retry reopens it.
+
+    Raises:
+        ValueError: If a row is corrupt. It cannot be left out, because other tasks depend on its contents.
     """
     rows = {row.n: row for row in tick.list_run_tasks(run.id)}
-    if run.id in tick.revised_edges:  # this tick has revised it, and the store lacks the added tasks
+    if run.id in tick.revised_edges:  # This tick has revised the run, and the added tasks are not committed yet.
         rows |= {row.n: row for row in tick.list_changed_in_run(run.id)}
     for row in rows.values():
         if (fault := find_row_fault(row)) is not None:
@@ -257,14 +267,14 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
                 tick.mark_dirty(row)
                 row.state = apply_transition(
                     row.state, Transition.CANCEL
-                )  # `tick.move` would count an end that the run has already
+                )  # `tick.transition` would update the run's counts, which already include this task.
     old = _find_replaced_items(tick, rows)
     needs = [need for need in tick.tx.tasks.list_run_needs(run.id) if need[1] not in old]
     return RunGraph(rows, sorted(needs, key=itemgetter(0, 1)))
 
 
 def _find_replaced_items(tick: Tick, rows: Mapping[int, TaskRow]) -> set[int]:
-    """Return the items that their maps do not have any more, since these have found others: nothing leads to them."""
+    """Return the items that are no longer in their map's list because it was recomputed. Their edges are ignored."""
     maps = {rows[row.parent].ref for row in rows.values() if row.parent is not None}
     lists = {
         ref.n: range(stored_map.first, stored_map.first + stored_map.size)
@@ -274,7 +284,7 @@ def _find_replaced_items(tick: Tick, rows: Mapping[int, TaskRow]) -> set[int]:
 
 
 def _load_maps(tick: Tick, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]:
-    """Return the maps among some tasks, as this tick left them."""
+    """Return the map rows of those tasks that are maps, including this tick's changes."""
     return {
         **tick.tx.maps.load(refs),
         **{ref: stored_map for ref in refs if (stored_map := get_cached_map_row(tick, ref)) is not None},
@@ -282,9 +292,13 @@ def _load_maps(tick: Tick, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]:
 
 
 def add_parent_maps(graph: RunGraph, rerun: set[int], *, skip_downstream: bool = False) -> tuple[set[int], set[int]]:
-    """Let the maps of items that run again go on, too; return all of these tasks, and those maps.
+    """Add the finished maps whose items are rerun to the set of tasks to rerun.
 
-    Their other items stay as they are. What needs the maps follows them, unless the items are to run alone.
+    The other items of these maps stay as they are. Tasks that depend on the maps are added too, unless
+    `skip_downstream` is set.
+
+    Returns:
+        The extended set, and the maps that were added.
     """
     partial_maps: set[int] = set()
     while maps := graph.get_finished_parent_maps(rerun):
@@ -298,7 +312,11 @@ def add_parent_maps(graph: RunGraph, rerun: set[int], *, skip_downstream: bool =
 
 
 def select_fresh_maps(graph: RunGraph, rerun: set[int], named: set[int]) -> set[int]:
-    """Return the maps among these tasks, to find their items anew; raises Unfit without any, or for a named item."""
+    """Return the maps in `rerun`, whose item lists are to be recomputed.
+
+    Raises:
+        InvalidStateError: If there are no maps, or if one of the named tasks is an item.
+    """
     for row in map(graph.rows.__getitem__, sorted(named)):
         if row.parent is not None:
             raise InvalidStateError(
@@ -322,21 +340,25 @@ def reopen_tasks(
     named: Collection[int] = (),
     keeps_outcome: bool = False,
 ) -> None:
-    """Let a run go on with these tasks; the others stay as they are.
+    """Reopen some tasks of a run, and leave the other tasks as they are.
 
-    None of them may be at work. `instead`: what happens to a task in place of its work. `reshaped`: those that have
-    another form than before, or find their items anew. `counted`: maps of which only the named items run again.
-    `keeps_outcome`: they only take another form, or are new; what has decided the end of the run stands.
-    `named`: those that an operator has named for a rerun.
+    Args:
+        tick: The current tick.
+        run: The run, which is reopened if it has finished.
+        graph: The run's task graph.
+        rerun: The numbers of the tasks to reopen. None of them may be active.
+        overrides: By task number, an action to perform instead of running the task, such as skipping it.
+        respecified: The tasks whose spec has changed, or whose item list must be recomputed.
+        partial_maps: The maps in which only the named items are rerun.
+        named: The tasks that an operator named explicitly for the rerun.
+        keeps_outcome: Whether the tasks are merely new or changed, so that an outcome already set for the run stands.
     """
     rows, needs = graph.rows, graph.needs
     for n in rerun:
         reopen_item(tick, rows[n])
-    after_overrides = (
-        n for need, n, _ in needs if need in overrides
-    )  # a map that is passed over has no items any more
+    after_overrides = (n for need, n, _ in needs if need in overrides)  # A skipped map no longer has any items.
     relisted = find_maps_to_relist(graph, rerun, {*respecified, *after_overrides})
-    # Nothing that these tasks have done is kept, not even the items of a map that succeeded.
+    # No work of these tasks is kept, not even the succeeded items of a map.
     discarded = {*named, *graph.torn_down} & rerun
     rerun = rerun | _reopen_maps(
         tick, graph, rerun, relisted, skipped=overrides.keys(), partial_maps=partial_maps, discarded=discarded
@@ -347,9 +369,9 @@ def reopen_tasks(
     )
     dropped_items = {n for n in not_done if rows[n].parent in replaced}
     mark_replaced_items(run, (row for row in rows.values() if row.parent in replaced and row.parent not in overrides))
-    # An item of an old list stays as it is: the new list has one in its place.
+    # Items of a replaced list are not rerun, because the new list has its own items.
     rerun = {n for n in rerun if rows[n].parent not in relisted or rows[n].parent not in rerun} | dropped_items
-    # What still waits for one of them counts its needs anew.
+    # Unstarted successors of the reopened tasks must recount their unmet dependencies.
     rerun |= {n for need, n, _ in needs if need in rerun and is_unstarted(rows[n])}
     numbers = {row.name: row.n for row in rows.values() if row.parent is None}
     downstream = {n for need, n, _ in needs if need in rerun and (n in rerun or rows[n].state in FINAL_TASK_STATES)}
@@ -382,9 +404,9 @@ def reopen_tasks(
 
 
 def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
-    """Record which of these tasks had added others, for `remove_outdated_tasks`; return the names of those others."""
+    """Mark the tasks that reopened tasks had generated for `remove_outdated_tasks`, and return their names."""
     adders = {graph.rows[n].name for n in rerun if has_flag(graph.rows[n].policy, "adds")}
-    is_in_parts = run.id in tick.state.expansions or run.tasks > LARGE_RUN_TASKS  # such a run cannot be revised
+    is_in_parts = run.id in tick.state.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
     text = tick.runs.get_definition(run.digest) if adders and not is_in_parts else None
     added = {} if text is None else group_generated_tasks(json.loads(text))
     if adders := adders & added.keys():
@@ -393,7 +415,7 @@ def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]
 
 
 def _take_in_ended_needs(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int], outdated: set[str]) -> None:
-    """Tell the tasks that run again of the needs that do not."""
+    """Apply the results of the dependencies that are not rerun to the tasks that are."""
     for upstream, n, condition in graph.needs:
         need, row = graph.rows[upstream], graph.rows[n]
         if upstream in rerun or n not in rerun or not is_joining(row) or not _is_need_resolved(tick, need, condition):
@@ -405,10 +427,10 @@ def _take_in_ended_needs(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[in
 
 
 def _reset_resume_points(tick: Tick, graph: RunGraph, rerun: set[int], discarded: set[int]) -> None:
-    """Decide which tasks start from nothing when the tasks `again` run again.
+    """Decide which tasks must start from scratch, instead of resuming, when the tasks in `rerun` run again.
 
-    A task resumes only if it is retried: it did not succeed, its work is not `discarded`, and nothing upstream of it
-    runs again. Downstream tasks that do not run again now are marked too, because they may be retried later.
+    A task resumes only if it is being retried: it did not succeed, it is not in `discarded`, and nothing upstream of it
+    is rerun. Downstream tasks that are not rerun now are also reset, because they may be retried later.
     """
     rows = graph.rows
     not_retried = {n for n in rerun if rows[n].state is TaskState.SUCCEEDED or discarded & {n, rows[n].parent}}
@@ -434,24 +456,26 @@ def _restart_task(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
 
 
 def _is_need_resolved(tick: Tick, need: TaskRow, condition: str | None) -> bool:
-    """Tell whether a need has come already: an end, or the items of a map that another one follows."""
+    """Return whether a dependency is resolved: it has finished or, for an `each` edge, its map has items."""
     stored_map = tick.state.maps.get(need.ref) if need.state is TaskState.DEFERRED else None
-    is_open = stored_map is not None and stored_map.row.size > 0  # else it waits for a person, or for its reader
+    # A deferred map without items is waiting for approval or for its reader.
+    is_open = stored_map is not None and stored_map.row.size > 0
     return need.state in FINAL_TASK_STATES or (condition == ON_EACH and is_open)
 
 
 def reopen_run(tick: Tick, run: RunRow) -> None:
-    """Let an ended run go on."""
+    """Move a finished run back to the running state."""
     tick.runs.transition(run, RunTransition.REOPEN)
     if run.site is not None:
         tick.state.sites[run.id] = run.site
 
 
 def _reactivate_run(tick: Tick, run: RunRow) -> None:
-    """Let a run go on that has ended, or was halted."""
+    """Make a finished or halted run active again."""
     tick.state.affinity_anchors.pop(run.id, None)
     if run.state in FINAL_RUN_STATES:
-        run.closing = None  # it may still count a damaged task, which could not tell that it closes
+        # The count may still include a corrupt task that could not be recognised as a `finally` task.
+        run.closing = None
         reopen_run(tick, run)
     if run.on_failure is not None:
         run.on_failure = run.on_failure.removeprefix(HALTED_PREFIX)
@@ -459,7 +483,10 @@ def _reactivate_run(tick: Tick, run: RunRow) -> None:
 
 
 def _block_final_tasks(run: RunRow, graph: RunGraph, rerun: set[int]) -> set[int]:
-    """Let the closing tasks among these wait for all others, unless all others have ended; return them."""
+    """Return the reopened `finally` tasks that must wait for the other tasks, and update the run's count of them.
+
+    None of them waits if all other tasks have already finished.
+    """
     final_tasks = graph.final_tasks
     unfinished = (n for n, row in graph.rows.items() if row.state not in FINAL_TASK_STATES)
     if run.closing is None and graph.are_all_final_tasks((*rerun, *unfinished)):
@@ -474,8 +501,9 @@ def _block_final_tasks(run: RunRow, graph: RunGraph, rerun: set[int]) -> set[int
 
 
 def _remove_from_run_counts(run: RunRow, rows: Mapping[int, TaskRow], rerun: set[int]) -> None:
-    """Take ended tasks out of the counts of their run."""
-    if run.state in FINAL_RUN_STATES:  # its counts say nothing of tasks that were opened before
+    """Update a run's task counts for the finished tasks that are being reopened."""
+    # Recount, because a finished run's counts do not reflect tasks that were reopened earlier.
+    if run.state in FINAL_RUN_STATES:
         run.failed = sum(row.has_failed and not row.excused for row in rows.values())
         run.cancelled = sum(row.state in COUNTS_AS_CANCELLED for row in rows.values())
     for row in map(rows.__getitem__, rerun):
@@ -485,10 +513,10 @@ def _remove_from_run_counts(run: RunRow, rows: Mapping[int, TaskRow], rerun: set
 
 
 def find_maps_to_relist(graph: RunGraph, rerun: set[int], respecified: Collection[int]) -> set[int]:
-    """Return the tasks that find their items anew if they are maps."""
+    """Return the tasks that must recompute their item lists, if they are maps."""
     relisted = {n for need, n, condition in graph.needs if need in rerun and condition != ON_EACH}
     if not graph.are_all_final_tasks(rerun):
-        relisted |= graph.final_tasks & rerun  # the old items would not wait for the work
+        relisted |= graph.final_tasks & rerun  # The old items of a `finally` map would not wait for the other tasks.
     relisted |= {row.parent for n in graph.unsuccessful if (row := graph.rows[n]).parent is not None and is_reader(row)}
     return _find_downstream(graph, {*relisted, *respecified}, lambda _, condition: condition == ON_EACH)
 
@@ -497,12 +525,12 @@ def _reopen_maps(
     tick: Tick, graph: RunGraph, rerun: set[int], relisted: set[int], *, skipped: Collection[int],
     partial_maps: Collection[int], discarded: Collection[int],
 ) -> set[int]:  # fmt: skip
-    """Reopen the maps among these tasks, and return the items that run again.
+    """Reopen the maps in `rerun`, and return the items that run again.
 
-    These are the items that ended badly, or all items if the map succeeded or is among the `discarded` tasks.
+    These are the unsuccessful items, or all items if the map succeeded or is in `discarded`.
     """
     for n in relisted & rerun:
-        close_map(tick, graph.rows[n].ref)  # it may wait since an earlier retry
+        close_map(tick, graph.rows[n].ref)  # The map may still be open from an earlier retry.
     items: dict[int | None, list[TaskRow]] = defaultdict(list)
     for row in graph.rows.values():
         if row.state in _UNSUCCESSFUL_STATES or row.state is TaskState.SUCCEEDED:
@@ -510,12 +538,13 @@ def _reopen_maps(
     found: set[int] = set()
     ended = [graph.rows[n].ref for n in rerun - relisted.union(skipped) if graph.rows[n].state in FINAL_TASK_STATES]
     partly = {n for need, n, condition in graph.needs if need in rerun and condition == ON_EACH}
-    # A task that was revised may have been a map before.
+    # A revised task may have a map row although it is no longer a map.
     maps = {ref: stored_map for ref, stored_map in _load_maps(tick, ended).items() if is_map(graph.rows[ref.n])}
     for ref, stored_map in maps.items():
         if ref.n in partial_maps and ref.n not in discarded:
             continue
-        current = range(stored_map.first, stored_map.first + stored_map.size)  # not those of an earlier list
+        # This excludes the items of earlier lists.
+        current = range(stored_map.first, stored_map.first + stored_map.size)
         reruns_all = ref.n in discarded or (graph.rows[ref.n].state is TaskState.SUCCEEDED and ref.n not in partly)
         found |= {
             row.n for row in items[ref.n] if row.n in current and (reruns_all or row.state in _UNSUCCESSFUL_STATES)
@@ -533,12 +562,12 @@ def _reopen_maps(
 
 
 def is_map(row: TaskRow) -> bool:
-    """Tell whether a task runs once for each of some items."""
+    """Return whether a task is a map, that is, whether it has `for_each`."""
     return row.templated and "for_each" in json.loads(row.section)
 
 
 def _find_downstream(graph: RunGraph, start: set[int], follows: Callable[[int, str | None], bool]) -> set[int]:
-    """Return the tasks behind some others, along the edges that count, with those others."""
+    """Return the start tasks and all tasks reachable from them along the edges that `follows` accepts."""
     followers: dict[int, list[int]] = defaultdict(list)
     for need, n, condition in graph.needs:
         if follows(n, condition):
@@ -547,11 +576,11 @@ def _find_downstream(graph: RunGraph, start: set[int], follows: Callable[[int, s
 
 
 def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], numbers: Mapping[str, int]) -> None:
-    """Open the templates of tasks again that were filled in with ends which may change now."""
+    """Restore the templates of tasks whose specs were rendered with upstream results that may now change."""
     started = [row for row in rows if row.state not in (TaskState.UPSTREAM_FAILED, TaskState.SKIPPED)]
     definition = tick.runs.get_definition(run.digest) if started else None
     if definition is None or _TASK_REFERENCE_PATTERN.search(definition) is None:
-        return  # no template of it has an end of another task
+        return  # No template in the definition refers to another task's result.
     plan = WorkflowDefinition.load_stored(definition).plan(
         json.loads(run.params), run=get_run_context(run), eval_budget=tick.new_evaluation_budget()
     )
@@ -559,13 +588,13 @@ def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], 
     tasks = {task.name: task for task in plan.tasks}
     for row in started:
         task = tasks.get(row.name)
-        # A task that had begun when its run was revised keeps its form.
+        # A task that had already started when its run was revised keeps its spec.
         if task is not None and task.is_unresolved and task.kind == row.kind and "for_each" not in task.section:
             tick.replace_spec(row, task.spec_json, templated=True)
 
 
 def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
-    """Put a task back to its beginning; its last attempt stays readable."""
+    """Reset a task to its initial state, and save its last attempt in the history."""
     if (resolution := build_reopen_alert(row)) is not None:
         tick.alert(resolution)
     if row.attempt and row.ordered_at is not None:
@@ -574,7 +603,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
         )
     if row.state is TaskState.READY:
         tick.transition(row, Transition.HOLD)
-    elif row.state is TaskState.DEFERRED:  # it is idle
+    elif row.state is TaskState.DEFERRED:  # The task is waiting for approval, a condition or the cache.
         tick.transition(row, Transition.UNDEFER)
     if row.state is not TaskState.WAITING:
         tick.transition(row, Transition.REOPEN)

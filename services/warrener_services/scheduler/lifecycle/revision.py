@@ -1,8 +1,9 @@
-"""Revisions: a run goes on with another definition, other parameters or another priority.
+"""Revises a run, that is, changes its definition, parameters or priority after it was accepted.
 
-What has not begun takes its new form. What has begun keeps its work, unless it is to run again.
+Tasks that have not started get their new spec. Tasks that have started keep their work, unless they are rerun.
 
-Tasks that add tasks: the output of an attempt with `adds` has further tasks for its run.
+Generated tasks use the same mechanism. The output of a task with `adds` defines more tasks, which are added to the run
+as a revision.
 """
 
 from __future__ import annotations
@@ -66,12 +67,12 @@ from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_w
 from warrener_services.scheduler.tick.tick import Tick
 
 Edge = tuple[int, int, str | None]
-"""The number of a task, that of one that needs it, and the condition of the edge."""
+"""A dependency edge: the upstream task number, the downstream task number, and the condition."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunRevision:
-    """A run as it is to be, with its plan before and after; the numbers of tasks are those of the run."""
+    """A revised run with its task plans before and after the revision. The plans use the run's task numbers."""
 
     run: RunRow
     definition: WorkflowDefinition
@@ -79,24 +80,24 @@ class RunRevision:
     after: Mapping[str, TaskPlan]
     paths_s: Mapping[str, float]
     changed: frozenset[str]
-    """The tasks that have another form than before, and the new ones."""
+    """The names of the new and changed tasks."""
     reworked: frozenset[str]
-    """Those of them whose results would be other ones."""
+    """The subset of `changed` whose results would differ."""
     deadline_at: datetime
-    """That of the task which the run works for."""
+    """The deadline of the parent task, if this is a child run."""
 
     def build_task_row(self, name: str) -> TaskRow:
-        """Return a task as it would be if it were new."""
+        """Build the row that a task would have in a new run of the revised definition."""
         run = self.run
         return build_task_row(
             run, self.after[name], 0, self.paths_s[name], run.accepted_at, latest_deadline=self.deadline_at
         )
 
     def can_keep_map_items(self, tick: Tick, row: TaskRow) -> bool:
-        """Tell whether a task is a map that can take its new form with the items that it has."""
+        """Return whether a task is a map that can take its new spec and keep its current items."""
         before, after = self.before.get(row.name), self.after[row.name]
         if has_flag(row.policy, "outdated") and not has_stored_items(tick, row, after.items):
-            return False  # an earlier revision has brought another one
+            return False  # An earlier revision changed the item list.
         return (
             before is not None
             and not has_structure_changed(before, after)
@@ -105,12 +106,12 @@ class RunRevision:
 
     @property
     def edges(self) -> list[Edge]:
-        """The edges of the new definition."""
+        """The dependency edges of the new definition."""
         return [(need, task.n, task.conditions.get(need)) for task in self.after.values() for need in task.needs]
 
 
 def reject_large_run(run: RunRow) -> None:
-    """Raise Unfit if a run is too large to be revised."""
+    """Raise `InvalidStateError` if a run is too large to be revised."""
     if run.tasks > LARGE_RUN_TASKS:
         raise InvalidStateError(f"the run has {run.tasks:,} tasks; it can be changed with up to {LARGE_RUN_TASKS:,}")
 
@@ -119,10 +120,19 @@ def revise_run(
     tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any], rerun: Collection[int] | None = None,
     *, overrides: Mapping[int, Callable[[], None]] | None = None,
 ) -> None:  # fmt: skip
-    """Revise a run as an intent says; raises Unfit, and changes nothing then.
+    """Apply a revision to a run.
 
-    `again`: tasks that run again, together with those that have begun and have another form now; None: no task does.
-    `instead`: what happens to some of them in place of their work; then no others run again for their form.
+    Args:
+        tick: The current tick.
+        run: The run to revise.
+        graph: The run's current task graph.
+        detail: The command's detail, which may hold a new `digest`, `params` and `priority`.
+        rerun: The tasks to rerun, in addition to the started tasks whose work has changed. If None, nothing is rerun.
+        overrides: By task number, an action to perform instead of running the task. If given, started tasks are not
+            rerun merely because they have changed.
+
+    Raises:
+        InvalidStateError: If the revision is not possible. Nothing is changed in that case.
     """
     _reject_stale_revision(tick, run, detail)
     revision = _plan_revision(tick, run, graph, detail)
@@ -142,10 +152,10 @@ def revise_run(
             {*rerun, *(rows[name].n for name in reworked & started if not overrides)}
         )
     if (torn_down := new_graph.torn_down - opened) and torn_down & (needed := new_graph.add_cleaned_up_tasks(opened)):
-        opened = needed  # a new or changed task uses something that was cleaned up
+        opened = needed  # A new or changed task uses a resource that was already cleaned up.
     keeps_outcome = rerun is None
     if new_graph.final_tasks and (run.closing is None or run.finished_at) and opened - new_graph.final_tasks:
-        opened |= new_graph.final_tasks  # the run goes on, and ends anew
+        opened |= new_graph.final_tasks  # The run has more work to do, so its `finally` tasks must run again.
         keeps_outcome = keeps_outcome and not graph.final_tasks
     if run.state in FINAL_RUN_STATES and not opened:
         raise InvalidStateError(
@@ -194,7 +204,11 @@ def revise_run(
 
 
 def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
-    """Revise a run that has no tasks yet; they will be planned from the new definition. Raises Unfit."""
+    """Revise a run that has no tasks yet, so that it is expanded from the new definition.
+
+    Raises:
+        InvalidStateError: If the revision is not possible.
+    """
     _reject_stale_revision(tick, run, detail)
     revised = _apply_revision_fields(run, detail)
     is_other_work = (revised.digest, json.loads(revised.params)) != (run.digest, json.loads(run.params))
@@ -205,7 +219,7 @@ def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None
     definition, _ = _plan_run(tick, revised)
     run.digest, run.params, run.priority, run.revised = revised.digest, revised.params, revised.priority, True
     run.closing, run.on_failure = definition.finally_count, definition.on_failure
-    if definition.groups or run.groups:  # the store would keep the old groups in place of None
+    if definition.groups or run.groups:  # Write `{}` instead of None, which would leave the old groups in the database.
         run.groups = dump_json(definition.groups or {})
     run.queue_priority = get_queue_priority(tick, run)
     tick.runs.mark_dirty(run)
@@ -219,16 +233,16 @@ def _apply_revision_fields(run: RunRow, detail: Mapping[str, Any]) -> RunRow:
 
 
 def _reject_started_tasks(tick: Tick, revision: RunRevision, rows: Iterable[TaskRow]) -> None:
-    """Raise Unfit if tasks that have begun were named for a change; only a map that goes on can still take one."""
+    """Raise `InvalidStateError` if a started task was named for a change. Only an open map can still be changed."""
     for row in rows:
         if row.state is not TaskState.DEFERRED or not revision.can_keep_map_items(tick, row):
             raise InvalidStateError(f"{row.name} has begun already; after its end, use `warrener rerun --with FILE`")
 
 
 def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
-    """Raise Unfit if the gateway has built a revision on another state of the run.
+    """Raise `InvalidStateError` if the gateway based a revision on an outdated version of the run.
 
-    It would take added tasks away, or bring in a revision that was refused.
+    Applying it would remove generated tasks, or bring in the changes of an earlier revision that was refused.
     """
     base, params = detail.get("was", {}), json.loads(run.params)
     base_digest = base.get("digest", run.digest)
@@ -246,11 +260,12 @@ def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -
 def _update_continuing_tasks(
     tick: Tick, revision: RunRevision, rows: Iterable[TaskRow], reworked: Collection[str]
 ) -> set[int]:
-    """Give tasks that do not begin anew as much of their new form as they can take; return the open maps among them."""
+    """Apply as much of a revision as possible to tasks that are not reopened, and return the open maps among them."""
     maps = set()
     for row in rows:
         is_moved = revision.run.parent is not None and row.deadline_at != revision.build_task_row(row.name).deadline_at
-        if row.name not in revision.changed and not is_moved:  # by the deadline of the task above
+        # `is_moved` means that the parent task's deadline has changed this task's deadline.
+        if row.name not in revision.changed and not is_moved:
             continue
         if row.name in revision.changed and revision.can_keep_map_items(tick, row):
             _replace_task_spec(tick, row, revision)
@@ -264,16 +279,16 @@ def _update_continuing_tasks(
 
 
 def _has_started(row: TaskRow) -> bool:
-    """Tell whether a task has begun; one that a person runs again, and that waits for its needs, has not."""
+    """Return whether a task has started. A task that is being rerun and is waiting for its dependencies has not."""
     if is_idle(row):
         return False
     if row.state is TaskState.SKIPPED and row.message == TAKEN_OUT:
-        return False  # it may come back
+        return False  # A revision removed the task, and a later one may add it again.
     return row.state not in (TaskState.WAITING, TaskState.READY) or (row.attempt > 0 and not is_joining(row))
 
 
 def _iter_item_edges(graph: RunGraph) -> Iterator[Edge]:
-    """Yield the edges between items, which no definition has."""
+    """Yield the edges between map items, which are not part of any definition."""
     return (edge for edge in graph.needs if graph.rows[edge[1]].parent is not None)
 
 
@@ -286,10 +301,14 @@ def apply_latest_specs(
     *,
     skipped: int | None = None,
 ) -> set[int]:
-    """Give tasks that run again the form that people have given their run since they began.
+    """Give the tasks that are being rerun the specs from any revisions made since they started.
 
-    Maps have taken theirs at once, if it fitted their items. The others take it when they find their items anew, as
-    the `fresh` ones do; return both. `but`: a task that is passed over.
+    A map got its new spec at the time of the revision if that was compatible with its items. Otherwise it gets the spec
+    now, if it recomputes its items. The maps in `fresh` always recompute theirs. `skipped` is a task that an operator
+    is skipping, which is left unchanged.
+
+    Returns:
+        The maps that got a new spec here, plus those in `fresh`.
     """
     audit_entries = [*tick.tx.commands.list_audit_entries(run.id), *tick.changes.audit_entries]
     is_changed = any(
@@ -317,7 +336,11 @@ def _is_revision_entry(entry: AuditEntry) -> bool:
 
 
 def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any]) -> RunRevision:
-    """Plan a run anew; raises Unfit."""
+    """Plan a run before and after a revision, and compare the two plans.
+
+    Raises:
+        InvalidStateError: If the run cannot be planned.
+    """
     revised = _apply_revision_fields(run, detail)
     (_, old), (definition, new) = _plan_run(tick, run), _plan_run(tick, revised)
     revised.groups = dump_json(definition.groups) if definition.groups else None
@@ -332,7 +355,7 @@ def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str
         name for name, task in after.items() if name not in before or has_plan_changed(before[name], task)
     )
     reworked = frozenset(name for name in changed if name not in before or has_work_changed(before[name], after[name]))
-    try:  # afterwards, or another targets file would change every job
+    try:  # Apply the targets file only after the comparison, or a change to that file would mark every job as changed.
         new = tick.prepare_plan(new)
     except InvalidWorkflowError as error:
         raise InvalidStateError(str(error)) from error
@@ -363,7 +386,7 @@ def _adopt_revision(tick: Tick, run: RunRow, revision: RunRevision) -> None:
 
 
 def _insert_tasks(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
-    """Add the new tasks to a run."""
+    """Add new tasks to a run, and update its counts."""
     for row in rows:
         tick.insert(row)
         run.tasks += 1
@@ -371,11 +394,11 @@ def _insert_tasks(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
 
 
 def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
-    """Give a task its new form."""
+    """Replace a task's spec, policy and scheduling fields with those from the revision."""
     task = revision.after.get(row.name) if row.parent is None else None
     if task is None:
         return
-    if not (task.is_unresolved and "for_each" in task.section):  # it may have been a map
+    if not (task.is_unresolved and "for_each" in task.section):  # The task may have been a map before.
         close_map(tick, row.ref)
         discard_items(tick, row)
     source = revision.build_task_row(row.name)
@@ -383,7 +406,8 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
         tick.reset_resume_point(row)
     clear_wait_state(tick, row)
     if row.state is TaskState.READY:
-        tick.transition(row, Transition.HOLD, due_at=None)  # its place in the line depends on what changes
+        # Its position in the ready queue depends on the fields that change.
+        tick.transition(row, Transition.HOLD, due_at=None)
     row.kind, row.lane, row.limits, row.site, row.policy, row.priority, row.weight = (
         source.kind, source.lane, source.limits, source.site, source.policy, source.priority, source.weight,
     )  # fmt: skip
@@ -397,9 +421,10 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
 
 
 def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) -> None:
-    """Write the edges that are new, and take those away that are gone."""
+    """Write the new and changed dependency edges, and delete the removed ones."""
     old, new = {edge[:2]: edge[2] for edge in before.needs}, {edge[:2]: edge[2] for edge in after.needs}
-    if run.id in tick.revised_edges:  # a second revision of one tick: `before` has the edges of the store
+    # This is the second revision in this tick. `before` has the committed edges, so drop the first revision's changes.
+    if run.id in tick.revised_edges:
         tick.changes.removed_needs[:] = [edge for edge in tick.changes.removed_needs if edge[0] != run.id]
         tick.changes.revised_needs[:] = [edge for edge in tick.changes.revised_needs if edge[0] != run.id]
     tick.changes.removed_needs.extend((run.id, *edge) for edge in old.keys() - new.keys())
@@ -411,7 +436,7 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
         followers[need].append((on, after.rows[n]))
     tick.revised_edges[run.id] = followers
     for n, row in after.rows.items():
-        # Whatever has begun stays as it is, but what cleans up behind it has to hear of its end.
+        # A started task keeps its spec, but a newly added cleanup task must still be notified when it finishes.
         cleaned = not has_flag(row.policy, "cleaned") and any(
             has_flag(entry.policy, "cleans") for _, entry in followers[n]
         )
@@ -423,7 +448,7 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
 
 
 def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
-    """Skip a task that the new definition does not have; one that has begun ends as it will."""
+    """Skip a task that the revision has removed. If the task has already started, it is left to finish."""
     if row.state is TaskState.READY:
         tick.transition(row, Transition.HOLD, due_at=None)
     elif is_idle(row):
@@ -435,8 +460,12 @@ def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
 
 
 def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
-    """Add the tasks of an output to the run before the task succeeds; return why they cannot be, or an empty text."""
-    propagate_task_results(tick)  # what follows of the ends of this tick has to come first
+    """Add the tasks defined in a task's output to its run, before the task is marked as succeeded.
+
+    Returns:
+        An error message if the tasks cannot be added, otherwise an empty string.
+    """
+    propagate_task_results(tick)  # The graph must reflect the tasks that finished earlier in this tick.
     run = tick.runs.get_for_update(row.run)
     text = None if run is None else tick.runs.get_definition(run.digest)
     if run is None or text is None:
@@ -445,7 +474,7 @@ def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
         return "its large run was still being written, and could take no further tasks yet; run the task again"
     try:
         graph = load_run_graph(tick, run)
-    except ValueError as error:  # a damaged row
+    except ValueError as error:  # A task row is corrupt.
         return f"its run can take no further tasks: {error}"
     try:
         definition = _with_added(tick, run, text, row.name, json.loads(output))
@@ -458,10 +487,11 @@ def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
 
 
 def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
-    """Remove the added tasks of each task that this tick has reopened.
+    """Remove the tasks that were generated by any task that this tick has reopened.
 
-    A fresh run would not have them until that task succeeds, and never if it fails or is skipped. They stay only if
-    the run cannot do without them, for example because a task that an operator has added needs one.
+    A fresh run would not have them until the generating task succeeds, and would never have them if it fails or is
+    skipped. They are kept only if the run is invalid without them, for example because a task that an operator added
+    depends on one.
     """
     while (outdated := tick.outdated_additions.pop(run.id, None)) is not None:
         definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
@@ -478,7 +508,11 @@ def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
 
 
 def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, str] | None:
-    """Return the revision that follows if a person gives a task this output; None if none does. Raises Unfit."""
+    """Return the revision that results if an operator supplies a task's output, or None if it changes no tasks.
+
+    Raises:
+        InvalidStateError: If the output defines invalid tasks, or the run is too large to be revised.
+    """
     text = tick.runs.get_definition(run.digest) if has_flag(row.policy, "adds") else None
     if text is None or not (has_tasks(output) or row.name in group_generated_tasks(json.loads(text))):
         return None
@@ -492,10 +526,10 @@ def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json
 
 
 def _with_added(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> WorkflowDefinition:
-    """Return the definition of a run with the tasks of an output, which get the checks of a submission.
+    """Return a run's definition extended by the tasks in an output, which are validated like a submission.
 
     Raises:
-        InvalidWorkflow: The added tasks have problems. Those that the run already had do not count.
+        InvalidWorkflowError: If the generated tasks are invalid. Problems that the run already had are ignored.
     """
     definition = WorkflowDefinition.parse(add_generated_tasks(json.loads(text), parent, output), add_converters=False)
     if problems := deployment_problems(tick, definition):

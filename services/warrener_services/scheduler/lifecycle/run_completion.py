@@ -1,9 +1,8 @@
-"""The end of a run: its closing tasks, and what a failure halts.
+"""Completes runs: starts their `finally` tasks, and halts them after a failure.
 
-The outcome of a run before its closing tasks, as their templates read it.
-
-It is written into their packed sections when the first of them may begin. So all of them read the same in each attempt,
-however the others among them end.
+The templates of `finally` tasks can read the run's outcome so far. That outcome is written into their unresolved specs
+when the first of them can start. Every attempt of every `finally` task therefore sees the same value, regardless of how
+the other `finally` tasks end.
 """
 
 from __future__ import annotations
@@ -32,21 +31,24 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 def reads_run_outcome(row: TaskRow) -> bool:
-    """Tell whether a task is a closing one that reads the outcome of its run, or the ends of other tasks."""
+    """Return whether a task is a `finally` task that reads its run's outcome or the results of other tasks."""
     return row.templated and has_flag(row.policy, "closes") and "so_far" in json.loads(row.section)
 
 
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
-    """Give a closing task the outcome of its run, if it looks back."""
+    """Write the run's outcome so far into the spec of a `finally` task, if the task reads it."""
     if reads_run_outcome(row):
         tick.replace_spec(row, dump_json({**json.loads(row.section), "so_far": outcome._asdict()}), templated=True)
 
 
 def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:
-    """Recompute the outcome for closing tasks that run again or have changed: the run's counts include their ends."""
+    """Recompute the outcome for `finally` tasks that are rerun or revised.
+
+    The run's counts cannot be used for this, because they include the results of the `finally` tasks.
+    """
     work = [row for row in rows if not has_flag(row.policy, "closes")]
     if not rerun or any(row.state not in FINAL_TASK_STATES for row in work):
-        return  # closing tasks are told when the others have ended
+        return  # The `finally` tasks get the outcome later, when the other tasks have finished.
     outcome = compute_interim_result(
         failed=sum(row.has_failed and not row.excused for row in work),
         cancelled=sum(row.state in COUNTS_AS_CANCELLED for row in work),
@@ -57,9 +59,10 @@ def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[T
 
 
 def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun: Collection[int]) -> None:
-    """Forget what had decided the end of a run, as these tasks run again.
+    """Clear the outcome that `abort_on` or `decides` set for a run, because these tasks are being rerun.
 
-    If all of them are closing tasks, the aborts of the others stand. So does the end of another task that decides.
+    If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a `decides`
+    task is not rerun.
     """
     final_tasks = [row for row in rows if has_flag(row.policy, "closes")]
     is_only_final = {row.n for row in final_tasks}.issuperset(rerun)
@@ -71,13 +74,13 @@ def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun:
 
 
 def _get_abort_outcome(rows: Iterable[TaskRow]) -> str | None:
-    """Return the outcome that `abort_on` gave a run, if that stands; of two, the failure counts."""
+    """Return the outcome that these tasks have set through `abort_on`, if any. If they disagree, `failed` wins."""
     outcomes = {*filter(None, map(_get_task_abort_outcome, rows))}
     return "failed" if "failed" in outcomes else next(iter(outcomes), None)
 
 
 def _get_task_abort_outcome(row: TaskRow) -> str | None:
-    """Return the outcome with which a task has aborted its run, if that stands."""
+    """Return the outcome with which a task aborted its run, or None if no such abort is in effect."""
     policy = parse_policy(row.policy) if has_flag(row.policy, "abort_on") else None
     if policy is None or policy.abort_on is None:
         return None
@@ -85,11 +88,11 @@ def _get_task_abort_outcome(row: TaskRow) -> str | None:
 
 
 _MAX_FAILURES_CHECKED = 1_000
-"""How many failures of a run are looked at; with more, some stand."""
+"""The maximum number of failures checked for a handler task. If a run has more, some count as unhandled."""
 
 
 def propagate_task_results(tick: Tick) -> None:
-    """Carry on what follows of ended tasks, and count them, until nothing changes any more."""
+    """Propagate finished tasks to their successors, runs and parent tasks until nothing changes any more."""
     while True:
         propagate_to_successors(tick)
         finalizing, failing = tick.update_run_counts()
@@ -106,7 +109,7 @@ def propagate_task_results(tick: Tick) -> None:
 
 
 def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool) -> None:
-    """Have the unfinished tasks of a run cancelled, a bounded number at a time; `everything`: also those at work."""
+    """Queue a command that cancels a run's unstarted tasks in batches, and its running tasks if `include_running`."""
     tick.changes.forwarded_commands.append(
         NewRunCommand(run.id, "halt", tick.now, reason, CANCEL_ALL_DETAIL if include_running else None)
     )
@@ -117,7 +120,7 @@ def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool)
 
 
 def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
-    """Tell whether a failure stands: no task that may still make up for it waits or runs."""
+    """Return whether a run has a failure that no waiting or running handler task can still recover from."""
     stored = map(tick.get_current, tick.tx.tasks.list_for_display(run.id, _MAX_FAILURES_CHECKED))
     rows = {row.ref: row for row in (*stored, *tick.finished) if row.run == run.id}
     failed = {ref for ref, row in rows.items() if row.has_failed and not row.excused}
@@ -130,17 +133,18 @@ def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
 
 
 def _start_final_tasks(tick: Tick, run: RunRow) -> None:
-    """Let the closing tasks of a run begin, as far as they need no other one."""
+    """Release a run's `finally` tasks, and start those that do not depend on another `finally` task."""
     assert run.closing is not None
-    limit = run.closing + len(tick.finished)  # the store does not know the ends of this tick yet
+    limit = run.closing + len(tick.finished)  # Tasks that finished in this tick are still unfinished in the database.
     rows = [
         row
         for row in tick.list_cancellable_tasks(run, tick.tx.tasks.list_open(run.id, limit), limit)
         if _is_waiting_final_task(row)
     ]
-    if len(rows) < run.closing:  # in this tick, a person has opened them again
+    if len(rows) < run.closing:  # A command has reopened the `finally` tasks in this tick.
         rows = [row for row in tick.list_run_tasks(run.id) if _is_waiting_final_task(row)]
-    if len(rows) < run.unfinished:  # a damaged one has ended early, and nobody could tell that it closes
+    # A corrupt `finally` task finished early without being recognised as one, so the count is too high.
+    if len(rows) < run.unfinished:
         run.closing = len(rows) or None
         tick.runs.mark_dirty(run)
         return

@@ -1,9 +1,9 @@
-"""Output files that an earlier execution left in a run's directory, and that no new execution will replace.
+"""Tracks output files that an earlier execution left in a run's directory and that nothing will overwrite.
 
-A job or stage task that runs again removes its own earlier files. That does not cover the items of a replaced list, or
-a task that is skipped or fails this time. A later task that reads a whole directory would take their files for current
-results. So the run keeps a list of these tasks, and sends it with every job and staging task. The worker removes the
-files first.
+A job or stage task that is rerun removes its own earlier files. That does not cover the items of a replaced list, or a
+task that is skipped or fails in the rerun. A later task that reads a whole directory would mistake their files for
+current results. The run therefore keeps a list of these tasks, which is sent with every job and stage task. The worker
+removes the files before it starts the task.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from warrener_services.scheduler.tick.tick import Tick
 
 
 class _StaleRange(NamedTuple):
-    """The tasks `first` to `last`, whose outputs are stale up to and including `attempt`."""
+    """A range of task numbers, `first` to `last`, whose outputs are stale up to and including `attempt`."""
 
     first: int
     last: int
     attempt: int
     after_map: int | None = None
-    """The map that has to end before the files are removed: its new items may still copy them as cache hits."""
+    """The map that must finish before the files are removed, because its new items may copy them as cache hits."""
 
 
 def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
-    """Record that the outputs of these items are stale, because their map computes a new list."""
+    """Mark the outputs of these items as stale, because their map is computing a new list."""
     ranges: list[_StaleRange] = []
     for row in sorted(filter(_has_outputs, items), key=lambda row: row.n):
         if ranges and (ranges[-1].last + 1, ranges[-1].after_map) == (row.n, row.parent):
@@ -47,7 +47,7 @@ def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
 
 
 def mark_ended_task(tick: Tick, row: TaskRow) -> None:
-    """Update the stale outputs of a run after one of its tasks has ended."""
+    """Update a run's stale outputs after one of its tasks has finished."""
     if row.parent is None and row.templated and '"for_each"' in row.section:
         run = tick.runs.get_for_update(row.run)
         if run is not None and run.stale_outputs is not None:
@@ -59,7 +59,8 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
         return
     is_overridden = row.cause == SkipReason.REQUESTED and row.message != TAKEN_OUT
     if is_overridden or (row.state is TaskState.FAILED and has_flag(row.policy, "repeats")):
-        return  # an operator may rely on the files; a loop keeps those of its finished iterations
+        # An operator who skipped the task may rely on its files, and a loop keeps those of its finished iterations.
+        return
     if (run := tick.runs.get_for_update(row.run)) is not None:
         ranges, new = _parse_ranges(run), _StaleRange(row.n, row.n, row.first_attempt - 1)
         if ranges and ranges[-1][1:] == (row.n - 1, new.attempt, None):
@@ -68,14 +69,14 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
 
 
 def list_stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
-    """Return `Order.stale_outputs` for a task that is being dispatched."""
+    """Return the value of the `stale_outputs` field for a task's dispatch message."""
     run = tick.runs.read_many({row.run}).get(row.run) if row.kind in (TaskKind.JOB, TaskKind.STAGE) else None
     return [] if run is None else [entry[:3] for entry in _parse_ranges(run) if entry.after_map is None]
 
 
 def _has_outputs(row: TaskRow) -> bool:
     if row.kind == TaskKind.STAGE:
-        return '"items"' in row.section  # the reader of a map's list has none
+        return '"items"' in row.section  # A map's reader task has no items to stage.
     return row.kind == TaskKind.JOB and '"outputs"' in row.section
 
 

@@ -1,4 +1,4 @@
-"""The grace of a task: no first attempt starts after it, whichever state the task is in at that time."""
+"""Enforces the start timeout (`grace`): a task that has not started by its start deadline expires, in any state."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_PAUSED = timedelta(seconds=5)
 _TIME_TO_CLAIM = timedelta(seconds=1)
-"""A dispatched task can be claimed for at least this long after it became ready, or `grace: 0` could never run."""
+"""The minimum time after becoming ready during which a task can be claimed. Without it, `grace: 0` could never run."""
 
 
 def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
-    """Return when a task expires unless it starts; None if it has no grace, or an attempt of it has started."""
+    """Return when a task expires unless it starts, or None if it has no start timeout or has already started."""
     if "grace_s" not in row.policy or row.ready_at is None:
         return None
     ends_at = tick.runs.get_start_deadline(row, _get_timeout_origin(tick, row, row.ready_at))
@@ -26,13 +26,16 @@ def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
 
 
 def cap_to_start_deadline(tick: Tick, row: TaskRow, due_at: datetime) -> datetime:
-    """Return a due time for a task, or the end of its grace if that is earlier."""
+    """Return `due_at`, or the task's start deadline if that is earlier."""
     deadline = get_start_deadline(tick, row)
     return due_at if deadline is None else min(due_at, deadline)
 
 
 def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
-    """Expire a task whose grace is over, and return whether it has expired. `need` is the task that ended too late."""
+    """Expire a task if its start deadline has passed, and return whether it expired.
+
+    `need` is the name of the dependency that finished too late, if any.
+    """
     deadline = get_start_deadline(tick, row)
     if deadline is None or tick.now < deadline:
         return False
@@ -44,7 +47,7 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
 
 
 def _has_started(tick: Tick, row: TaskRow) -> bool:
-    if row.attempt <= (row.state is TaskState.DISPATCHED):  # there is no earlier attempt
+    if row.attempt <= (row.state is TaskState.DISPATCHED):  # There is no earlier attempt.
         return False
     attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts)
     return any(
@@ -55,7 +58,11 @@ def _has_started(tick: Tick, row: TaskRow) -> bool:
 
 
 def _get_timeout_origin(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:
-    """Return when the grace of a task begins: again after a pause, and a while from now during one."""
+    """Return the time from which a task's start timeout counts.
+
+    The timeout restarts when a pause ends. During a pause, the result is a few seconds in the future, so that the task
+    is checked again.
+    """
     restrictions, names = tick.state.fleet.restrictions, list_pause_selectors(row)
     if not restrictions.pauses.isdisjoint(names):
         return tick.now + _RECHECK_PAUSED

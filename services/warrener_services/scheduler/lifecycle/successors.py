@@ -1,4 +1,4 @@
-"""The successors of finished tasks become ready, are skipped, or fail with them."""
+"""Propagates the results of finished tasks to their successors, which then start, are skipped or fail."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
 AWAITING_APPROVAL_MESSAGE = "it waits for a person: warrener approve"
-"""The message of a task that waits to be approved."""
+"""The status message of a task that is waiting for manual approval."""
 _CLEANUP_RECHECK = timedelta(seconds=1)
 _FAILURE_CONDITIONS = ("failed", "done")
-"""The conditions by which a task follows a failure."""
+"""The edge conditions under which a task runs after its dependency has failed."""
 
 
 def propagate_to_successors(tick: Tick) -> None:
-    """Carry each end of a task in this tick on to its successors, until no task changes any more."""
+    """Apply the result of each task that finished in this tick to its successors, until no more tasks change."""
     while True:
         release_throttled_tasks(tick, start_task)
         advance_maps(tick)
@@ -63,7 +63,7 @@ def propagate_to_successors(tick: Tick) -> None:
         tick.propagated_count = len(tick.finished)
         for row in frontier:
             _record_task_end(tick, row)
-        # The successors of a cancelled task are cancelled with the run, in this tick or one of the next.
+        # The successors of a cancelled task are cancelled with the run, in this tick or a later one.
         finished = {
             row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_cancel_awaited(row))
         }
@@ -74,13 +74,13 @@ def propagate_to_successors(tick: Tick) -> None:
             if not is_joining(row) or (_is_cancelled(need) and not _awaits_cancelled(row, need)):
                 continue
             if condition == ON_EACH and has_map_items(tick, need):
-                continue  # it was taken in when its first items were there
+                continue  # This edge was already applied when the map got its items.
             if row is not loaded or not fail_if_corrupt(tick, row):
                 apply_upstream_result(tick, need, condition, row)
 
 
 def _start_chained_maps(tick: Tick) -> None:
-    """Let maps open that follow the items of others, and take in what has ended before its follower was there."""
+    """Start the maps that follow newly opened maps, and apply item results that predate their following items."""
     opened, tick.opened_maps = {row.ref: row for row in tick.opened_maps}, []
     for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
         row = tick.get_current(loaded)
@@ -92,12 +92,12 @@ def _start_chained_maps(tick: Tick) -> None:
 
 
 def _iter_successors(tick: Tick, finished: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
-    """Yield the successors of tasks; the store does not have those that this tick has made, revised or expanded."""
+    """Yield the successors of these tasks, including the uncommitted ones that this tick has created or revised."""
     revised = {ref for ref in finished if ref.run in tick.revised_edges}
     for ref in finished.keys() & tick.following_items.keys() - revised:
         yield from ((ref.n, None, row) for row in tick.following_items[ref])
     yield from tick.tx.tasks.list_successors(finished.keys() - revised)
-    if any(ref.run in tick.expanded for ref in finished):  # it was cancelled at once
+    if any(ref.run in tick.expanded for ref in finished):  # The run was cancelled in the tick that expanded it.
         yield from _iter_new_successors(tick, finished)
     for ref in revised:
         yield from ((ref.n, condition, row) for condition, row in tick.revised_edges[ref.run].get(ref.n, ()))
@@ -119,17 +119,18 @@ def _is_cancelled(row: TaskRow) -> bool:
 
 
 def _is_cancel_awaited(row: TaskRow) -> bool:
-    """Tell whether others wait for the end of a cancelled task: clean-ups, or what follows an item."""
+    """Return whether a cleanup task or a following map item may be waiting for a cancelled task."""
     try:
         return row.parent is not None or parse_policy(row.policy).cleaned
     except ValueError:
-        return True  # a damaged row cannot tell, and its clean-up would wait for ever
+        return True  # The row is corrupt. Assume that it has a cleanup task, which would otherwise wait forever.
 
 
 def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
-    """Tell whether a task waits for the end of a cancelled one.
+    """Return whether a task needs to be given the result of a cancelled dependency.
 
-    A damaged task may be a clean-up that the cancel has spared. A damaged closing task is cancelled like any other.
+    A corrupt task may be a cleanup task that the cancellation has spared. A corrupt `finally` task is cancelled like
+    any other task, although other `finally` tasks may be waiting for it.
     """
     if cancelled.parent is not None or has_flag(row.policy, "cleans") or find_row_fault(row) is not None:
         return True
@@ -137,7 +138,7 @@ def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
 
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
-    """Let an end count where it matters besides the successors."""
+    """Apply the effects of a finished task on its map, its child run, handled failures and stale outputs."""
     if row.parent is not None:
         record_item_end(tick, row)
     if row.state is TaskState.SUCCEEDED and has_flag(row.policy, "recovers"):
@@ -156,29 +157,29 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
 
 
 def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
-    """Tell whether the success of a task makes up for the failure of one that it follows by this condition."""
+    """Return whether a task's success excuses the failure of a dependency with this edge condition."""
     return condition in _FAILURE_CONDITIONS and has_flag(row.policy, "recovers")
 
 
 def is_joining(row: TaskRow) -> bool:
-    """Tell whether the ends of its needs still decide about a task; one that waits for a retry has begun."""
+    """Return whether a task is still waiting for its dependencies, as opposed to a retry delay, for example."""
     return row.state is TaskState.WAITING and row.unmet > 0
 
 
 def is_awaiting_approval(row: TaskRow) -> bool:
-    """Tell whether a task waits to be approved."""
+    """Return whether a task is waiting for manual approval."""
     return row.state is TaskState.DEFERRED and row.message == AWAITING_APPROVAL_MESSAGE
 
 
 def is_idle(row: TaskRow) -> bool:
-    """Tell whether a task is deferred before its work: for a person, for its conditions, or for the cache."""
+    """Return whether an unstarted task is deferred for approval, for its `awaits` conditions, or for the cache."""
     return is_awaiting_approval(row) or is_blocked(row)
 
 
 def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
-    """Take in the end of one need of a task, which may decide its fate."""
+    """Apply the result of one dependency to a task, and start, skip or fail the task if that decides its join."""
     if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
-        verdict = EdgeVerdict.SATISFIED  # it has items, however it ends
+        verdict = EdgeVerdict.SATISFIED  # The edge is satisfied once the map has items, whatever the map's result is.
     else:
         has_started = condition != ON_STARTED or need.has_worked
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
@@ -198,20 +199,20 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
 
 
 def has_map_items(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether a task is a map that has had items, which others may follow one by one."""
+    """Return whether a task is a map with an item list, which other maps can follow."""
     return get_map_row(tick, row.ref) is not None
 
 
 def get_chosen_case(need: TaskRow) -> str | None:
-    """Return the case that a switch has chosen; None for any other task."""
+    """Return the case that a switch task has chosen, or None for any other task."""
     return json.loads(need.output) if need.kind == TaskKind.SWITCH and need.output else None
 
 
 def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, verdict: EdgeVerdict) -> None:
-    """Remember why a task may not run: its first broken edge, else its first void one."""
+    """Store why a task may not be able to run: its first broken edge, or else its first void edge."""
     if verdict is EdgeVerdict.BROKEN:
         if row.message is None or row.cause is not None:
-            # Of a chain of failures, every task names the first one.
+            # In a chain of failures, every task names the original failure.
             first = need.message if need.state is TaskState.UPSTREAM_FAILED else None
             row.cause, row.message = None, first or f"it needs {need.name}, which {_describe_state(need.state)}"
     elif row.message is None:
@@ -233,7 +234,7 @@ def _describe_state(state: TaskState) -> str:
 
 
 def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
-    """Excuse the failures that a task has made up for."""
+    """Excuse the failures of the dependencies that a succeeded handler task has recovered from."""
     needs = [
         TaskRef(handler.run, n)
         for n, condition in tick.tx.tasks.list_needs(handler.ref)
@@ -244,7 +245,7 @@ def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
 
 
 def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
-    """Excuse the failure of a task, if it failed; whichever of the two ended first."""
+    """Excuse a task if it failed, so that it does not fail its run. The handler may finish before or after it."""
     if not row.has_failed or row.excused:
         return
     tick.mark_dirty(row)
@@ -256,9 +257,10 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 
 def start_task(tick: Tick, row: TaskRow) -> None:
-    """Begin a task whose needs are met: decide what was left open for their ends, and make it ready."""
+    """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
     if has_flag(row.policy, "cleans") and row.parent is None and tick.runs.read_many({row.run})[row.run].rerun_pending:
-        tick.mark_dirty(row)  # the task that it cleans up after may only have been stopped in order to run again
+        # Wait, because the task that this one cleans up after may have been stopped only to be rerun.
+        tick.mark_dirty(row)
         row.due_at = tick.now + _CLEANUP_RECHECK
         tick.state.schedule_poll(row.due_at)
     elif not row.templated and row.kind != TaskKind.WORKFLOW:
@@ -276,7 +278,8 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
     if row.templated:
         assign_defer_token(tick, row)
         try:
-            if not row.tries and not _resolve_spec(tick, row):  # what was open is decided before the first try
+            # Conditions and templates are evaluated before the first try only.
+            if not row.tries and not _resolve_spec(tick, row):
                 return
         except TaskFailedError as error:
             tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
@@ -286,7 +289,11 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
 
 
 def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
-    """Decide what was left open; return whether the task goes on to its work. Raises TaskFailed(TEMPLATE)."""
+    """Evaluate a task's `when`, `awaits` and templates, and return whether it should now be queued.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
+    """
     unresolved_spec = json.loads(row.section)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     if not evaluate_when(unresolved_spec, results, eval_budget=tick.new_evaluation_budget()):
@@ -297,7 +304,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
             message=f"its condition does not hold: {unresolved_spec['when']}",
         )
         return False
-    has_waited = tick.state.maps.get(row.ref) is not None  # a map that a person retries
+    has_waited = tick.state.maps.get(row.ref) is not None  # The map is already open if an operator is retrying it.
     if not has_waited and not check_awaits(tick, row, unresolved_spec, results):
         return False
     if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
@@ -319,7 +326,11 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
 
 
 def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
-    """Begin a task that no worker does itself. Raises TaskFailed(TEMPLATE)."""
+    """Start a switch or a map, which the scheduler runs without a worker.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
+    """
     if row.kind == TaskKind.SWITCH:
         tick.transition(
             row,
@@ -347,9 +358,9 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
 
 
 def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether a task waits neither for its delay nor for a person; if it does, let it wait.
+    """Return whether a task may proceed, or else make it wait for its start delay or for manual approval.
 
-    A further try waits for neither.
+    A retry waits for neither.
     """
     policy = parse_policy(row.policy)
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
@@ -367,9 +378,9 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
 
 
 def _check_delay(tick: Tick, row: TaskRow, delay_s: float) -> bool:
-    """Let a task wait once it could begin; return whether its delay is over."""
+    """Return whether a task's start delay has passed, and begin the delay if it has not begun yet."""
     if row.can_resume or row.ready_at is not None:
-        return True  # its first try has begun, or it comes back from its delay
+        return True  # The first try has already started, or the delay has just ended.
     tick.mark_dirty(row)
     row.ready_at, row.due_at = tick.now, tick.now + timedelta(seconds=delay_s)
     tick.state.schedule_poll(row.due_at)

@@ -1,7 +1,7 @@
-"""The effect of a revision on tasks that have begun, and are not over.
+"""Applies a revision to tasks that have started but not finished.
 
-A map keeps its list. Its items take its new form if they have not begun, or run again. Every other task that waits, for
-a retry or for a run of its own, takes only the new priority and deadline.
+A map keeps its item list, and its items get the new spec if they have not started or are rerun. Any other task that is
+waiting for a retry or for its child run gets only the new priority and deadline.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ _get_scheduling_fields = attrgetter(*_SCHEDULING_FIELDS)
 
 
 def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
-    """Give a task that waits the priority and the deadline of another row."""
-    set_inherited_urgency(tick, row, None)  # its run asks for its loans again
+    """Copy the priority and deadline of `source` to a task that is not in flight or finished."""
+    set_inherited_urgency(tick, row, None)  # The run requests its inherited urgency again afterwards.
     old_state, priority = row.state, row.priority
     is_same = (row.priority, row.deadline_at) == (source.priority, source.deadline_at)
     if is_same or old_state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return
     if old_state is TaskState.READY:
-        tick.transition(row, Transition.HOLD, due_at=None)  # its place in the line depends on both
+        tick.transition(row, Transition.HOLD, due_at=None)  # Its position in the ready queue depends on both values.
     row.priority, row.deadline_at = source.priority, source.deadline_at
     tick.replace_spec(row, row.section, templated=row.templated)
     if old_state is TaskState.READY:
@@ -51,7 +51,7 @@ def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
 
 
 def restore_queue_times(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, datetime | None]]) -> None:
-    """Let tasks that stand in line anew keep the time that they have waited."""
+    """Restore the original queue times of tasks that were made ready again, so that they keep their position."""
     for row, ready_at, queued_at in ages:
         if row.state is TaskState.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
             tick.update_task(
@@ -60,27 +60,27 @@ def restore_queue_times(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, date
 
 
 def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
-    """Tell whether a task is a map that can take the form of another row, and keep its items."""
+    """Return whether a task is a map that can take the spec of `source` and keep its current items."""
     if not (row.templated and source.templated and row.kind == source.kind):
         return False
     old, new = json.loads(row.section), json.loads(source.section)
     return (
         "for_each" in old
         and get_item_source(old) == get_item_source(new)
-        and new["ends"].items() <= old["ends"].items()  # others may not have ended
+        and new["ends"].items() <= old["ends"].items()  # Any other dependency may not have finished yet.
         and all(has_flag(row.policy, flag) == has_flag(source.policy, flag) for flag in ("closes", "cleans"))
     )
 
 
 def has_stored_items(tick: Tick, row: TaskRow, chunks: Iterable[ItemChunk]) -> bool:
-    """Tell whether the store has these items for a map."""
+    """Return whether a map's stored item list matches these chunks."""
     return all(
         (stored := tick.tx.maps.get_item_chunk(row.ref, first)) and stored.items == text for first, text in chunks
     )
 
 
 def update_queued_items(tick: Tick, map_task: TaskRow, items: Iterable[TaskRow]) -> None:
-    """Give the items that have not begun the form of their map, and the others its urgency."""
+    """Give a map's unstarted items its new spec, and give its other items its priority and deadline."""
     queued = []
     for row in items:
         if is_blocked(row) or (row.state in (TaskState.WAITING, TaskState.READY) and (not row.attempt or row.unmet)):
@@ -100,7 +100,7 @@ def update_queued_items(tick: Tick, map_task: TaskRow, items: Iterable[TaskRow])
 
 
 def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> None:
-    """Give items that stand in no line the form that their map has now."""
+    """Update the policy and spec of items to match their map. The items must not be in a ready queue."""
     policy = get_item_policy(map_task)
     for row in items:
         if not is_reader(row) and (
@@ -120,13 +120,13 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
 def _iter_item_specs(
     tick: Tick, map_task: TaskRow, unresolved_spec: Mapping[str, Any], items: list[TaskRow]
 ) -> Iterator[tuple[TaskRow, dict[str, Json]]]:
-    """Yield items of a map's present list with their sections, whose templates are open."""
+    """Yield each item that is in the map's current list, with a new unresolved spec."""
     fields, stored_map = unresolved_spec["for_each"], get_map_row(tick, map_task.ref)
     chunk_start, values = 0, list[Json]()
     for row in sorted(items, key=attrgetter("n")):
         if stored_map is None or row.n < stored_map.first:
             continue
-        if "of" in fields:  # its templates were never filled in
+        if "of" in fields:  # The item's templates were never rendered, so its spec still holds the item's value.
             item_spec = json.loads(row.section)
             yield (
                 row,

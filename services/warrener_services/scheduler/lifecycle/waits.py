@@ -1,12 +1,20 @@
-"""Tasks that are deferred until the dispatcher wakes them. Their cause is the sort of their wait.
+"""Defers tasks until the event processor wakes them: for `awaits` conditions, the result cache, or `defer`.
 
-The packed section of such a task keeps in `passed` how far it has come: the `ticket` of its wait, whether its
-conditions were `met`, the digest of its `inputs`, its `key`, when it first asked the cache
-(`asked_at`), the ticket with which it `leads` or which it has `released`, its number of `handovers`, its next
-`errand`, and the `tokens` of its tries.
+While a task waits, its `cause` column holds the type of the wait. Its wait state is stored under `passed` in its
+unresolved spec, with these keys:
 
-`waited` outlasts a change of the task: a digest of the conditions that it has `asked` for, `since` when,
-and whether they were `met`.
+- `ticket`: the ID of the current wait.
+- `met`: whether the `awaits` conditions were met.
+- `inputs`, `key`: the digest of the input files, and the cache key.
+- `asked_at`: when the task first queried the cache.
+- `leads`, `released`: the ticket under which the task is the leader that computes the cached result, or under which it
+  gave up that role.
+- `handovers`: how often it gave up that role.
+- `errand`: its next cache attempt (see `deferral.py`).
+- `tokens`: the `defer` tokens of its tries.
+
+A second entry, `waited`, survives a revision of the task. It holds a digest of the conditions (`asked`), the start of
+the wait (`since`), and whether the conditions were `met`.
 """
 
 from __future__ import annotations
@@ -35,24 +43,24 @@ _MAX_DEFER_TOKENS = 20
 
 
 def is_blocked(row: TaskRow) -> bool:
-    """Tell whether a task waits for its conditions or for the cache; it has not begun."""
+    """Return whether an unstarted task is waiting for its `awaits` conditions or for the cache."""
     return row.state is TaskState.DEFERRED and row.cause in (AWAITS_WAIT, CACHE_WAIT)
 
 
 def is_unstarted(row: TaskRow) -> bool:
-    """Tell whether a task waits, with conditions or a key that would be stale if one of its needs ran again."""
+    """Return whether a task is unstarted, with conditions or a cache key that an upstream rerun would invalidate."""
     is_queued = row.state is TaskState.READY and has_flag(row.policy, "dispatched")
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Any]:
-    """Return the packed section of a task with data; for any other one without."""
+    """Return the unresolved spec of a task that awaits, produces, defers or is cached, and an empty one otherwise."""
     unresolved_spec = json.loads(row.section) if row.templated and has_flag(row.policy, "dispatched") else {}
     return {"data": {}, "passed": {}, **unresolved_spec}
 
 
 def update_wait_state(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], **fields: Json) -> None:
-    """Note how far a task has come; None takes a field away."""
+    """Update fields of a task's wait state. A value of None removes the field."""
     unresolved_spec["passed"] = {
         name: value for name, value in {**unresolved_spec.get("passed", {}), **fields}.items() if value is not None
     }
@@ -60,26 +68,26 @@ def update_wait_state(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any],
 
 
 def clear_wait_state(tick: Tick, row: TaskRow) -> None:
-    """Let a task begin anew: it leaves its waits, and gives up its lead."""
+    """Clear a task's wait state, which cancels its waits and gives up its role as cache leader."""
     if (unresolved_spec := parse_unresolved_spec(row))["passed"]:
         update_wait_state(tick, row, unresolved_spec, **dict.fromkeys(unresolved_spec["passed"]))
         tick.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
 
 
 def reset_wait_clock(tick: Tick, row: TaskRow) -> None:
-    """Let the next wait of a task have a clock and events of its own."""
+    """Forget a task's previous wait, so that the next one has its own start time and its own events."""
     if (unresolved_spec := parse_unresolved_spec(row)).pop("waited", None):
         update_wait_state(tick, row, unresolved_spec)
 
 
 def carry_over_wait(row: TaskRow, spec: Mapping[str, Json]) -> Mapping[str, Json]:
-    """Return the new section of a task with its wait so far; the items of a map may go on with the awaited values."""
+    """Return a task's new spec with its wait history copied in, so that a map's items can use the awaited values."""
     old = parse_unresolved_spec(row) if "awaits" in spec.get("data", ()) else {}
     return {**spec, **{name: old[name] for name in ("waited", "awaited") if name in old}}
 
 
 def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
-    """Return a run, and those that it works for; the outermost is last."""
+    """Return a run followed by its ancestors, ending with the top-level run."""
     found = [tick.runs.read_many({run})[run]]
     while (parent := found[-1].parent) is not None and (row := tick.runs.read_many({parent}).get(parent)) is not None:
         found.append(row)
@@ -95,7 +103,7 @@ def start_wait(
     *,
     ticket: str | None = None,
 ) -> None:
-    """Defer a task, and have the dispatcher look at its conditions. A `ticket` resumes an earlier wait."""
+    """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
     ticket, own = ticket or new_token(tick.config.rng), parse_policy(row.policy).own
     priority, deadline_at, path_s = own or (row.priority, row.deadline_at, -row.minus_path_s)
     fields = {
@@ -120,7 +128,11 @@ def start_wait(
 
 
 def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> bool:
-    """Tell whether the conditions of a task are met; if not, let it wait. Raises TaskFailed(TEMPLATE)."""
+    """Return whether a task's `awaits` conditions are met, and defer the task if they are not.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a condition cannot be rendered.
+    """
     if "awaits" not in unresolved_spec.get("data", ()) or "met" in unresolved_spec.get("passed", ()):
         return True
     root, awaits = list_run_ancestry(tick, row.run)[-1], unresolved_spec["data"]["awaits"]
@@ -134,7 +146,7 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
         update_wait_state(tick, row, unresolved_spec, met=True)
         return True
     start_wait(tick, row, unresolved_spec, AWAITS_WAIT, conditions)
-    if row.parent is not None:  # it takes no place, and the conditions of later items may be met
+    if row.parent is not None:  # A waiting item occupies no slot, and the conditions of later items may already be met.
         tick.state.maps.mark_pending(TaskRef(row.run, row.parent))
         tick.state.schedule_poll(tick.now)
     return False
@@ -148,7 +160,7 @@ def _get_run_zone(tick: Tick, run: RunRow) -> Json:
 
 
 def assign_defer_token(tick: Tick, row: TaskRow) -> None:
-    """Give each try of a task with `defer` a token. An attempt that follows a lost one has the same."""
+    """Give each try of a `defer` task its own token. An attempt that replaces a lost one reuses the token."""
     unresolved_spec = parse_unresolved_spec(row) if '"defer"' in row.section else None
     if (
         unresolved_spec is not None
@@ -166,7 +178,10 @@ def assign_defer_token(tick: Tick, row: TaskRow) -> None:
 
 
 def check_cache(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether a task gets an attempt; if not, it asks the cache, or has failed by its key."""
+    """Return whether a task should get an attempt now.
+
+    If not, the task is waiting for a cache lookup, or has failed because its cache key cannot be computed.
+    """
     unresolved_spec = parse_unresolved_spec(row)
     cache, wait_state = unresolved_spec["data"].get("cache"), unresolved_spec["passed"]
     if cache is None or "leads" in wait_state or "errand" in wait_state:
@@ -204,9 +219,10 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
 
 
 def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) -> str:
-    """Return a digest of what can block a ready task. Of two tasks with the same digest, both can start or neither."""
+    """Return a digest of everything that can block a ready task. Tasks with equal digests are blocked equally."""
     if any(use.keep != KEEP_FOR_ATTEMPT for use in parse_limit_uses(row.limits)):
-        return format_task_key(row.ref)  # it may already hold the limit that others wait for
+        # The task may already hold the limit that others are waiting for, so it is unlike any other.
+        return format_task_key(row.ref)
     run, policy = list_run_ancestry(tick, row.run)[0], parse_policy(row.policy)
     placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
     constraints = [row.lane, row.limits, row.site, row.weight, body.get("resources"), body.get("options"), placement]
@@ -214,11 +230,16 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
 
 
 def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> tuple[dict[str, Json], str]:
-    """Return the body of a cached task, and its key. Raises TaskFailed(TEMPLATE)."""
+    """Return the rendered spec of a cached task, and its cache key.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
+    """
     results, root = tick.get_upstream_results(row.run, unresolved_spec), list_run_ancestry(tick, row.run)[-1]
+    # Use an empty `defer` token, because the token must not affect the cache key.
     body = resolve_spec(
         {**unresolved_spec, "passed": {"tokens": [""]}}, results, eval_budget=tick.new_evaluation_budget()
-    )  # a token is no part of the work
+    )
     callers = _list_callers(tick, row.run) if unresolved_spec["data"]["cache"]["scope"] == "task" else []
     budget = RenderBudget(eval_budget=tick.new_evaluation_budget())
     return body, compute_cache_key(
@@ -227,7 +248,7 @@ def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
 
 
 def _list_callers(tick: Tick, run: RunId) -> list[Json]:
-    """Identify the workflow tasks that a run works for, by values that are the same in every outer run."""
+    """Identify the chain of parent tasks of a run, using values that are the same in every top-level run."""
     found: list[Json] = []
     for inner in list_run_ancestry(tick, run):
         if (ref := inner.parent_task) is not None:
@@ -237,9 +258,9 @@ def _list_callers(tick: Tick, run: RunId) -> list[Json]:
 
 
 def _get_item_value(tick: Tick, row: TaskRow) -> Json:
-    """Return the value of a map item, or the iteration of a repeated task; None for any other task.
+    """Return the value of a map item or the iteration of a `repeat` task, or None for any other task.
 
-    The position of an item would not do, because the next run may have another list.
+    An item's position cannot identify it, because the next run may have a different list.
     """
     unresolved_spec = json.loads(row.section) if row.templated else {}
     if "repeat" in unresolved_spec:
@@ -251,13 +272,17 @@ def _get_item_value(tick: Tick, row: TaskRow) -> Json:
     ref = TaskRef(row.run, row.parent)
     position = row.n - (tick.get_changed_map(ref) or tick.tx.maps.load([ref])[ref]).first
     if position < 0:
-        return format_task_key(row.ref)  # its list was replaced, so it shares with nothing
+        # The item's list was replaced, so return a unique value that matches no other task.
+        return format_task_key(row.ref)
     first, values = tick.get_item_chunk(ref, position)
     return values[position - first]
 
 
 def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> bool:
-    """Tell whether a leader has done the work of its key: with `join: any`, a need may have ended since it asked."""
+    """Return whether a cache leader's key is still the one that it looked up.
+
+    With `join: any`, another dependency may have finished since the lookup and changed the key.
+    """
     try:
         return not unresolved_spec["ends"] or _compute_cache_key(tick, row, unresolved_spec)[1] == unresolved_spec[
             "passed"
@@ -267,14 +292,14 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
 
 
 def get_approval_cause(row: TaskRow) -> str | None:
-    """Return the cause of a task that goes back to its line, and must not ask a person again."""
+    """Return the `cause` that keeps an approved task from needing approval again when it is queued again."""
     return None if parse_policy(row.policy).approve is None else APPROVED_CAUSE
 
 
 def repeat_attempt(
     tick: Tick, row: TaskRow, cause: FailureCause | None, message: str, delay: timedelta = timedelta()
 ) -> None:
-    """End an attempt that was no try, and let another follow."""
+    """End an attempt without counting it as a try, and schedule another one."""
     tick.record_attempt(row, Transition.REPEAT, cause, message)
     tick.transition(
         row, Transition.REPEAT, due_at=tick.now + delay, worker=None, boot=None, ordered_at=None, started_at=None,

@@ -1,1 +1,1 @@
-"""The program around the ticks: shards, rounds, deliveries, and messages that leave."""
+"""The asynchronous service around the engine: shard leases, the tick loop, message I/O and background jobs."""

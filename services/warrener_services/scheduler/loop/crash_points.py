@@ -1,4 +1,7 @@
-"""The crash points of a scheduler: between a commit and the broker's confirms, and within work of several ticks."""
+"""Named points at which tests can crash the scheduler to check its recovery.
+
+They lie between a commit and the broker's confirmation, and inside operations that span several ticks.
+"""
 
 from __future__ import annotations
 

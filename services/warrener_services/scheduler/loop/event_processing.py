@@ -1,4 +1,4 @@
-"""The dispatcher runs beside the ticks of the scheduler that owns its shard; workers take its looks."""
+"""Runs the event processor in the scheduler that leads its shard, and sends its sensor checks to workers."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 _STEP_INTERVAL_S = 1.0
 _MIN_PAUSE_S = 0.002
 _MAX_REQUESTS, _MAX_REQUESTS_PER_TARGET = 64, 4
-"""How many questions are out at a time; a target that hangs leaves room for the others."""
+"""The maximum number of concurrent sensor requests, in total and per target, so a hung target cannot block others."""
 
 
 class EventProcessorLoop:
-    """Steps the dispatcher when it is called, when something is due, and once a second."""
+    """Runs a step of the event processor when `signal` is set, when work is due, and at least once a second."""
 
     def __init__(
         self, engine: SchedulerEngine, store: Store, broker: Broker, clock: Clock, config: SchedulerConfig
@@ -52,7 +52,7 @@ class EventProcessorLoop:
         self._results: dict[str, tuple[SensorRequest, SensorResult]] = {}
 
     async def run(self) -> None:
-        """Dispatch until cancelled."""
+        """Process events until cancelled."""
         await run_with_restarts("dispatching", self._run)
 
     async def _run(self) -> None:
@@ -67,9 +67,9 @@ class EventProcessorLoop:
                 await asyncio.sleep(_MIN_PAUSE_S)
 
     async def _step(self, tasks: asyncio.TaskGroup) -> float:
-        """Step once; return the seconds until the next step."""
+        """Run one step, and return the number of seconds until the next one."""
         due_at, (results, self._results) = None, (self._results, {})
-        with suppress(StoreUnavailableError):  # the ticks tell of it
+        with suppress(StoreUnavailableError):  # The tick loop already logs database outages.
             if results:
                 await self._processor.handle_sensor_results(results)
             due_at = await self._processor.step()
@@ -81,7 +81,7 @@ class EventProcessorLoop:
         )
 
     async def _publish_wakeups(self) -> None:
-        """Tell the owners of shards that they have work, all in one message; they look once a second in any case."""
+        """Notify the leaders of shards that have wakeups, in a single message. They also poll once a second."""
         while True:
             await self._has_wakeups.wait()
             self._has_wakeups.clear()
@@ -114,7 +114,7 @@ class EventProcessorLoop:
             )
             for first in range(0, len(names), MAX_SENSOR_CHECKS)[: max(0, capacity)]:
                 batch = {name: wanted.pop(name) for name in names[first : first + MAX_SENSOR_CHECKS]}
-                if eligible:  # else their waits ask again
+                if eligible:  # If no worker is eligible, the checks are dropped, and their waits request them again.
                     self._in_flight.append(batch)
                     tasks.create_task(self._request_checks(self._config.rng.choice(eligible), batch))
 
@@ -137,14 +137,14 @@ class EventProcessorLoop:
             results = zip(wanted.items(), response.sightings, strict=False)
             self._results |= {name: (entry, result) for (name, entry), result in results if _is_valid_result(result)}
         except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
-            pass  # their waits ask again
+            pass  # The waits request these checks again.
         finally:
             self._in_flight.remove(wanted)
             self.signal.set()
 
 
 def _is_valid_result(result: SensorResult) -> bool:
-    """Tell whether the output of a sighting is within the bounds that honest workers keep."""
+    """Return whether a sensor result's output is within the size limits that a well-behaved worker enforces."""
     try:
         validate_output(result.output)
     except ValueError:

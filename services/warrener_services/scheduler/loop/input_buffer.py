@@ -1,7 +1,7 @@
-"""The inlet: deliveries wait here for the next tick, which takes a bounded number of them.
+"""Buffers broker messages until the next tick, and decides how many of them each tick takes.
 
-Finish before you begin. Reports free slots and end runs, so a tick takes all of them. Submissions are safe at the
-broker, so a tick takes only as many as keep it short.
+Finishing work has priority over starting work. Reports free slots and finish runs, so a tick takes as many as it can.
+Submissions are safe in the broker, so a tick takes only as many as keep it short.
 """
 
 from __future__ import annotations
@@ -16,16 +16,19 @@ from warrener.broker.base import MAX_PRIORITY, Delivery, Subscription
 
 _RECEIVE_BATCH_SIZE = 1_000
 _MAX_BATCH_BYTES = 8 * 1024 * 1024
-"""A body takes many times the memory of its text once it is read."""
+"""The maximum total size of a batch. A decoded message needs many times the memory of its text."""
 _LIGHT_BYTES = 32 * 1024
-"""A round by itself costs as much as some hundred tasks: fewer small submissions make it no shorter."""
+"""Small submissions up to this total size are always taken together.
+
+The fixed cost of a round equals that of a few hundred tasks, so taking fewer would not shorten it.
+"""
 _TARGET_ROUND_S = 0.04
 _MAX_SUBMISSIONS = 64
 _URGENT_PERIOD_S = 0.5
 _URGENT_BATCH_SIZE = 1
 
 MAX_ROUND_MESSAGES = 200
-"""The most messages of a round, besides submissions: a bound for the length of a transaction."""
+"""The maximum number of messages per round, excluding submissions. This limits the length of a transaction."""
 
 
 class _BufferedDelivery(NamedTuple):
@@ -35,9 +38,9 @@ class _BufferedDelivery(NamedTuple):
 
 
 class InputBuffer:
-    """The deliveries of a subscription, the more urgent first, up to its prefetch.
+    """A priority queue of the messages from one subscription, bounded by the subscription's prefetch count.
 
-    `run` is its life and belongs into a task; `news` is set with each delivery.
+    The caller must run `run` in a task. `wakeup` is set whenever messages arrive.
     """
 
     def __init__(self, subscription: Subscription, wakeup: asyncio.Event) -> None:
@@ -50,19 +53,23 @@ class InputBuffer:
 
     @property
     def is_urgent(self) -> bool:
-        """Whether a message of the highest priority waits."""
+        """Whether a message with the highest priority is waiting."""
         return bool(self._waiting) and self._waiting[0].delivery.priority == MAX_PRIORITY
 
     async def run(self) -> None:
-        """Take deliveries in until cancelled; raises BrokerUnavailable when the subscription was closed."""
+        """Receive messages until cancelled.
+
+        Raises:
+            BrokerUnavailableError: If the subscription is closed.
+        """
         while True:
             self.add(await self._subscription.receive(_RECEIVE_BATCH_SIZE))
             self._wakeup.set()
 
     def take_batch(self, limit: int, light_bytes: int = 0) -> list[Delivery]:
-        """Return the next messages, fewer if they are large; settle them after they were handled.
+        """Remove and return up to `limit` messages, or fewer if they are large. The caller must acknowledge them.
 
-        Beyond the limit, small messages are added as long as they have fewer than `get_extra_bytes` together.
+        Beyond `limit`, more messages are added as long as the batch is smaller than `light_bytes`.
         """
         picked: list[Delivery] = []
         size_bytes = 0
@@ -72,7 +79,7 @@ class InputBuffer:
         return picked
 
     def add(self, deliveries: Iterable[Delivery]) -> None:
-        """Take in new deliveries, or picked ones that were not handled, behind others of their priority."""
+        """Add new or postponed messages behind the other messages of the same priority."""
         for delivery in deliveries:
             heapq.heappush(self._waiting, _BufferedDelivery(-delivery.priority, next(self._numbers), delivery))
 
@@ -81,11 +88,12 @@ class InputBuffer:
 
 
 class BatchSizer:
-    """The pace: how many messages a round takes.
+    """Decides how many messages each round takes.
 
-    Long rounds cost less for each message, but an urgent submission waits for the rounds under way. So rounds grow
-    while no urgent submission comes: the number of submissions is doubled while rounds stay short, and halved after a
-    long one. For a while after an urgent submission they are as brief as can be, and only urgent ones overlap another.
+    Large rounds cost less per message, but an urgent submission must wait for the rounds in progress. Rounds therefore
+    grow only while no urgent submission arrives: the number of submissions doubles while rounds stay short, and halves
+    after a long round. For a while after an urgent submission, rounds are as small as possible, and only urgent ones
+    may overlap another round.
     """
 
     def __init__(self) -> None:
@@ -93,35 +101,33 @@ class BatchSizer:
         self._urgent_until_s = 0.0
 
     def get_message_limit(self, now_s: float) -> int:
-        """Return how many messages a round takes at most, besides submissions."""
+        """Return the maximum number of messages for a round, excluding submissions."""
         return _URGENT_BATCH_SIZE if now_s < self._urgent_until_s else MAX_ROUND_MESSAGES
 
     def get_submission_limit(self, now_s: float) -> int:
-        """Return how many submissions a round takes at most."""
+        """Return the maximum number of submissions for a round."""
         return 1 if now_s < self._urgent_until_s else self._submissions
 
     def get_extra_bytes(self, now_s: float) -> int:
-        """Return how many bytes of small submissions a round takes beyond their number."""
+        """Return the total size up to which a round takes small submissions beyond the submission limit."""
         return 0 if now_s < self._urgent_until_s else _LIGHT_BYTES
 
     def can_overlap(self, waiting: int, in_progress: int, now_s: float) -> bool:
-        """Tell whether a round may begin beside one with this many messages.
+        """Return whether a round with `waiting` messages may start while one with `in_progress` messages is running.
 
-        Beside a small round the next one waits, to share it with the messages that are about to come.
-
-        A round costs as much by itself as some fifty messages.
-
-        While rounds are brief, the place beside one is kept for the next urgent submission: it would wait for two.
+        The fixed cost of a round equals that of about fifty messages, so a smaller round waits and collects more.
+        Shortly after an urgent submission, rounds do not overlap, because the next urgent submission would have to wait
+        for both.
         """
         return waiting >= in_progress and now_s >= self._urgent_until_s
 
     def record_batch(self, submissions: Iterable[Delivery], now_s: float) -> None:
-        """Note the urgency of a round's messages."""
+        """Switch to small rounds for a while if any of these submissions is urgent."""
         if any(delivery.priority == MAX_PRIORITY for delivery in submissions):
             self._urgent_until_s = now_s + _URGENT_PERIOD_S
 
     def adapt(self, *, submissions: int, seconds: float) -> None:
-        """Adapt to a round with this many submissions and this length."""
+        """Adjust the submission limit after a round that handled `submissions` submissions in `seconds`."""
         if seconds > 2 * _TARGET_ROUND_S:
             self._submissions = max(1, self._submissions // 2)
         elif seconds < _TARGET_ROUND_S and submissions >= self._submissions:

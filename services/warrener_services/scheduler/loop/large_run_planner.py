@@ -1,7 +1,7 @@
-"""Large runs are planned apart from the ticks, and written a part at a tick.
+"""Plans large runs in the background, and hands their chunks to the ticks, which write one chunk each.
 
-A new run is `accepted` until the store has all of it, and an ended one that goes on has an intent until then. So a
-scheduler that takes its shard over meanwhile finds it, and goes on.
+Until the last chunk is written, a new run stays `accepted`, and a run that is being reopened keeps its pending command.
+A scheduler that takes over the shard therefore finds the unfinished work and continues it.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
 log = structlog.get_logger(__name__)
 
 _MAX_BUFFERED_CHUNKS = 2
-"""How many parts of a run wait in memory for their tick."""
+"""The maximum number of a run's chunks that wait in memory to be written."""
 _POLL_INTERVAL_S = 0.02
 
 
 class LargeRunPlanner:
-    """Has large runs thought through, one at a time, beside the scheduler's loop."""
+    """Plans large runs one at a time, concurrently with the tick loop."""
 
     def __init__(
         self, engine: SchedulerEngine, runner: PlanningRunner, clock: Clock, on_chunk: Callable[[], object]
     ) -> None:
-        """`woken` is called whenever a part is ready for a tick."""
+        """Create a planner that calls `on_chunk` whenever a chunk is ready to be written."""
         self._engine, self._runner, self._clock, self._on_chunk = engine, runner, clock, on_chunk
         self._requests: asyncio.Queue[RunId] = asyncio.Queue()
 
     def request(self, run: RunId) -> None:
-        """Ask for the parts of a run that a tick found too large."""
+        """Queue a run for planning because it is too large for one tick."""
         self._requests.put_nowait(run)
 
     async def run(self) -> None:
-        """Think the runs through that were asked for, until cancelled."""
+        """Plan the requested runs until cancelled."""
         while True:
             run = await self._requests.get()
             expansion = self._engine.state.expansions.get(run)
@@ -49,7 +49,7 @@ class LargeRunPlanner:
                 await self._plan_run(run, expansion)
 
     async def _plan_run(self, run: RunId, expansion: ChunkedExpansion) -> None:
-        """Hand the parts of a run to the ticks, until the last one is written, or the run is cancelled."""
+        """Hand a run's chunks to the ticks until the last one is written or the run is cancelled."""
         state, has_chunks = self._engine.state, False
         try:
             async with self._runner(self._engine.build_planning_job(run, expansion, self._clock.now())) as chunks:
@@ -70,12 +70,14 @@ class LargeRunPlanner:
             del state.expansions[run]
 
     async def _wait_for_capacity(self, run: RunId, expansion: ChunkedExpansion, max_chunks: int) -> bool:
-        """Wait until fewer parts than `most` wait.
+        """Wait until fewer than `max_chunks` chunks are buffered.
 
-        Return False once ticks take none: after any doubt the book is another one.
+        Returns:
+            False if the ticks no longer take chunks of this expansion, for example because the state was reloaded.
         """
         while is_wanted := self._engine.state.expansions.get(run) is expansion:
             if len(expansion.chunks) < max_chunks:
                 break
-            await asyncio.sleep(_POLL_INTERVAL_S)  # ticks may take them in another thread, which can set no event
+            # Poll, because ticks may run in another thread, which cannot set an asyncio event.
+            await asyncio.sleep(_POLL_INTERVAL_S)
         return is_wanted

@@ -1,4 +1,4 @@
-"""The portions of limits, and the tokens of rates, are kept up to date beside the ticks."""
+"""Background tasks that rebalance this scheduler's limit allocations and draw its rate limit tokens."""
 
 from __future__ import annotations
 
@@ -14,42 +14,43 @@ from warrener_services.scheduler.dispatch.limits import draw_tokens, rebalance_a
 from warrener_services.scheduler.engine import SchedulerEngine
 
 _REBALANCE_INTERVAL_S = 1.0
-"""How often schedulers that share limits look whether to give back or take."""
+"""How often schedulers that share limits check whether to grow or shrink their allocations."""
 _FAST_INTERVAL_S = 0.1
 
 
 class LimitAllocator:
-    """Keeps the portions of one scheduler up to date while it owns shards."""
+    """Keeps one scheduler's limit allocations up to date while it leads shards."""
 
     def __init__(
         self, engine: SchedulerEngine, store: Store, epochs: Mapping[int, int], on_change: Callable[[], object]
     ) -> None:
-        """`news` is called after a change: tasks may begin."""
+        """Create an allocator that calls `on_change` after each change, because tasks may then be able to start."""
         self._engine, self._store, self._epochs, self._on_change = engine, store, epochs, on_change
         self._requested = asyncio.Event()
 
     def request_rebalance(self) -> None:
-        """Ask for more soon."""
+        """Request a rebalance as soon as possible."""
         self._requested.set()
 
     async def run(self) -> None:
-        """Take and give back until cancelled."""
+        """Rebalance the allocations until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_REBALANCE_INTERVAL_S):
                     await self._requested.wait()
-            state = self._engine.state  # it may have been read meanwhile, with portions that nobody has asked for
+            # Read the state after the wait, because a reload may have added allocations that nothing requested.
+            state = self._engine.state
             is_shared = bool(state.peers.others and state.limits.caps)
             if not is_shared and not self._requested.is_set():
                 continue
             self._requested.clear()
             has_surplus = await self._rebalance()
             if has_surplus and not is_shared:
-                self.request_rebalance()  # a person may wait for it
+                self.request_rebalance()  # A user may be waiting for the surplus to be released.
             await asyncio.sleep(_FAST_INTERVAL_S if has_surplus or not is_shared else _REBALANCE_INTERVAL_S)
 
     async def run_token_refill(self, clock: Clock) -> None:
-        """Draw tokens for waiting tasks until cancelled."""
+        """Draw rate limit tokens for waiting tasks until cancelled."""
         while True:
             await asyncio.sleep(_FAST_INTERVAL_S if self._engine.state.limits.rates else _REBALANCE_INTERVAL_S)
             state, now = self._engine.state, clock.now()
@@ -60,10 +61,10 @@ class LimitAllocator:
                     self._on_change()
 
     async def _rebalance(self) -> bool:
-        """Trade once; return whether something can be given back as soon as it is free."""
+        """Rebalance once, and return whether any allocation has a surplus to release once it is no longer in use."""
         state = self._engine.state
         if state.epochs != self._epochs or not state.limits.is_declared:
-            return False  # the book of the last session, or one that is half read, lacks attempts
+            return False  # The state is from the previous session or only partly loaded, so attempts may be missing.
         requests, name, maximums = state.limits.build_requests(), state.peers.name, state.limits.maximums
 
         def is_stale() -> bool:
@@ -72,11 +73,11 @@ class LimitAllocator:
         found = await self._store.transact(lambda tx: rebalance_allocations(tx, name, self._epochs, requests, is_stale))
         if is_stale():
             return False
-        if (newer := state.limits.maximums) is not maximums:  # a tick has read them meanwhile
+        if (newer := state.limits.maximums) is not maximums:  # A tick has reloaded the limits in the meantime.
             found = {
                 limit: (min(cap, get_limit_maximum(limit, newer) or 0), size) for limit, (cap, size) in found.items()
             }
-        # While others know of it, they have to hear when nothing is wanted any more.
+        # Keep an entry while the stored row shows demand, so that the other schedulers learn when that demand ends.
         if state.limits.set_caps(
             {limit: cap for limit, (cap, size) in found.items() if size or requests[limit][0].wanted}
         ):

@@ -1,4 +1,4 @@
-"""Large runs are thought through apart from the ticks: in a process of their own, which reads the store by itself."""
+"""Plans large runs in a subprocess with its own database connection, so that they do not block the tick loop."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ from warrener.db.store import open_store
 from warrener_services.scheduler.state.large_runs import ExpansionChunk
 
 _LENGTH_BYTES = 4
-"""The length that precedes each part on its way between processes. Zero: all parts have come."""
+"""The size of the length prefix before each chunk on the pipe. A length of zero marks the end of the stream."""
 _SUBPROCESS_CODE = "from warrener_services.scheduler.loop.planning_process import main; main()"
 
 
 class PlanningAbortedError(Exception):
-    """Not all parts have come."""
+    """Planning stopped before all chunks were produced."""
 
 
 class PlanningJob(Protocol):
-    """A piece of work that is thought through apart from the ticks."""
+    """A piece of planning work that runs outside the ticks. It must be picklable."""
 
     def plan(self, tx: Transaction) -> Iterable[ExpansionChunk]:
-        """Read what is needed, and return the parts."""
+        """Read the necessary data from the database, and return the chunks to write."""
         ...
 
 
 PlanningRunner = Callable[[PlanningJob], AbstractAsyncContextManager[AsyncIterator[ExpansionChunk]]]
-"""Thinks, and yields the parts as they are ready. Raises EndedEarly."""
+"""Runs a planning job and yields its chunks as they become ready. Raises `PlanningAbortedError` if the job fails."""
 
 
 def create_inline_runner(store: Store) -> PlanningRunner:
-    """Think within this process; the ticks wait meanwhile."""
+    """Return a runner that plans in this process, which blocks the ticks in the meantime."""
 
     @asynccontextmanager
     async def run_job(job: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
@@ -53,7 +53,7 @@ def create_inline_runner(store: Store) -> PlanningRunner:
 
 
 def create_subprocess_runner(store_url: str) -> PlanningRunner:
-    """Think in a process for each source."""
+    """Return a runner that starts a subprocess for each job."""
 
     @asynccontextmanager
     async def run_job(job: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
@@ -83,7 +83,7 @@ async def _iter_async(chunks: Iterable[ExpansionChunk]) -> AsyncIterator[Expansi
 async def _read_chunks(stream: asyncio.StreamReader) -> AsyncIterator[ExpansionChunk]:
     try:
         while length := int.from_bytes(await stream.readexactly(_LENGTH_BYTES)):
-            yield pickle.loads(await stream.readexactly(length))  # noqa: S301 - written by our own process
+            yield pickle.loads(await stream.readexactly(length))  # noqa: S301 - written by our own subprocess
     except asyncio.IncompleteReadError as error:
         raise PlanningAbortedError(
             "thinking it through ended early; perhaps it took more memory than there is"
@@ -91,12 +91,12 @@ async def _read_chunks(stream: asyncio.StreamReader) -> AsyncIterator[ExpansionC
 
 
 def main() -> None:
-    """Think the source on standard input through, and write its parts."""
-    gc.disable()  # the process ends before garbage matters, and collecting it among 100,000 tasks takes long
-    store_url, job = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by our own process
+    """Run the pickled job from standard input, and write its chunks to standard output."""
+    gc.disable()  # The process is short-lived, and garbage collection is slow with 100,000 tasks in memory.
+    store_url, job = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by our parent process
     try:
         chunks = asyncio.run(_run_job(store_url, job))
-    except Exception as error:  # noqa: BLE001 - a sentence for the log; the run is left aside for a while
+    except Exception as error:  # noqa: BLE001 - logged here; the scheduler quarantines the run for a while
         sys.exit(f"cannot think a large run through: {describe_error(error)}")
     for chunk in chunks:
         pickled = pickle.dumps(chunk)
@@ -107,5 +107,6 @@ def main() -> None:
 
 async def _run_job(store_url: str, job: PlanningJob) -> Iterable[ExpansionChunk]:
     async with open_store(store_url) as store:
-        # Like a tick: PostgreSQL would end a transaction in which so much is thought between its statements.
+        # Use `apply`, as a tick does. PostgreSQL would abort an ordinary transaction that is idle for this long between
+        # statements.
         return await store.apply(lambda tx: (job.plan(tx), ChangeSet()))

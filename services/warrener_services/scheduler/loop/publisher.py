@@ -1,7 +1,7 @@
-"""The emitter publishes the messages of committed ticks, many in flight at a time.
+"""Publishes the messages of committed ticks to the broker, with many in flight at a time.
 
-While the broker is away or blocked, messages wait here, and each tick would add to them. So a tick waits for `room`
-first. Meanwhile the store and the queues hold the undecided work.
+While the broker is unavailable or blocked, messages accumulate here. To bound them, the loop calls `wait_for_capacity`
+before each tick. Unprocessed work stays in the database and the broker's queues in the meantime.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ log = structlog.get_logger(__name__)
 
 MAX_UNSENT = 2_000
 MAX_UNSENT_BYTES = 32 * 1024 * 1024
-"""No further tick begins while more bytes or messages than this wait to be sent. One tick may exceed it."""
+"""No new tick starts while this many messages or bytes are unsent. A single tick may exceed these limits."""
 
 _MAX_IN_FLIGHT = 500
 _POLL_INTERVAL_S = 1.0
@@ -36,7 +36,7 @@ _CONFIRM_FLUSH_S = 0.5
 
 
 class OutboxPublisher:
-    """Sends messages; `confirmed` collects the ids of posted messages that the broker has confirmed, for the outbox."""
+    """Publishes messages, and collects the IDs of confirmed outbox messages so that a later tick can delete them."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class OutboxPublisher:
         on_queue_lost: QueueLostCallback = lambda _: None,
         rng: Random | None = None,
     ) -> None:
-        """`lost` hears of queues that should take a message and do not exist."""
+        """Create a publisher that calls `on_queue_lost` when a destination queue turns out not to exist."""
         self._broker, self._tasks, self._on_queue_lost, self._rng = broker, tasks, on_queue_lost, rng
         self._slots = asyncio.Semaphore(_MAX_IN_FLIGHT)
         self._unsent = 0
@@ -55,7 +55,11 @@ class OutboxPublisher:
         self._taken_s = 0.0
 
     def take_confirmed(self, *, force: bool = False) -> list[str]:
-        """Return the confirmed ids; none while they are few and fresh, so that not every tick pays for them."""
+        """Return and clear the confirmed message IDs.
+
+        Unless `force` is set, nothing is returned while the IDs are few and recent, so that not every tick pays for a
+        delete.
+        """
         now_s = asyncio.get_running_loop().time()
         if not force and len(self._confirmed) < _CONFIRM_BATCH_SIZE and now_s - self._taken_s < _CONFIRM_FLUSH_S:
             return []
@@ -64,22 +68,22 @@ class OutboxPublisher:
         return confirmed
 
     def restore_confirmed(self, confirmed: Sequence[str]) -> None:
-        """Take back the ids that `take_confirmed` returned: they could not be committed."""
+        """Put back IDs from `take_confirmed` after the transaction that should have deleted them has failed."""
         self._confirmed.extend(confirmed)
 
     def publish(self, reliable: Iterable[Message], best_effort: Sequence[Message]) -> None:
-        """Begin to publish; returns at once."""
+        """Start publishing the messages, and return without waiting."""
         if best_effort:
             self._start_sending(best_effort, self._send_best_effort(best_effort))
         for message in reliable:
             self._start_sending([message], self._send_reliably(message))
 
     async def wait_for_capacity(self, stop: asyncio.Event) -> None:
-        """Wait until another tick may add messages, or until told to end."""
+        """Wait until there is capacity for another tick's messages, or until `stop` is set."""
         await self._wait(lambda: self._is_full, stop)
 
     async def wait_until_idle(self, stop: asyncio.Event) -> None:
-        """Wait until no message waits to be sent, or until told to end."""
+        """Wait until all messages are sent, or until `stop` is set."""
         await self._wait(lambda: self._unsent > 0, stop)
 
     @property
@@ -87,7 +91,7 @@ class OutboxPublisher:
         return self._unsent >= MAX_UNSENT or self._unsent_bytes >= MAX_UNSENT_BYTES
 
     async def _wait(self, should_wait: Callable[[], bool], stop: asyncio.Event) -> None:
-        """Wait until fewer messages wait; log a long wait with its reason."""
+        """Wait while `should_wait` returns True, and log the reason if that takes long."""
         warn_at_s, has_warned = asyncio.get_running_loop().time() + _WARN_AFTER_S, False
         while should_wait() and not stop.is_set():
             self._drained.clear()
@@ -122,7 +126,7 @@ class OutboxPublisher:
         self._mark_sent(messages)
 
     async def _send_reliably(self, message: Message) -> None:
-        """Publish until the broker has the message, or until its receiver is gone."""
+        """Retry publishing until the broker confirms the message, or until its recipient no longer exists."""
         backoff = Backoff(self._rng, initial_s=0.2, max_s=3)
         while not await self._try_publish(message):
             await backoff.wait()
@@ -137,7 +141,7 @@ class OutboxPublisher:
         except UnroutableError:
             queue = _get_destination_queue(message)
             if queue is None:
-                return True  # the worker is gone; the order's time-out places the task anew
+                return True  # The worker is gone. The task is requeued when its dispatch times out.
             await self._redeclare_queue(queue)
             return False
         except InvalidRequestError as error:
@@ -148,7 +152,7 @@ class OutboxPublisher:
         return True
 
     async def _redeclare_queue(self, queue: QueueDeclaration) -> None:
-        """Make a queue, or only its binding, anew. Its messages are lost only if the queue itself was gone."""
+        """Declare a queue and its binding again. Messages were lost only if the queue itself was missing."""
         try:
             if queue.name in await self._broker.declare([queue]):
                 self._on_queue_lost(queue.name)
@@ -157,7 +161,7 @@ class OutboxPublisher:
 
 
 def _get_destination_queue(message: Message) -> QueueDeclaration | None:
-    """Return the queue that should have taken a message; None if it belongs to a worker that is gone."""
+    """Return the queue to redeclare for an unroutable message, or None if it belonged to a worker that is gone."""
     if message.exchange == DISPATCH_EXCHANGE and not is_worker_queue(message.routing_key):
         return get_dispatch_queue(message.routing_key)
     if message.exchange == REPORTS_EXCHANGE and message.routing_key.isdecimal():

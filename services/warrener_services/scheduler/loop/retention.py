@@ -1,12 +1,11 @@
-"""Finished runs and old evidence leave the store, by the deployment's policy.
+"""Archives and deletes finished runs and old diagnostics according to the retention policy.
 
-Each scheduler does this for its shards, a few hundred rows at a time. After each step it rests for several times the
-length of the step, so that decisions go first. The row of the run itself goes last, so that another owner of the shard
-can go on.
+Each scheduler purges its own shards, a few hundred rows at a time. After each batch it sleeps for several times the
+batch's duration, so that scheduling has priority. A run's own row is deleted last, so that another shard leader can
+continue an interrupted purge.
 
-Workers that clean their sites ask which runs are over.
-
-The answers go out beside the ticks, and cost them nothing.
+This module also answers workers that ask which runs have finished before they clean up their sites. These requests are
+served outside the ticks.
 """
 
 from __future__ import annotations
@@ -55,11 +54,13 @@ _POLICY_SETTINGS = frozenset({"keep_runs", "old_runs", "keep_evidence", "keep_ar
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """How long finished runs, archives and evidence are kept.
+    """How long finished runs, archive files and diagnostics are kept.
 
-    `runs`: None keeps them for ever. `archive`: None drops them without a trace.
-
-    `archived`: how long files of the archive are kept; None keeps them for ever.
+    Attributes:
+        run_retention: How long finished runs stay in the database. None keeps them forever.
+        archive: Where expired runs are written. None deletes them without a copy.
+        dead_letter_retention: How long dead letters and stale reports are kept.
+        archive_retention: How long archive files are kept. None keeps them forever.
     """
 
     run_retention: timedelta | None = None
@@ -71,10 +72,10 @@ class RetentionPolicy:
     def from_settings(
         cls, settings: SchedulerSettings, archive: ArchiveWriter, configured: Mapping[str, str]
     ) -> RetentionPolicy:
-        """Return the policy of a scheduler's settings and the configuration.
+        """Build the policy from the scheduler's local settings and the configuration in the database.
 
-        While a value of the policy cannot be read, runs and archives are kept, and evidence for the longest time: a
-        newer version may have written it.
+        If a configured value is invalid, a newer version may have written it. Runs and archives are then kept, and
+        diagnostics are kept for the maximum time.
         """
         try:
             effective = apply_overrides(
@@ -92,16 +93,23 @@ class RetentionPolicy:
 
 
 class RetentionCleaner:
-    """Archives and drops old rows, beside the scheduler's loop."""
+    """A background job that archives and deletes expired rows."""
 
     def __init__(self, store: Store, clock: Clock, get_policy: Callable[[Mapping[str, str]], RetentionPolicy]) -> None:
-        """`keeping` returns the policy for the configured values. They are read in the store, as gossip may be late."""
+        """Create a cleaner. `get_policy` builds the policy from the configured values.
+
+        Those values are read from the database, because updates through gossip may be late.
+        """
         self._store, self._clock, self._get_policy = store, clock, get_policy
         self._policy = RetentionPolicy()
         self._next_definition_purge_s = 0.0
 
     async def run(self, epochs: Mapping[int, int]) -> None:
-        """Look once a minute, until cancelled; raises Fenced when a shard is lost."""
+        """Purge once a minute until cancelled.
+
+        Raises:
+            FencedError: If this scheduler no longer leads one of the shards.
+        """
         while True:
             await asyncio.sleep(_PURGE_INTERVAL_S)
             try:
@@ -110,7 +118,7 @@ class RetentionCleaner:
                 log.error("cannot archive finished runs; they stay in the store", reason=str(error))
 
     async def purge(self, epochs: Mapping[int, int]) -> int:
-        """Let every row leave whose time has come; return how many left."""
+        """Archive or delete all expired rows, and return how many rows were removed."""
         self._policy = await self._load_policy()
         now, deleted = self._clock.now(), 0
         before = now - self._policy.dead_letter_retention
@@ -125,7 +133,7 @@ class RetentionCleaner:
             for shard, epoch in epochs.items():
                 while number := await _run_throttled(self._purge_batch(shard, epoch, now - self._policy.run_retention)):
                     deleted += number
-                    if await self._load_policy() != self._policy:  # somebody may be correcting a mistake
+                    if await self._load_policy() != self._policy:  # An administrator may be correcting a mistake.
                         log.info("a purge stopped: its policy has changed", rows=deleted)
                         return deleted
             deleted += await self._purge_definitions(epochs, self._policy.run_retention)
@@ -138,7 +146,7 @@ class RetentionCleaner:
         return deleted
 
     async def _compact_occurrences(self, epoch: int, before: datetime) -> None:
-        """Fold old fires into counts by the day; one scheduler does it for all."""
+        """Compact old schedule occurrences into daily counts. One scheduler does this for all shards."""
 
         def compact(tx: Transaction) -> int:
             tx.shards.fence({_FIRST_SHARD: epoch})
@@ -152,10 +160,10 @@ class RetentionCleaner:
         return self._get_policy(get_setting_values(await self._store.read(lambda tx: tx.configuration.list_all())))
 
     async def _purge_definitions(self, epochs: Mapping[int, int], retention: timedelta) -> int:
-        """Drop the definitions without runs, once an hour; one scheduler does it for all.
+        """Delete definitions that have no runs, once an hour. One scheduler does this for all shards.
 
-        Schedulers remember for a while that the store has a definition. The definition's run is still there then, if
-        runs are kept for longer than that.
+        Schedulers cache for `DIGEST_CACHE_TTL` that a definition is stored. Deleting is therefore safe only if runs are
+        kept for longer than that, so that a cached definition still has its run.
         """
         now_s = asyncio.get_running_loop().time()
         if _FIRST_SHARD not in epochs or retention < 2 * DIGEST_CACHE_TTL or now_s < self._next_definition_purge_s:
@@ -196,7 +204,10 @@ def _delete_rows(tx: Transaction, epochs: Mapping[int, int], rows: Sequence[Arch
 async def serve_run_end_requests(
     broker: Broker, queue: QueueDeclaration, store: Store, clock: Clock, config: SchedulerConfig
 ) -> None:
-    """Answer for ever. An error leaves a question without an answer, and the worker asks again another day."""
+    """Answer workers' requests about finished runs until cancelled.
+
+    After an error, a request goes unanswered, and the worker repeats it at its next cleanup.
+    """
 
     async def handle(deliveries: Sequence[Delivery]) -> None:
         for request in decode_deliveries(deliveries, RunCompletionRequest):

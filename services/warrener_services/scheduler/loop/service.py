@@ -1,9 +1,12 @@
-"""The scheduler: owns shards, ticks, publishes.
+"""The scheduler service, which acquires shards, runs ticks and publishes their messages.
 
-A session is one ownership of shards: take them, read the book, tick until something breaks, or until shards should come
-or go. Any failure (the store goes away, an epoch is lost, a bug) ends the session. Unsettled messages come back, and
-the next session begins from the store. There is no other way to recover, so this one is always tested. When shards
-move, the session ends in good order: the last tick is settled, and posted messages go out.
+The service runs a series of *sessions*. A session acquires shards, loads their state, and runs ticks until an error
+occurs or the shards need rebalancing.
+
+Any failure, such as a database outage, a lost epoch or a bug, ends the session. The broker redelivers the
+unacknowledged messages, and the next session starts from the database. This is the only recovery path, so it is
+exercised constantly. A rebalance ends the session gracefully: the last tick's messages are acknowledged, and the outbox
+is flushed.
 """
 
 from __future__ import annotations
@@ -68,11 +71,11 @@ RUN_TIME_RETENTION = timedelta(days=180)
 _SAVE_RUN_TIMES_INTERVAL_S = 10.0
 _PURGE_INTERVAL_S = 60.0
 _FLUSH_TIMEOUT_S = 3.0
-"""How long shards that move wait for the broker to confirm their posted messages."""
+"""How long a rebalance waits for the broker to confirm the remaining outbox messages."""
 
 
 class SchedulerService:
-    """One scheduler program."""
+    """The top-level component of a scheduler process, which owns the engine and all background jobs."""
 
     def __init__(
         self,
@@ -85,9 +88,16 @@ class SchedulerService:
         refresh_config: Callable[[SchedulerConfig], SchedulerConfig] = lambda config: config,
         planning_runner: PlanningRunner | None = None,
     ) -> None:
-        """`as_now` returns the terms as they hold now: some may change while it runs.
+        """Create the service.
 
-        `apart`: where large runs are thought through; by default within this process.
+        Args:
+            store: The database.
+            broker: The message broker.
+            clock: The local clock, which the service synchronizes with the database's clock.
+            config: The initial configuration.
+            get_retention: Builds the retention policy from the configuration values in the database.
+            refresh_config: Returns the configuration with the current values of settings that can change at run time.
+            planning_runner: Runs the planning of large runs. By default, they are planned in this process.
         """
         self._store, self._broker, self._config, self._name = store, broker, config, config.name
         self._clock = DatabaseSyncedClock(clock, store.now)
@@ -95,14 +105,14 @@ class SchedulerService:
         self._engine, self._refresh_config = SchedulerEngine(config), refresh_config
         self._engine.state.peers.name = config.name
         self._has_reported_clock = False
-        self._rebalancing = asyncio.Event()  # of this session: set when shards should come or go
+        self._rebalancing = asyncio.Event()  # Set when the shards need rebalancing. Replaced in each session.
         self._wakeup = asyncio.Event()
         self._retention = RetentionCleaner(store, self._clock, get_retention)
         self._event_processing = EventProcessorLoop(self._engine, store, broker, self._clock, config)
         self._planning_runner = planning_runner or create_inline_runner(store)
 
     async def run(self) -> None:
-        """Schedule until cancelled; then give the shards up."""
+        """Run sessions until cancelled, and then release the shards."""
         backoff, before = Backoff(self._config.rng), count_cancellations()
         try:
             while True:
@@ -113,7 +123,7 @@ class SchedulerService:
                 except* (UnavailableError, FencedError) as group:
                     for error in _flatten_errors(group):
                         log.warning("scheduling stopped; beginning again from the store", reason=describe_error(error))
-                # Not within `except*`: it would wrap a cancellation into a group.
+                # This must be outside `except*`, which would wrap the cancellation in an exception group.
                 raise_if_cancelled(before)
                 if has_failed:
                     await backoff.wait()
@@ -132,14 +142,14 @@ class SchedulerService:
         epochs = await self._wait_for_shards()
         crash_point("scheduler.taken")
         self._rebalancing, self._wakeup = asyncio.Event(), asyncio.Event()
-        # The shards are kept from now on, however long loading takes: others take the shards of a silent owner.
+        # Renew the leases from now on, however long loading takes. Otherwise other schedulers would take the shards.
         async with asyncio.TaskGroup() as tasks:
             renewal = tasks.create_task(self._renew_leases(self._wakeup))
             await self._serve_shards(epochs)
             renewal.cancel()
 
     async def _sync_clock(self) -> timedelta:
-        """Follow the database's clock, and forget moments by another clock; return by how much the clock was moved."""
+        """Synchronize with the database's clock, and return the adjustment. An adjustment resets the engine's state."""
         adjustment = await self._clock.sync()
         if adjustment:
             log.warning("the clock is not the database's; following that", behind_s=round(adjustment.total_seconds()))
@@ -147,7 +157,7 @@ class SchedulerService:
         return adjustment
 
     async def _report_clock_skew(self, adjustment: timedelta) -> None:
-        """Tell the admins of the clocks once in this life, and each time when moments were corrected."""
+        """Raise or resolve the clock skew alert, once after startup and whenever stored timestamps were corrected."""
         skew, first = self._leases.previous_leader_skew, not self._has_reported_clock
         if skew:
             log.warning("corrected moments that lay in the future", ahead_s=round(skew.total_seconds()))
@@ -157,7 +167,7 @@ class SchedulerService:
         self._has_reported_clock = True
 
     async def _serve_shards(self, epochs: Mapping[int, int]) -> None:
-        """Open the queues of reports and submissions, and go round until shards move."""
+        """Subscribe to reports and submissions, start the background jobs, and run ticks until the shards move."""
         wakeup = self._wakeup
         control_queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "heartbeat", "member", "wake")
         queues = [DEAD_LETTER_QUEUE, control_queue, *(get_report_queue(shard) for shard in sorted(epochs))]
@@ -195,7 +205,7 @@ class SchedulerService:
         allocator: LimitAllocator,
         wakeup: asyncio.Event,
     ) -> None:
-        """Go round until shards move; then let posted messages go out, so that no scheduler repeats them."""
+        """Run ticks until the shards move, and then flush the outbox so that the next leader sends no duplicates."""
         try:
             async with asyncio.timeout(None) as deadline, asyncio.TaskGroup() as tasks:
                 publisher = OutboxPublisher(self._broker, tasks, self._on_queue_lost, self._config.rng)
@@ -227,7 +237,7 @@ class SchedulerService:
         log.info("shards move; going on with those that are ours then")
 
     async def _wait_for_shards(self) -> dict[int, int]:
-        """Wait until this scheduler owns shards."""
+        """Wait until this scheduler leads at least one shard, and return the epochs of its shards."""
         has_logged = False
         while not (epochs := await self._acquire_shards()):
             if not has_logged:
@@ -245,7 +255,7 @@ class SchedulerService:
         return epochs
 
     async def _subscribe_with_retry(self, queues: Sequence[QueueDeclaration], *, prefetch: int) -> Subscription:
-        """Wait until the broker is there, as long as no shard should move."""
+        """Subscribe to the queues, retrying while the broker is unavailable, unless the shards need rebalancing."""
         backoff, has_logged = Backoff(self._config.rng), False
         while True:
             try:
@@ -255,11 +265,11 @@ class SchedulerService:
                     log.warning("waiting for the broker", reason=str(error))
                     has_logged = True
                 if self._rebalancing.is_set():
-                    raise  # other schedulers can have the shards meanwhile
+                    raise  # End the session, so that other schedulers can take their shards.
                 await backoff.wait()
 
     def _on_queue_lost(self, queue: str) -> None:
-        """Note that a queue is gone: deleted, or lost with its whole broker."""
+        """Record that a broker queue was deleted, or was lost with the broker's data."""
         self._engine.record_lost_queue(queue, self._clock.now())
         self._wakeup.set()
 
@@ -273,12 +283,12 @@ class SchedulerService:
         return await self._store.transact(load)
 
     async def _flush_outbox(self, unsent: Sequence[Message], publisher: OutboxPublisher) -> Sequence[Message]:
-        """Send the messages that an earlier life left in the outbox, a part at a time, and return the last part."""
+        """Send the outbox messages left by a previous session in batches, and return the last batch unsent."""
         while len(unsent) == OUTBOX_BATCH_SIZE:
             publisher.publish([_require_claim(message) for message in unsent], [])
             await publisher.wait_until_idle(self._rebalancing)
             if self._rebalancing.is_set():
-                return []  # the other schedulers send the rest
+                return []  # The next leaders of the shards send the rest.
             unsent = await self._read_next_unsent(publisher.take_confirmed(force=True))
         return unsent
 
@@ -302,7 +312,7 @@ class SchedulerService:
             mandatory=False,
         )
 
-    # ── beside the loop ──────────────────────────────────────────────────────────────────────────────────────
+    # ── Background jobs ──────────────────────────────────────────────────────────────────────────────────────
 
     async def _renew_leases(self, wakeup: asyncio.Event) -> None:
         while True:
@@ -349,7 +359,7 @@ class SchedulerService:
 
 
 def _require_claim(message: Message) -> Message:
-    """Mark an order that may have been sent already: a worker must claim it."""
+    """Mark a dispatch that may be a duplicate, so that the worker must claim it before starting."""
     if message.kind != DispatchBatch.KIND:
         return message
     return replace(message, headers={**message.headers, CLAIM_HEADER: "1"})

@@ -1,14 +1,17 @@
-"""The shards of this scheduler: how it takes, keeps and gives up shards.
+"""Acquires, renews and releases this scheduler's shard leases.
 
-Each scheduler updates its own row in `schedulers`; one whose row moves is a participant. Rendezvous order says which of
-them should have which shard (`warrener.scheduling.fleet.rendezvous`); the shard's row says which of them has it. A scheduler
-takes its shards once they are free, and gives up those that another should have. So shards follow schedulers as they
-come and go.
+Each scheduler increments a heartbeat counter in its own row of the `schedulers` table, and is a live member while that
+counter changes. Rendezvous hashing over the live members decides which scheduler should lead each shard
+(`warrener.scheduling.fleet.rendezvous`). The shard's row records the actual leader. A scheduler acquires its assigned
+shards once they are free, and releases those that are assigned to others. Shards therefore move as schedulers start and
+stop.
 
-No clock is compared between hosts. A beat that has stood still for a whole lease by our own clock is silence: a silent
-scheduler takes part no more, and the shards of a silent owner are free. A shard's row that names us, from an earlier
-life, is ours at once. A scheduler that takes a shard raises its epoch, which fences every write of the owner before. It
-also corrects the times that the owner before has written, if that one's clock was ahead.
+Clocks are never compared between hosts. A heartbeat has expired when its counter has not changed for a whole lease, as
+measured by the observer's clock. A scheduler with an expired heartbeat is no longer a member, and its shards are free.
+A shard that still names this scheduler from a previous process can be acquired immediately.
+
+Acquiring a shard increments its epoch, which fences all writes by the previous leader. If the previous leader's clock
+was ahead, the timestamps that it wrote are corrected at the same time.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _ShardSnapshot:
-    """All shards, those with a silent owner, and those that we should have."""
+    """All shard rows, the shards whose lease has expired (`silent`), and the shards assigned to us (`wanted`)."""
 
     rows: Sequence[ShardRow]
     silent: frozenset[int]
@@ -46,7 +49,10 @@ class _ShardSnapshot:
 
 
 class ShardLeaseManager:
-    """The shards of one scheduler. `name` is its own in the deployment, `life` that of this process."""
+    """Manages the shard leases of one scheduler.
+
+    `name` identifies the scheduler in the installation, and `instance_id` identifies this process.
+    """
 
     def __init__(
         self, store: Store, name: str, instance_id: str, lease: timedelta, now: Callable[[], datetime]
@@ -57,19 +63,19 @@ class ShardLeaseManager:
         self._scheduler_heartbeats: _HeartbeatTracker[str] = _HeartbeatTracker(self._lease_s)
         self.epochs: dict[int, int] = {}
         self.others: frozenset[str] = frozenset()
-        """The other schedulers that take part."""
+        """The names of the other live schedulers."""
         self.previous_leader_skew = timedelta()
-        """How far the clocks of our shards' former owners were ahead."""
+        """How far ahead the clocks of our shards' previous leaders were."""
 
     @property
     def renew_interval_s(self) -> float:
-        """How often to call `keep` or `take`."""
+        """How often `renew` or `acquire` should be called."""
         return self._lease_s / 4
 
     async def acquire(self) -> dict[int, int]:
-        """Take all shards that we should have and that are free; return their epochs, perhaps none.
+        """Acquire all free shards that are assigned to this scheduler, and return their epochs, which may be empty.
 
-        Shards of an earlier session of ours that another scheduler should have now are given up.
+        Shards from a previous session that are now assigned to another scheduler are released.
         """
         self.epochs = {}
         snapshot = await self._poll()
@@ -94,13 +100,17 @@ class ShardLeaseManager:
         return taken
 
     async def renew(self) -> bool:
-        """Move our beats; return whether shards should come or go now. Raises Fenced if one was lost."""
+        """Renew the leases, and return whether the shards need rebalancing.
+
+        Raises:
+            FencedError: If this scheduler has lost a shard.
+        """
         snapshot = await self._poll()
         can_acquire = any(snapshot.is_free(row) and row.shard not in self.epochs for row in snapshot.rows)
         return can_acquire or not self.epochs.keys() <= snapshot.wanted
 
     async def release(self) -> None:
-        """Give the shards up for other schedulers, and take part no more."""
+        """Release all shards, and remove this scheduler from the membership."""
         epochs, self.epochs = dict(self.epochs), {}
 
         def leave(tx: Transaction) -> None:
@@ -148,17 +158,17 @@ class ShardLeaseManager:
 
 
 class _HeartbeatTracker(Generic[K]):
-    """The times since which beats stand still, by our own clock."""
+    """Tracks how long each heartbeat counter has been unchanged, according to the local clock."""
 
     def __init__(self, lease_s: float) -> None:
         self._lease_s = lease_s
         self._seen: dict[K, tuple[object, float]] = {}
 
     def find_expired(self, heartbeats: Mapping[K, object], requested_s: float, read_s: float) -> set[K]:
-        """Take in beats that were read between two moments; return those that have not moved for a lease.
+        """Record heartbeats that were read between `requested_s` and `read_s`, and return the keys that have expired.
 
-        A beat surely stood still from the end of the first reading that showed it to the beginning of the last one. So
-        our own freeze does not count as the others' silence.
+        A counter is known to be unchanged only from the end of the first read that returned its value to the start of
+        the latest read. Measuring it this way keeps a stall of this process from looking like a failure of the others.
         """
         known = self._seen
         self._seen = {

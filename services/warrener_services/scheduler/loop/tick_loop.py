@@ -1,11 +1,11 @@
-"""The loop of rounds: each has a tick, its commit, its messages, and the settling of its deliveries.
+"""The main loop. Each *round* runs one tick, commits it, publishes its messages and acknowledges its input.
 
-    pick ─▶ tick ─▶ commit ─▶ send ─▶ settle
-                pick ─▶ tick ─▶ commit ─▶ send ─▶ settle
+    take batch ─▶ tick ─▶ commit ─▶ publish ─▶ ack
+                 take batch ─▶ tick ─▶ commit ─▶ publish ─▶ ack
 
-Two rounds overlap: while the database writes for one, the next one thinks, if deliveries wait. When a round fails, so
-does the round that was built on it. Then the book is read anew, and the messages of both are handled one after another,
-so that a bad message cannot hurt the others.
+Two rounds can overlap: if messages are waiting, the next tick is computed while the database commits the previous one.
+When a round fails, the round that was computed on top of it fails too. The state is then reloaded, and the messages of
+both rounds are handled again, one at a time if necessary, so that a bad message cannot affect the others.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ log = structlog.get_logger(__name__)
 _MAX_CONCURRENT_ROUNDS = 2
 _MAX_MESSAGE_TRIES = 3
 _MAX_ROUND_RETRIES = 3
-"""How often a whole round is repeated when the database refuses its changes."""
+"""How often a whole round is retried when the database rejects its changes."""
 _ROUND_TIMEOUT_S = 90.0
-"""How long a round may take: longer than the time-outs of database and broker."""
+"""The maximum duration of a round. It is longer than the database and broker timeouts."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Round:
-    """A round: its deliveries, its beginning, and its task. `thought`: the tick is done, and the next one may begin."""
+    """A round in progress. `computed` is set when its tick is done, after which the next round may start."""
 
     arrived: list[Delivery]
     submissions: list[Delivery]
@@ -62,7 +62,7 @@ class _Round:
 
 
 class TickLoop:
-    """The rounds of one session; `news` is set when an inlet has deliveries."""
+    """Runs the rounds of one session. `wakeup` is set when an input buffer has messages or other work is due."""
 
     def __init__(
         self,
@@ -79,9 +79,11 @@ class TickLoop:
         request_rebalance: Callable[[], object],
         signal_events: Callable[[], object],
     ) -> None:
-        """`load` reads the book anew; `grow` has a run planned that is too large for one tick.
+        """Create the loop.
 
-        `ask` asks for more of the limits that tasks wait for, and `dispatch` calls the dispatcher.
+        The callbacks connect it to the rest of the service. `load` reloads the scheduler's state, and `plan_large_run`
+        queues a run that is too large for one tick. `request_rebalance` requests larger limit allocations, and
+        `signal_events` wakes the event processor.
         """
         self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
         self._reports, self._submissions, self._wakeup, self._load = reported, submitted, wakeup, load
@@ -92,17 +94,19 @@ class TickLoop:
         )
         self._batch_sizer = BatchSizer()
         self._in_progress: deque[_Round] = deque()
-        self._postponed: set[int] = set()  # submissions that a tick left for the next one, by their identity
+        self._postponed: set[int] = set()  # The `id()` of each submission that a tick has postponed.
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Go round until told to end (and woken by `news`), then finish what is under way.
+        """Run rounds until `stop` is set, and then finish the rounds in progress. Set `wakeup` together with `stop`.
 
-        Raises Unavailable or Fenced when only a new session helps.
+        Raises:
+            UnavailableError: If the database or the broker is unavailable. The caller must start a new session.
+            FencedError: If this scheduler has lost a shard. The caller must start a new session.
         """
         try:
             while self._in_progress or not stop.is_set():
                 with suppress(TimeoutError):
-                    # The end of a round is news as well.
+                    # The wakeup event is also set when a round finishes.
                     async with asyncio.timeout(_ROUND_TIMEOUT_S if self._in_progress else self._get_time_to_poll_s()):
                         await self._wakeup.wait()
                 self._wakeup.clear()
@@ -119,7 +123,7 @@ class TickLoop:
             await asyncio.gather(*(current.task for current in self._in_progress), return_exceptions=True)
 
     def _check_round_timeout(self) -> None:
-        """Raise StoreUnavailable if a round does not end, for any reason: a new session begins from the store."""
+        """Raise `StoreUnavailableError` if a round is stuck for any reason, so that a new session starts."""
         for current in self._in_progress:
             if not current.task.done() and asyncio.get_running_loop().time() - current.started_s > _ROUND_TIMEOUT_S:
                 raise StoreUnavailableError(
@@ -131,10 +135,10 @@ class TickLoop:
         return 1.0 if poll_at is None else max(0.0, (poll_at - self._clock.now()).total_seconds())
 
     async def _start_round(self) -> None:
-        """Begin a round, if there is work; return when its tick is done."""
+        """Start a round if there is work, and return when its tick has been computed."""
         now_s = asyncio.get_running_loop().time()
         if self._in_progress and not self._should_overlap(now_s):
-            return  # the end of the present round is news
+            return  # The loop wakes again when the current round finishes.
         submissions = self._submissions.take_batch(
             self._batch_sizer.get_submission_limit(now_s), self._batch_sizer.get_extra_bytes(now_s)
         )
@@ -163,9 +167,8 @@ class TickLoop:
     async def _run_round(self, arrived: list[Delivery], submissions: list[Delivery], computed: asyncio.Event) -> None:
         started_s = asyncio.get_running_loop().time()
         if any(current.task.done() and not _has_succeeded(current.task) for current in self._in_progress):
-            raise DependentWriteError(
-                "the round before it failed after this one was begun"
-            )  # the book is ahead of the store
+            # The in-memory state has changes that were never committed.
+            raise DependentWriteError("the round before it failed after this one was begun")
         await self._tick([*arrived, *submissions], computed)
         self._batch_sizer.adapt(submissions=len(submissions), seconds=asyncio.get_running_loop().time() - started_s)
         await self._ack(arrived, submissions)
@@ -178,7 +181,7 @@ class TickLoop:
             crash_point("scheduler.after-settle")
 
     def _filter_handled(self, submissions: list[Delivery]) -> list[Delivery]:
-        """Return the submissions that were handled; postponed ones wait for another round."""
+        """Return the submissions that were handled, and put the postponed ones back in the buffer."""
         postponed = [delivery for delivery in submissions if id(delivery) in self._postponed]
         if not postponed:
             return submissions
@@ -196,7 +199,7 @@ class TickLoop:
         def work(tx: Transaction) -> tuple[TickEffects, ChangeSet]:
             done = self._engine.tick(tx, deliveries, sent, now, poll=poll)
             if computed is not None and _is_on_event_loop():
-                computed.set()  # a store with a thread of its own lets no rounds overlap
+                computed.set()  # If the store runs ticks in its own thread, rounds never overlap.
             return done
 
         try:
@@ -216,15 +219,18 @@ class TickLoop:
         if effects.has_inbox_items:
             self._signal_events()
 
-    # ── when something fails ─────────────────────────────────────────────────────────────────────────────────
+    # ── Error handling ───────────────────────────────────────────────────────────────────────────────────────
 
     async def _finish(self, current: _Round) -> None:
-        """Wait for the end of a round. If it failed, wait for the next one too, and handle both once more."""
+        """Wait for a round to finish.
+
+        If it failed, also wait for the next round, and handle the messages of both again.
+        """
         try:
             await current.task
         except (UnavailableError, FencedError):
             raise
-        except Exception as error:  # noqa: BLE001 - told, or raised, when its messages are handled once more
+        except Exception as error:  # noqa: BLE001 - logged or raised by _handle_failed
             later_rounds = list(self._in_progress)
             self._in_progress.clear()
             await asyncio.gather(*(other.task for other in later_rounds), return_exceptions=True)
@@ -240,12 +246,12 @@ class TickLoop:
             await self._tick(deliveries)
         except (UnavailableError, FencedError):
             raise
-        except Exception as error:  # noqa: BLE001 - told there
+        except Exception as error:  # noqa: BLE001 - logged or raised by _handle_failed
             await self._handle_failed(error, deliveries)
 
     async def _handle_failed(self, error: Exception, deliveries: Sequence[Delivery]) -> None:
-        """Leave aside the rows at which ticks fail, one after another; if no row is at fault, find the message."""
-        # Another scheduler may have accepted a run of the same key at the same moment. Now the store has that run.
+        """Recover from a failed tick by quarantining each row that makes it fail, or by isolating the bad message."""
+        # Another scheduler may have accepted a run with the same key concurrently. A retry finds that run.
         retries = _MAX_ROUND_RETRIES if isinstance(error, StoreRejectedError) else 0
         while await self._quarantine_and_reload(error) or retries > 0:
             retries -= 1
@@ -253,7 +259,7 @@ class TickLoop:
                 await self._tick(deliveries)
             except (UnavailableError, FencedError):
                 raise
-            except Exception as another:  # noqa: BLE001 - told in the next turn, or below
+            except Exception as another:  # noqa: BLE001 - logged in the next iteration or after the loop
                 error = another
             else:
                 return
@@ -265,9 +271,10 @@ class TickLoop:
                 await self._handle_alone(part)
 
     async def _quarantine_and_reload(self, error: Exception) -> bool:
-        """Read the book anew after a failed tick; return whether a row was at fault, which is left aside now.
+        """Reload the state after a failed tick, and return whether a row caused the failure and was quarantined.
 
-        Raises Fenced if the shards have another owner by now: then the book was out of date, and no row is to blame.
+        Raises:
+            FencedError: If another scheduler now leads a shard. The state was then outdated, and no row is at fault.
         """
         await self._store.transact(lambda tx: tx.shards.fence(self._engine.state.epochs))
         culprit = self._engine.quarantine_failed_row(error)
@@ -277,7 +284,7 @@ class TickLoop:
         return culprit is not None
 
     async def _handle_alone(self, delivery: Delivery) -> None:
-        """Try one message three times, then park it with its reason; a hint is dropped after one failure."""
+        """Try one message up to three times, and then dead-letter it. A hint is dropped after its first failure."""
         if delivery.kind in HINT_KINDS:
             if reason := await self._try_message(delivery):
                 self._engine.state.count_ignored("a hint that cannot be handled")
@@ -293,12 +300,12 @@ class TickLoop:
         self._publisher.publish(effects.reliable_messages, effects.best_effort_messages)
 
     async def _try_message(self, delivery: Delivery) -> str:
-        """Handle a message in a tick of its own; return the reason of a failure, or an empty text."""
+        """Handle a message in its own tick, and return the error message, or an empty string on success."""
         try:
             await self._tick([delivery], poll=False)
         except (UnavailableError, FencedError):
             raise
-        except Exception as error:  # noqa: BLE001 - told by whoever asks
+        except Exception as error:  # noqa: BLE001 - the caller logs the returned message
             if not self._engine.is_untouched:
                 await self._load()
             return describe_error(error)

@@ -1,9 +1,9 @@
-"""Runs that the clock starts.
+"""Starts runs at their scheduled times.
 
-looks.py      when a scheduler looks for them
-starts.py     submitted runs that wait for their time, or expire
-schedules.py  the look at the schedules that are due, or stirred
-ledger.py     the fires of one tick, and their runs
-fires.py      the logical times of one schedule: missed, waiting, or started
-backfills.py  the same for a range of the past
+An *occurrence* is the record of one logical time of a schedule. It is either waiting, started or skipped.
+
+- `polling.py` finds the schedules that are due, and the submitted runs that reach their `not_before` or `expires`.
+- `evaluator.py` decides what happens to each logical time of one schedule.
+- `backfills.py` does the same for a range of past logical times.
+- `occurrences.py` collects the occurrences of one tick, and creates their runs.
 """

@@ -1,4 +1,4 @@
-"""Backfills: runs for logical times of the past, some at a time. They leave the cursor of their schedule alone."""
+"""Backfills create runs for past logical times, a few at a time, without moving the schedule's cursor."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MAX_VERSIONS = 100
 
 
 def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
-    """Start the next runs of a backfill, or end it; return when to look again."""
+    """Start a backfill's next runs or finish the backfill, and return when to check it again."""
     now, slots = batch.tick.now, batch.slots
     if backfill.wish == "cancelled":
         backfill.finished_at = now
@@ -30,7 +30,8 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
     for logical_time in times:
         occurrence = new_occurrence(backfill.deployed, logical_time, backfill.id, schedule.zone, now)
         if logical_time in excluded:
-            if not backfill.only_failed:  # a window would take a time without a run for skipped
+            # Record nothing with `only_failed`, or a wait on a time window would treat a time without a run as skipped.
+            if not backfill.only_failed:
                 batch.skip(occurrence, OccurrenceReason.EXISTS)
             backfill.existing += 1
         elif batch.must_wait(backfill.deployed):
@@ -57,7 +58,7 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
 
 
 def _list_next_times(batch: OccurrenceBatch, backfill: BackfillRow, schedule: Schedule) -> list[datetime]:
-    """Return the next logical times of a backfill. With `only_failed`, these include the times of earlier versions."""
+    """Return a backfill's next logical times. With `only_failed`, times from earlier schedule versions are included."""
     timetable = schedule.timetable.with_bounds(backfill.begins_at, backfill.ends_at)
     is_backwards, cursor = backfill.newest_first, backfill.cursor
     times = {
@@ -77,7 +78,7 @@ def _list_next_times(batch: OccurrenceBatch, backfill: BackfillRow, schedule: Sc
 
 
 def _get_schedule_at(batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule, logical_time: datetime) -> Schedule:
-    """Return a schedule with the timetable that a logical time belongs to, so that `previous` and `next` fit it."""
+    """Return the schedule with the timetable that contains a logical time, so that `previous` and `next` are right."""
 
     def has_time(entry: Schedule) -> bool:
         return entry.timetable.with_bounds().seek(logical_time - EPSILON) == logical_time

@@ -1,4 +1,4 @@
-"""The fires of one schedule. Each logical time gets its row as the cursor passes it: started, waiting, or skipped."""
+"""Evaluates one schedule. As its cursor passes each logical time, an occurrence is started, queued or skipped."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from warrener_services.scheduler.schedules.occurrences import MAX_PER_SCHEDULE, 
 
 
 class ScheduleEvaluator:
-    """One look at a schedule."""
+    """Performs one evaluation of a schedule during a tick."""
 
     def __init__(self, batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedule) -> None:
         self._batch, self._row, self._schedule = batch, row, schedule
         self._tick, self._now = batch.tick, batch.tick.now
         self._active_runs = batch.slots.get_holders(row.name, SCHEDULE_ORIGIN)
         self._unread_count = row.waiting
-        """How many waiting fires were not read yet; they are older than those of `_waiting`."""
+        """The number of waiting occurrences that are not loaded yet. They are older than those in `_waiting`."""
         self._waiting: list[OccurrenceRow] = []
         self._newest_first = schedule.order == "newest_first"
 
     def evaluate(self) -> datetime | None:
-        """Decide the fires that are due; return when to look again."""
+        """Process the occurrences that are due, and return when to evaluate the schedule again."""
         row = self._row
         if row.cursor < row.deployed.since:
             self._apply_schedule_change()
@@ -45,7 +45,7 @@ class ScheduleEvaluator:
         return min(filter(None, (due_at, recheck_at)), default=None)
 
     def _alert_if_held_too_long(self) -> datetime | None:
-        """Alert if `max_waiting` has held the next fire for longer than `late`; otherwise return when it will have."""
+        """Raise an alert if `max_waiting` has delayed the next occurrence beyond `late`, or return when it will."""
         late_at = self._get_next_late_time()
         if late_at is not None and late_at <= self._now:
             self._alert_lagging("falls behind: `max_waiting` has held back its next fire for longer than `late`")
@@ -53,7 +53,7 @@ class ScheduleEvaluator:
         return late_at
 
     def _get_next_late_time(self) -> datetime | None:
-        """Return the first moment at which the next fire, which has no row yet, is later than `late`."""
+        """Return the first time at which the next occurrence, which has no row yet, is more than `late` overdue."""
         logical_time, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
         return (
             None
@@ -72,12 +72,12 @@ class ScheduleEvaluator:
         return self._unread_count + len(self._waiting)
 
     def _expects_newer(self, due_at: datetime | None) -> bool:
-        """Tell whether the next tick will queue fires that go before the waiting ones."""
+        """Return whether the next tick will queue occurrences that must start before the waiting ones."""
         has_capacity = self._queued_count < (self._schedule.max_waiting or MAX_WAITING_OCCURRENCES)
         return self._newest_first and due_at == self._now and has_capacity
 
     def _apply_schedule_change(self) -> None:
-        """Leap to the change of the timetable. A fire of the old one that is still in time is kept."""
+        """Move the cursor to the time when the timetable changed, keeping an old occurrence that is still on time."""
         row, schedule = self._row, self._schedule
         if (logical_time := _find_superseded_time(row)) is not None:
             is_in_time = schedule.classify_lateness(row.name, logical_time, self._now) is None
@@ -89,7 +89,7 @@ class ScheduleEvaluator:
         row.cursor = row.deployed.since
 
     def _advance_cursor(self) -> datetime | None:
-        """Move the cursor over the logical times that are due; return when the next one is."""
+        """Advance the cursor over the logical times that are due, and return when the next one is due."""
         row, schedule, remaining = self._row, self._schedule, MAX_PER_SCHEDULE
         while True:
             logical_time, excluded = schedule.timetable.get_next_entry(row.cursor)
@@ -109,7 +109,7 @@ class ScheduleEvaluator:
             row.cursor, remaining = logical_time, remaining - 1
 
     def _enqueue(self, occurrence: OccurrenceRow) -> None:
-        """Let a fire wait for its turn, as far as `overlap` allows."""
+        """Queue an occurrence, skip it, or let it replace earlier ones, according to `overlap`."""
         overlap, ahead = self._schedule.overlap, self._queued_count
         keeps_all = occurrence.reason is OccurrenceReason.CAUGHT_UP and self._schedule.misfire == "all"
         if overlap == "skip" and (self._active_runs or ahead) and not keeps_all:
@@ -137,12 +137,12 @@ class ScheduleEvaluator:
         tick = self._tick
         cancelled = {command.run for command in tick.changes.forwarded_commands if command.what == "cancel"}
         for name, run in sorted(tick.runs.read_many({*self._active_runs} - cancelled).items()):
-            if run.state != RunState.CANCELLING:  # a second cancel would end its closing tasks
+            if run.state != RunState.CANCELLING:  # A second cancellation would also stop the run's `finally` tasks.
                 tick.changes.forwarded_commands.append(NewRunCommand(name, "cancel", self._now, reason))
                 tick.state.schedule_poll(self._now)
 
     def _start_waiting(self) -> datetime | None:
-        """Start the fires whose turn it is; return when to look at the others."""
+        """Start as many waiting occurrences as possible, and return when to check the remaining ones."""
         has_capacity = partial(
             self._batch.slots.has_capacity, self._row.name, SCHEDULE_ORIGIN, self._schedule.max_active
         )
@@ -193,7 +193,7 @@ class ScheduleEvaluator:
 
 
 def close_removed_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> None:
-    """Skip the waiting fires of a workflow that has no schedule any more."""
+    """Skip the waiting occurrences of a workflow whose schedule was removed."""
     for occurrence in batch.tick.tx.occurrences.list_waiting(row.name, MAX_WAITING_OCCURRENCES) if row.waiting else ():
         batch.skip(occurrence, OccurrenceReason.CHANGED, "its schedule was removed")
     if _find_superseded_time(row):
@@ -205,12 +205,12 @@ def close_removed_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> None:
 
 
 def _find_superseded_time(row: ScheduleRow) -> datetime | None:
-    """Return the first logical time of the former timetable that had no fire yet when the times were changed."""
+    """Return the first logical time of the old timetable that was still unprocessed when the timetable changed."""
     return row.next_at if row.next_at is not None and row.cursor < row.next_at <= row.deployed.since else None
 
 
 def _skip_superseded_times(batch: OccurrenceBatch, row: ScheduleRow, zone: ZoneInfo) -> None:
-    """Leave one row for all such times."""
+    """Record a single skipped occurrence for all unprocessed times of the old timetable."""
     if (logical_time := _find_superseded_time(row)) is not None:
         occurrence = new_occurrence(row.deployed, logical_time, SCHEDULE_ORIGIN, zone, batch.tick.now)
         batch.skip(
@@ -220,7 +220,7 @@ def _skip_superseded_times(batch: OccurrenceBatch, row: ScheduleRow, zone: ZoneI
 
 
 def _load_previous_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> Schedule | None:
-    """Return the schedule that held at the cursor; None if it is damaged."""
+    """Return the schedule version that was in effect at the cursor, or None if it is corrupt."""
     return try_load_schedule(batch.tick.tx.schedules.get_rule_at(row.name, row.cursor))
 
 

@@ -1,4 +1,7 @@
-"""The fires of one tick. Each is written with its run and its schedule's cursor, under the epoch of their shard."""
+"""Collects the schedule occurrences of one tick, and creates their runs.
+
+An occurrence, its run and its schedule's cursor are written in one transaction, fenced by the shard's epoch.
+"""
 
 from __future__ import annotations
 
@@ -32,15 +35,16 @@ from warrener_services.scheduler.lifecycle.admission import OriginSlots, check_q
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 MAX_PER_SCHEDULE = 100
-"""The most fires of one schedule or backfill in a tick; then others have their turn."""
+"""The maximum number of occurrences of one schedule or backfill per tick, so that it cannot starve the others."""
 RECHECK_INTERVAL = timedelta(minutes=1)
-"""The end of a run stirs the schedule that waits for it. Nothing tells it of room in a quota."""
+"""How often a blocked schedule is checked. A finished run triggers a check, but nothing signals that a quota has room.
+"""
 _MAX_OCCURRENCES = 1_000
 _MAX_DETAIL_LENGTH = 500
 
 
 class OccurrenceBatch:
-    """The fires that a tick decides for some schedules."""
+    """The occurrences that one tick records for a set of schedules."""
 
     def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
         self.tick, self._initial_planning_cost = tick, tick.planning_cost
@@ -54,37 +58,40 @@ class OccurrenceBatch:
 
     @property
     def is_full(self) -> bool:
-        """Whether further fires have to wait for the next tick. Submissions do not count: they cannot starve fires."""
+        """Whether further occurrences must wait for the next tick.
+
+        Submissions do not count, so they cannot starve schedules.
+        """
         return (
             len(self.occurrences) >= _MAX_OCCURRENCES
             or self.tick.planning_cost - self._initial_planning_cost >= MAX_PLANNING_COST
         )
 
     def must_wait(self, deployed: DeploymentRow) -> bool:
-        """Return whether a schedule has to leave its next run to a later tick; it may always start one."""
+        """Return whether a schedule's next run must wait for a later tick. The CPU budget always allows one run."""
         return self.is_full or (self._last_started == deployed.schedule and not self.tick.cpu.allows(deployed))
 
     def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of some logical times that have a run."""
+        """Return those of the logical times that already have a run."""
         return self.tick.tx.occurrences.filter_with_runs(schedule, times) | self._get_started_times(
             schedule
         ).intersection(times)
 
     def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of some logical times whose runs have all ended, the last one failed or cancelled."""
+        """Return the logical times whose runs have all finished, and whose last run failed or was cancelled."""
         return self.tick.tx.occurrences.filter_failed(schedule, times) - self._get_started_times(schedule)
 
     def reserve_quota(self, owner: str) -> bool:
-        """Tell whether an owner may have one more run, and count it."""
+        """Count one more run against an owner's quota, and return whether the quota allowed it."""
         return check_quota(self.tick, owner) is None
 
     def save(self, occurrence: OccurrenceRow) -> OccurrenceRow:
-        """Write a fire with this tick."""
+        """Save an occurrence when this tick commits."""
         self.occurrences[occurrence.schedule, occurrence.logical_time, occurrence.origin] = occurrence
         return occurrence
 
     def skip(self, occurrence: OccurrenceRow, reason: OccurrenceReason, detail: str | None = None) -> OccurrenceRow:
-        """Decide that a fire gets no run."""
+        """Record that an occurrence is skipped and gets no run."""
         return self.save(
             occurrence._replace(state=OccurrenceState.SKIPPED, reason=reason, detail=detail, at=self.tick.now)
         )
@@ -96,7 +103,7 @@ class OccurrenceBatch:
         schedule: Schedule,
         backfill: BackfillRow | None = None,
     ) -> OccurrenceRow:
-        """Give a fire its run; it is skipped as `refused` if none can be made."""
+        """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `refused`."""
         text, self._last_started = self._get_definition(deployed), deployed.schedule
         try:
             run = self._build_run(occurrence, deployed, schedule, WorkflowDefinition.load_stored(text), backfill)
@@ -145,7 +152,8 @@ class OccurrenceBatch:
         if run.concurrency is None:
             run.shard = get_schedule_shard(occurrence.schedule, config.shards)
             run.id = new_run_id(tick.now, run.shard, config.rng)
-        run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"  # with its id, nobody can have taken it
+        # Including the run's ID guarantees that no other run has this key.
+        run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"
         run.origin = occurrence.origin
         if backfill is not None:
             run.origin_max, run.when_full = backfill.parallel, None
@@ -156,7 +164,10 @@ class OccurrenceBatch:
         return run
 
     def _get_definition(self, deployed: DeploymentRow) -> str:
-        """Return a definition; the short ones of all schedules that may fire are read together, like run times."""
+        """Return a deployed workflow's definition.
+
+        The first call loads the short definitions and the run times of all schedules that may be due, to save queries.
+        """
         assert deployed.digest is not None
         if self._unread:
             preload_run_times(self.tick, self._unread.values())

@@ -1,10 +1,10 @@
-"""The look at the schedules that are due, or stirred. None stays in memory, so their number costs nothing.
+"""Polls the database for schedules that are due or need a refresh, and for runs whose timer has expired.
 
-Submitted runs whose `not_before` or `expires` has come.
+A submitted run has a timer if it sets `not_before` or `expires`. Schedules are not kept in memory, so idle schedules
+cost nothing, however many there are.
 
-The looks for schedules and runs whose time has come: when the next is due, and once a second in any case.
-
-They are apart from the other looks into the store, which each submission to a gateway causes.
+This poll runs when the next item is due, and at least once a second. It is separate from the general database poll,
+which every submission to a gateway triggers.
 """
 
 from __future__ import annotations
@@ -33,13 +33,16 @@ _get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "f
 
 
 def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
-    """Look at the schedules that are due or stirred; return when to look again, as far as it is known up to `by`."""
+    """Evaluate the schedules that are due or need a refresh, and return the next known due time.
+
+    Due times are read from the database only up to `horizon`.
+    """
     refreshes = tick.tx.schedules.list_refreshes(tick.state.epochs, _SCHEDULE_BATCH_SIZE)
     upcoming = tick.tx.schedules.list_due(tick.state.epochs, horizon, _SCHEDULE_BATCH_SIZE)
     due = [name for name, due_at in upcoming.items() if due_at <= tick.now]
     is_page_full = _SCHEDULE_BATCH_SIZE in (len(refreshes), len(due))
     for exclusion in tick.cpu.get_exclusions("schedules") if is_page_full else ():
-        if exclusion.owners:  # the schedules of other owners go first, even if they are queued behind this page
+        if exclusion.owners:  # Schedules of owners who use little CPU go first, even if they are beyond this page.
             refreshes = {
                 **tick.tx.schedules.list_refreshes(tick.state.epochs, _SCHEDULE_BATCH_SIZE, exclusion.owners),
                 **refreshes,
@@ -48,7 +51,7 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
                 *tick.tx.schedules.list_due(tick.state.epochs, tick.now, _SCHEDULE_BATCH_SIZE, exclusion.owners),
                 *due,
             ]
-    # In turns, so that neither sort starves the other.
+    # Alternate between due schedules and refresh requests, so that neither starves the other.
     names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, refreshes.values()))))]
     rows = tick.tx.schedules.load(names) if names else {}
     postponed = _evaluate_schedules(tick, [rows[name] for name in names if name in rows]) if rows else set()
@@ -59,7 +62,7 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
 
 
 def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
-    """Look at schedules; return those that have to wait for the next tick."""
+    """Evaluate schedules, and return the names of those that must wait for the next tick."""
     batch, postponed = OccurrenceBatch(tick, rows), set()
     backfills = defaultdict(list)
     for backfill in tick.tx.schedules.list_open_backfills([row.name for row in rows]):
@@ -97,7 +100,7 @@ _RUN_TIMER_BATCH_SIZE = 500
 
 
 def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
-    """Unblock the runs whose time has come, and cancel the expired; return when to look again, if before `by`."""
+    """Unblock runs that have reached `not_before`, cancel expired runs, and return the next timer before `horizon`."""
     limit = _RUN_TIMER_BATCH_SIZE + len(tick.state.quarantined_rows)
     upcoming = tick.tx.runs.list_timers(tick.state.epochs, horizon, limit)
     due = sorted(
@@ -122,7 +125,7 @@ def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
 
 
 def _has_started(tick: Tick, run: RunRow) -> bool:
-    """Tell whether a task has started. An ordered call may have: its worker need not ask first."""
+    """Return whether any task of a run has started. A dispatched call may have, because it needs no claim."""
     if not run.tasks:
         return False
     dispatched = [row for row in tick.list_changed_in_run(run.id) if row.attempt]
@@ -138,11 +141,14 @@ def _cancel_expired_run(tick: Tick, run: RunRow, reason: str) -> None:
 
 
 _MIN_POLL_INTERVAL = timedelta(seconds=0.25)
-"""The least time between two looks that keep up. Longer: fewer ticks for many schedules, and later fires."""
+"""The minimum time between two polls, unless there is a backlog.
+
+A higher value means fewer ticks when there are many schedules, but later starts.
+"""
 
 
 def run_due_schedules(tick: Tick) -> bool:
-    """Look if it is time; return whether it was."""
+    """Poll for due schedules and run timers if it is time to, and return whether the poll ran."""
     state, now = tick.state, tick.now
     if not state.epochs or (
         state.next_schedule_poll_at is not None and now < state.next_schedule_poll_at <= now + POLL_INTERVAL
@@ -158,7 +164,7 @@ def run_due_schedules(tick: Tick) -> bool:
 
 
 def request_schedule_refreshes(tick: Tick) -> None:
-    """Stir the schedules of the runs that have ended or wait for a slot, and be awake for the next fire."""
+    """Request a refresh of schedules whose runs have finished or need a slot, and set the timer for the next poll."""
     state = tick.state
     ended = {run.origin_schedule for run in tick.runs.ended if run.origin is not None}
     if names := ended | tick.runs.schedules_to_refresh:

@@ -1,1 +1,1 @@
-"""The memory of a scheduler between ticks. Nothing here knows a tick."""
+"""The in-memory state that a scheduler keeps between ticks. No module in this package depends on `Tick`."""

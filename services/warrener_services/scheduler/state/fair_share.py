@@ -1,4 +1,4 @@
-"""The charges of fair shares: those of this scheduler, and those of the others as the store told them."""
+"""Tracks fair-share usage, both this scheduler's own and that which other schedulers have saved to the database."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ _EPSILON_S = 1e-3
 
 @dataclass(slots=True)
 class FairShareUsage:
-    """The charges as a scheduler knows them. `open`: the attempts that were charged ahead, with key and seconds."""
+    """The fair-share usage known to one scheduler.
+
+    `in_flight` holds the share key and the estimated seconds of each attempt that was charged in advance.
+    """
 
     weights: Mapping[str, float] = field(default_factory=dict)
     half_life_s: float = math.inf
@@ -32,7 +35,7 @@ class FairShareUsage:
     decayed_at: datetime | None = None
 
     def charge_start(self, ready_queues: ReadyQueues, row: TaskRow, key: str, expected_s: float) -> None:
-        """Charge the start of an attempt, for one half-life at most."""
+        """Charge the expected run time of an attempt when it starts, up to one half-life."""
         share_clock, seconds = (
             ready_queues.groups[row.lane].share_clock,
             max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S),
@@ -42,20 +45,19 @@ class FairShareUsage:
         self.in_flight[row.ref] = key, seconds
 
     def charge_end(self, ready_queues: ReadyQueues, row: TaskRow, duration: timedelta) -> None:
-        """Correct the charge of an attempt by its real run time."""
+        """Correct the charge for an attempt with its actual run time."""
         key, charged_s = self.in_flight.pop(row.ref, ("", 0.0))
         if not key:
             return
         ready_queues.groups[row.lane].share_clock.end(key, charged_s * row.weight)
         if slot_s := (max(duration.total_seconds(), MIN_RUN_TIME_S) - charged_s) * row.weight:
-            slot_s *= (
-                compute_decay(duration.total_seconds(), self.half_life_s) if slot_s < 0 else 1
-            )  # no more than is left of it
+            # Refund no more than what is left of the charge after decay.
+            slot_s *= compute_decay(duration.total_seconds(), self.half_life_s) if slot_s < 0 else 1
             self.unsaved[row.lane, key] += slot_s
             self._charge(ready_queues, row.lane, key, slot_s)
 
     def take_unsaved(self, scheduler: str, now: datetime) -> list[ShareUsageRow]:
-        """Return the rows of this scheduler that have changed."""
+        """Return this scheduler's usage rows that have changed, and mark them as saved."""
         rows = [
             ShareUsageRow(
                 task_queue,
@@ -71,14 +73,14 @@ class FairShareUsage:
         return rows
 
     def merge_peer_usage(self, ready_queues: ReadyQueues, rows: Iterable[ShareUsageRow]) -> None:
-        """Charge what other schedulers have charged since their rows were last read."""
+        """Add the usage that other schedulers have recorded since their rows were last read."""
         for row in rows:
             if slot_s := row.slot_s - self._get_decayed_s(row[:3], row.at):
                 self._charge(ready_queues, row.lane, row.key, slot_s)
             self.known[row[:3]] = row
 
     def apply_decay(self, ready_queues: ReadyQueues, now: datetime) -> None:
-        """Let all charges decay."""
+        """Apply exponential decay to all usage, and re-sort the ready queues."""
         factor, self.decayed_at = compute_decay((now - (self.decayed_at or now)).total_seconds(), self.half_life_s), now
         for group in ready_queues.groups.values():
             group.share_clock.decay(factor, group.keys)

@@ -1,9 +1,10 @@
-"""Large runs that are written in parts, new ones and ended ones that go on, and the parts that wait for their tick.
+"""State for operations on large runs that span many ticks: buffered chunks and pagination cursors.
 
-Bookmarks: where the last tick stopped in a run that takes many ticks to cancel, pause or resume.
+A large run is written in chunks when it is created or reopened. The chunks wait here until a tick writes them.
 
-No index has the open tasks of a run. A query from its beginning passes all tasks that are dealt with already, so each
-tick would take longer than the one before. A bookmark is only a guess: the last word is that of a query over all tasks.
+Cancelling, pausing or resuming a large run uses a cursor. No index covers the unfinished tasks of a run, so a query
+from the start would scan all tasks that were already processed, and each tick would be slower than the last. The cursor
+is only a hint: a final query over all tasks decides whether the operation is complete.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from warrener.db.rows.tasks import DependencyEdge, TaskRow
 
 @dataclass(frozen=True, slots=True)
 class PlanChunk:
-    """Tasks to be written, their successors, and the items of maps.
+    """One chunk of a new large run: tasks, the edges to their successors, and map items.
 
-    `total` counts the tasks of the run; `last`: no part follows.
+    `total` is the number of tasks in the whole run.
     """
 
     total: int
@@ -36,16 +37,16 @@ class PlanChunk:
 
 @dataclass(frozen=True, slots=True)
 class RejectedPlan:
-    """Takes the place of the first part: the run cannot be planned."""
+    """Sent instead of the first chunk if the run cannot be planned."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class ReopenChunk:
-    """Changes of a run that goes on though it had ended.
+    """One chunk of the changes that reopen a finished run.
 
-    `run`: as it is after the last part; None: it stays as it ended. `last`: no part follows.
+    In the last chunk, `run` is the run's new row, or None if the run stays finished.
     """
 
     changes: ChangeSet
@@ -58,9 +59,9 @@ ExpansionChunk = PlanChunk | RejectedPlan | ReopenChunk
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ChunkedExpansion:
-    """A run that is written in parts, and the parts that wait for their tick.
+    """The buffered chunks of a run that is being written in chunks.
 
-    `intent`: what a person wants of a run that has ended; None: the run is new.
+    `command` is the command that reopens a finished run, or None if the run is new.
     """
 
     command: RunCommand | None = None
@@ -68,7 +69,7 @@ class ChunkedExpansion:
 
 
 class RunCursors:
-    """The number of the task with which each run goes on."""
+    """Stores, for each run, the task number at which a batched operation continues."""
 
     def __init__(self) -> None:
         self._numbers: dict[RunId, int] = {}
@@ -76,9 +77,9 @@ class RunCursors:
     def read_next(
         self, run: RunId, limit: int, read: Callable[[range | None], Sequence[TaskRow]]
     ) -> tuple[Sequence[TaskRow], bool]:
-        """Return the next tasks of a run, and whether no others are left.
+        """Return a run's next batch of tasks, and whether it is the last batch.
 
-        `read` returns at most `limit` tasks: of these numbers, or of any.
+        `read` must return at most `limit` tasks, from the given range of task numbers or, for None, from the whole run.
         """
         first = self._numbers.pop(run, None)
         if first is not None and (rows := read(range(first, first + limit))):
@@ -90,5 +91,5 @@ class RunCursors:
         return rows, len(rows) < limit
 
     def clear(self, run: RunId) -> None:
-        """Forget the bookmark of a run that has ended."""
+        """Delete the cursor of a finished run."""
         self._numbers.pop(run, None)

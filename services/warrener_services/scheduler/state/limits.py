@@ -1,4 +1,4 @@
-"""The limits as a scheduler knows them: their bounds, its portions and tokens, and what its tasks take and want."""
+"""A scheduler's view of the concurrency and rate limits: maximums, allocations, tokens, usage and demand."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BlockCondition
 
 TOKEN_TTL = timedelta(seconds=2)
-"""How long drawn tokens may be spent. The bucket fills meanwhile, so old ones would add to its burst."""
+"""How long drawn tokens stay valid. The bucket refills in the meantime, so old tokens would exceed the burst size."""
 _MAX_OVERDUE = 100
 
 
 class LimitDemand(NamedTuple):
-    """The limits that the tasks of a line wait for, the last condition that blocked the first one, and since when."""
+    """The limits that a ready queue is waiting for, the condition that last blocked it, and when it began to wait."""
 
     uses: Sequence[LimitUse]
     tasks: int
@@ -42,16 +42,16 @@ class LimitDemand(NamedTuple):
     since: datetime
     priority: int
     is_heavy: bool
-    """Whether it needs more than one slot, so that its limits may be taken again before it has room."""
+    """Whether a task needs more than one slot, so that others may take its limits while it waits for a worker."""
 
     @property
     def can_starve(self) -> bool:
-        """Whether it needs more at once than one end sets free."""
+        """Whether a task needs more at one time than a single finishing task releases."""
         return self.is_heavy or sum(use.weight for use in self.uses) > 1
 
 
 class _OverdueQueue(NamedTuple):
-    """A line that was passed for too long, and the part of a limit that tasks up to its priority leave free."""
+    """A ready queue that was overtaken for too long. Tasks up to its `priority` must leave `weight` of a limit free."""
 
     ready_queue: TaskQueue
     weight: int
@@ -60,7 +60,7 @@ class _OverdueQueue(NamedTuple):
 
 @dataclass(slots=True)
 class DrawnTokens:
-    """The tokens that a scheduler drew from the bucket of a rate at some moment, and when there will be another."""
+    """Tokens that a scheduler drew from a rate limit's bucket at time `at`. The next token is due at `next_at`."""
 
     remaining: int
     at: datetime
@@ -69,50 +69,50 @@ class DrawnTokens:
 
 @dataclass(slots=True)
 class LimitAllocations:
-    """One scheduler's portion of each limit, by name. Portions and tokens come from beside the ticks."""
+    """One scheduler's allocation and usage of each limit, by name. `LimitAllocator` supplies allocations and tokens."""
 
     maximums: Mapping[str, int] = field(default_factory=dict)
-    """The limits as people have set them, families among them, less their holds."""
+    """The configured maximum of each limit, including wildcard limits, less any holds."""
     rates: Mapping[str, StartRate | None] = field(default_factory=dict)
     polled_at: datetime | None = None
     caps: dict[str, int] = field(default_factory=dict)
-    """Up to how much of each limit the attempts of this scheduler may use."""
+    """How much of each limit this scheduler's attempts may use."""
     used: Counter[str] = field(default_factory=Counter)
     tokens: dict[str, DrawnTokens] = field(default_factory=dict)
     retained: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
-    """The weights of the limits that tasks keep."""
+    """For each task, the amount of each limit that it retains across attempts."""
     demands: dict[TaskQueue, LimitDemand] = field(default_factory=dict)
     overdue: dict[str, _OverdueQueue] = field(default_factory=dict)
     last_acquired_at: dict[str, datetime] = field(default_factory=dict)
-    """When a task last took each of the limits that others wait for."""
+    """When a task last acquired each limit that other tasks are waiting for."""
     relaxed_conditions: deque[BlockCondition] = field(default_factory=deque)
-    """The conditions that may block less than at the last release."""
+    """The block conditions that may have cleared since the last dispatch pass."""
     is_declared: bool = False
-    """Whether all that is in use has been read, and told to the other schedulers."""
+    """Whether all usage has been loaded and declared to the other schedulers."""
     needs_rebalance: bool = False
-    """Whether a trade is due: a larger portion would let tasks begin, or a bound has changed."""
+    """Whether a rebalance is needed, because a larger allocation would let tasks start or a maximum has changed."""
 
     def set_maximums(self, maximums: Mapping[str, int]) -> None:
-        """Take over the bounds that people have set; a lower one counts at once."""
+        """Apply the configured maximums. A lower maximum takes effect immediately."""
         if maximums != self.maximums:
             self.maximums, self.needs_rebalance = maximums, bool(self.caps)
             self.caps = {name: min(cap, get_limit_maximum(name, maximums) or 0) for name, cap in self.caps.items()}
 
     def set_caps(self, caps: dict[str, int]) -> bool:
-        """Take over the result of a trade; return whether a portion has grown."""
+        """Apply the result of a rebalance, and return whether any allocation has grown."""
         grown = [(BLOCKED_BY_LIMIT, name) for name, cap in caps.items() if cap > self.caps.get(name, 0)]
         self.caps = caps
         self.relaxed_conditions.extend(grown)
         return bool(grown)
 
     def add_tokens(self, drawn: Mapping[str, DrawnTokens]) -> bool:
-        """Take over drawn tokens; return whether there are any."""
+        """Store newly drawn tokens, and return whether there is at least one."""
         self.tokens.update(drawn)
         self.relaxed_conditions.extend((BLOCKED_BY_RATE, name) for name, entry in drawn.items() if entry.remaining)
         return any(entry.remaining for entry in drawn.values())
 
     def count(self, limits: str, attempts: int) -> None:
-        """Count attempts that take these limits, or, with a negative number, give them back."""
+        """Add the usage of some attempts with these limits. A negative number releases it."""
         for name, weight, keep in parse_limit_uses(limits):
             if keep == KEEP_FOR_ATTEMPT:
                 self._add_usage(name, weight * attempts)
@@ -122,27 +122,31 @@ class LimitAllocations:
         self._add_usage(limit.name, limit.weight)
 
     def release(self, holder: TaskRef) -> Iterable[str]:
-        """Free the limits that a task keeps; return their names."""
+        """Release the limits that a task retains, and return their names."""
         retained = self.retained.pop(holder, {})
         for name, weight in retained.items():
             self._add_usage(name, -weight)
         return retained
 
     def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
-        """Return the limits of a task without those that it has already."""
+        """Return the limits that a task needs, except those that it already retains."""
         uses = parse_limit_uses(row.limits)
         if not self.retained:
             return uses
         return [use for use in uses if use.keep == KEEP_FOR_ATTEMPT or use.name not in self.retained.get(row.ref, ())]
 
     def retains_any(self, row: TaskRow) -> bool:
-        """Tell whether a task keeps a limit. It leaves nothing free for others, who may wait for its end."""
+        """Return whether a task retains a limit. Such a task never yields to others, which may be waiting for it."""
         return bool(self.retained) and row.ref in self.retained
 
     def find_blocking_condition(
         self, row: TaskRow, ready_queue: TaskQueue, now: datetime
     ) -> tuple[BlockCondition, Hashable] | None:
-        """Return the first limit without room for a task, or else its first rate without a token; and its weight."""
+        """Return what blocks a task: its first exhausted limit, or else its first rate limit without a token.
+
+        Returns:
+            The block condition and the key for `ReadyQueues.block`, or None if the task can start.
+        """
         for name, weight, _ in self.list_needed(row):
             first = self.overdue.get(name)
             passes = (
@@ -167,7 +171,7 @@ class LimitAllocations:
     def record_demand(
         self, row: TaskRow, ready_queue: TaskQueue, tasks: int, condition: BlockCondition, now: datetime
     ) -> None:
-        """Note that so many tasks of a line wait for the limits of this one."""
+        """Record that `tasks` tasks in a ready queue are waiting for the same limits as this task."""
         before, uses = self.demands.get(ready_queue), self.list_needed(row)
         since, is_heavy = now if before is None else before.since, parse_scheduling_key(row.profile).need != ONE_SLOT
         self.demands[ready_queue] = LimitDemand(uses, tasks, condition, since, row.priority, is_heavy)
@@ -176,7 +180,7 @@ class LimitAllocations:
         )
 
     def record_start(self, row: TaskRow, ready_queue: TaskQueue, now: datetime) -> None:
-        """Spend the tokens of a task, and let its line wait anew."""
+        """Spend a task's rate tokens, and reset the waiting time of its ready queue."""
         for name in self._list_rate_limits(row):
             self.tokens.get(name, DrawnTokens(0, now, now)).remaining -= 1
         self.demands.pop(ready_queue, None)
@@ -189,7 +193,10 @@ class LimitAllocations:
     def update_overdue(
         self, waits: Callable[[TaskQueue], bool], has_worker: Callable[[TaskQueue], bool], passed_since: datetime
     ) -> None:
-        """Forget the lines that wait no more, and find the overdue ones. Each has all of its limits kept, or none."""
+        """Drop the demands of ready queues that are no longer waiting, and find the queues that are overdue.
+
+        Capacity is set aside for an overdue queue in all of its limits or in none.
+        """
         self.demands = {ready_queue: demand for ready_queue, demand in self.demands.items() if waits(ready_queue)}
         wanted = {use.name for demand in self.demands.values() for use in demand.uses}
         self.last_acquired_at = {name: at for name, at in self.last_acquired_at.items() if name in wanted}
@@ -204,7 +211,7 @@ class LimitAllocations:
                 }
 
     def _is_overtaken(self, demand: LimitDemand) -> bool:
-        """Tell whether a line waits because others take its limits, and not for a token or for one long holder."""
+        """Return whether others keep taking a queue's limits, as opposed to a missing token or one long holder."""
         if not demand.can_starve or demand.condition[0] == BLOCKED_BY_RATE:
             return False
         passed = {
@@ -218,14 +225,14 @@ class LimitAllocations:
         )
 
     def are_strict(self, limits: str) -> bool:
-        """Tell whether no attempt may run beyond these limits, not even one that was taken back a moment ago."""
+        """Return whether any of these limits must never be exceeded, even by an attempt that was just requeued."""
         return any(
             get_limit_maximum(name, self.maximums) != MAX_LIMIT_VALUE and not name.startswith(QUOTA_PREFIX)
             for name, _, _ in parse_limit_uses(limits)
         )
 
     def count_startable(self, limits: str) -> int:
-        """Return how many more tasks with these limits could begin if other schedulers used nothing of them."""
+        """Return how many more tasks with these limits could start if no other scheduler used the limits."""
         uses = parse_limit_uses(limits)
         remaining = (
             max(0, (get_limit_maximum(name, self.maximums) or 0) - self.used[name]) // weight
@@ -234,13 +241,12 @@ class LimitAllocations:
         return min(remaining, default=MAX_LIMIT_VALUE)
 
     def build_requests(self) -> dict[str, tuple[LimitAllocation, int]]:
-        """Return, for each limit in use or wanted, what is known of the own portion, and how much may be in use."""
+        """Return, for each limit that is used or needed, this scheduler's request and the most that it may be using."""
         wanted, max_weights = Counter[str](), Counter[str]()
         for demand in list(self.demands.values()):
             for name, weight, _ in demand.uses:
-                if weight <= (
-                    get_limit_maximum(name, self.maximums) or 0
-                ):  # else others would leave room for it in vain
+                # Skip tasks that exceed the maximum, or other schedulers would set capacity aside for them in vain.
+                if weight <= (get_limit_maximum(name, self.maximums) or 0):
                     wanted[name] = min(wanted[name] + weight * demand.tasks, 1_000 * MAX_LIMIT_VALUE)
                     max_weights[name] = max(max_weights[name], weight)
         return {
@@ -252,7 +258,7 @@ class LimitAllocations:
         }
 
     def get_wanted_tokens(self, now: datetime) -> Counter[str]:
-        """Return the rates whose buckets should be visited, with the tokens that are wanted; 0 to give some back."""
+        """Return how many tokens to draw for each rate limit. Zero means only to return expired tokens."""
         known = dict(self.tokens)
         wanted = Counter({name: 0 for name, entry in known.items() if abs(now - entry.at) >= TOKEN_TTL})
         for demand in list(self.demands.values()):

@@ -1,10 +1,10 @@
-"""Queues that are gone, and the attempts whose orders were in them.
+"""Tracks lost broker queues and the attempts whose dispatches were in them, which `lifecycle/requeue.py` requeues.
 
-`acts/gone_queues.py` places those anew.
+A queue is lost when someone deletes it or the broker restarts without its data. The dispatch timeout would recover from
+that too, but only after a minute and for all tasks at the same time. This module recovers immediately.
 
-A broker can lose its queues: somebody deletes them, or the broker comes back empty. The orders' time-outs would mend
-that after a minute, all at once. This module mends it at once. Placing a task anew does no harm if its order still
-exists: a claim of the old order is refused, and a direct call may run twice, as after any crash.
+Requeueing is safe even if the old dispatch still exists. A claim for the old dispatch is refused, and a direct call may
+run twice, as it may after any crash.
 """
 
 from __future__ import annotations
@@ -26,31 +26,32 @@ log = structlog.get_logger(__name__)
 
 
 MAX_LOSSES_PER_MINUTE = 3
-"""How many losses of a lane workers may report in a minute: each has its orders placed anew."""
+"""The maximum number of losses of one task queue that workers can report per minute. Each one causes requeues."""
 
 _MINUTE = timedelta(minutes=1)
 _SAME_LOSS_WINDOW = timedelta(seconds=1)
-"""How far apart two reports of one loss are: each worker says how long ago it saw the loss."""
+"""Reports within this interval count as the same loss. Each worker reports how long ago it noticed the loss."""
 
 
 class LostQueueTracker:
-    """The queues that are gone, and the attempts that must be placed anew because of that."""
+    """Records lost queues, and finds the attempts that must be requeued because of them."""
 
     def __init__(self) -> None:
         self._queues: dict[str, datetime] = {}
         self._known: dict[str, datetime] = {}
-        self._reported_at: dict[str, deque[datetime]] = {}  # recent reports of workers
-        self._attempts: dict[tuple[TaskRef, int], None] = {}  # each once, however many queues name it
+        self._reported_at: dict[str, deque[datetime]] = {}  # The times of recent reports by workers.
+        # An ordered set, because several lost queues may affect the same attempt.
+        self._attempts: dict[tuple[TaskRef, int], None] = {}
 
     def __bool__(self) -> bool:
         return bool(self._queues or self._attempts)
 
     def add(self, queue: str, before: datetime) -> None:
-        """Note that messages sent to a queue before this are gone: orders, or reports about a shard's attempts."""
+        """Record that the dispatches or reports sent to a queue before a given time are lost."""
         self._queues[queue] = self._known[queue] = max(before, self._known.get(queue, before))
 
     def record_report(self, queue: str, before: datetime, now: datetime) -> None:
-        """Take a worker's report that a queue is gone. Each loss counts once, and only a few count in a minute."""
+        """Record a worker's report of a lost queue. Duplicates are ignored, and reports are rate limited."""
         known = self._known.get(queue)
         if known is not None and before <= known + _SAME_LOSS_WINDOW:
             return
@@ -60,18 +61,18 @@ class LostQueueTracker:
             self.add(queue, before)
 
     def recheck_all(self) -> None:
-        """Check all gone queues once more: the last changes may not have been written."""
+        """Check all recently lost queues again, because the last requeues may not have been committed."""
         self._queues.update(self._known)
 
     def remove_expired(self, before: datetime) -> None:
-        """Forget old losses."""
+        """Forget the losses that happened before a given time."""
         self._known = {queue: at for queue, at in self._known.items() if at >= before}
         self._reported_at = {
             queue: reported_at for queue, reported_at in self._reported_at.items() if reported_at[-1] >= before
         }
 
     def take(self, in_flight: Iterable[TaskRow], now: datetime, limit: int) -> list[tuple[TaskRef, int]]:
-        """Return some of the attempts whose order or report was in one of these queues."""
+        """Remove and return up to `limit` attempts whose dispatch or report was in a lost queue."""
         if self._queues:
             found = [(row.ref, row.attempt) for row in in_flight if self._was_lost(row, now)]
             if found:
@@ -87,7 +88,10 @@ class LostQueueTracker:
         return taken
 
     def _was_lost(self, row: TaskRow, now: datetime) -> bool:
-        """Tell whether an order was sent before its queue was gone; one of the future was: a clock was set back."""
+        """Return whether a task was dispatched before its dispatch queue or report queue was lost.
+
+        A dispatch time in the future also counts, because it means that a clock was set back.
+        """
         if row.state is not TaskState.DISPATCHED or row.ordered_at is None:
             return False
         task_queue = row.lane if row.worker is None else task_queues.get_worker_queue(row.worker)

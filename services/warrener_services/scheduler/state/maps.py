@@ -1,4 +1,4 @@
-"""Open maps: tasks that run once for each item, while their items go on."""
+"""The in-memory state of open maps, that is, `for_each` tasks whose items have not all finished."""
 
 from __future__ import annotations
 
@@ -15,37 +15,37 @@ from warrener.workflow.planning.unresolved_spec import TaskResults
 
 @dataclass(frozen=True, slots=True)
 class MapItemTemplate:
-    """The map's own task, and what its items have in common."""
+    """A map's own task row, and the data that all of its items share."""
 
     task: TaskRow
     policy: str
     unresolved_spec: dict[str, Any]
     upstream_results: TaskResults
     followers: int = 0
-    """How many maps follow its items, each by itself."""
+    """The number of maps that follow this map item by item."""
 
 
 @dataclass(slots=True)
 class ActiveMap:
-    """A map, and the items at hand: those from `begins` on."""
+    """An open map. `items` is the loaded part of its item list, starting at index `items_offset`."""
 
     row: MapRow
     policy: MapPolicy = field(default_factory=MapPolicy)
     template: MapItemTemplate | None = None
-    """Read from the store when the next items are begun."""
+    """Loaded from the database when the next items are started."""
     items_offset: int = 0
     items: list[Json] = field(default_factory=list)
     last_item: TaskRow | None = None
-    """The item that was made last."""
+    """The most recently created item."""
     is_cancelling: bool = False
-    """Whether it was cancelled, and ends with the items that are still at work."""
+    """Whether the map was cancelled, and will finish when its active items have."""
     ended_by_items: bool = False
-    """Whether its items decided its end, as opposed to its dependencies. It then keeps them."""
+    """Whether the map's result came from its items rather than its dependencies. If so, the items are kept."""
 
 
 @dataclass(slots=True)
 class ActiveMaps:
-    """The open maps of our shards, and those that may begin further items."""
+    """The open maps in this scheduler's shards, with a queue of the *pending* maps, which may be able to advance."""
 
     _known: dict[TaskRef, ActiveMap] = field(default_factory=dict)
     _waiting: dict[TaskRef, None] = field(default_factory=dict)
@@ -54,33 +54,33 @@ class ActiveMaps:
         return self._known.get(ref)
 
     def add(self, active_map: ActiveMap) -> None:
-        """Add a map, whose items can begin."""
+        """Add a map and mark it as pending."""
         self._known[active_map.row.ref] = active_map
         self._waiting[active_map.row.ref] = None
 
     def mark_pending(self, ref: TaskRef) -> None:
-        """Let a map begin further items soon, or end."""
+        """Mark a map as pending, so that it soon starts more items or finishes."""
         if ref in self._known:
             self._waiting[ref] = None
 
     def mark_pending_first(self, refs: list[TaskRef]) -> None:
-        """Queue maps that have missed their turn before all others."""
+        """Move postponed maps to the front of the pending queue."""
         if refs:
             self._waiting = dict.fromkeys(refs) | self._waiting
 
     def mark_all_pending(self, run: RunId | None = None) -> None:
-        """Let all maps begin further items, or those of one run."""
+        """Mark all maps as pending, or only those of one run."""
         self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run))
 
     def invalidate_templates(self, run: RunId) -> None:
-        """Forget what the items of a run's maps have in common: the run was revised."""
+        """Discard the item templates of a run's maps after the run was revised."""
         for ref, active_map in self._known.items():
             if ref.run == run:
                 active_map.template = None
                 self._waiting[ref] = None
 
     def pop_pending(self) -> ActiveMap | None:
-        """Take out the next map that may begin further items; None if there is none."""
+        """Remove and return the next pending map, or None if there is none."""
         while self._waiting:
             ref = next(iter(self._waiting))
             del self._waiting[ref]

@@ -1,8 +1,11 @@
-"""Schedulers tell one another their demand, so that a lane's slots are shared by it.
+"""Tracks the demand of the other schedulers, so that each task queue's slots can be divided in proportion to it.
 
-Each scheduler tells every half second its slots in flight and ready, and at once when a lane that is short of slots
-gains its first task or loses its last. The share of a silent scheduler goes to the others. Schedulers that are not in
-the table `schedulers` are ignored. A lost or late message costs a longer queue, or an idle slot, for a moment.
+Every half second, each scheduler publishes its in-flight and ready slots. It publishes sooner when a task queue that is
+short of slots gets its first task or loses its last. The share of a silent scheduler goes to the others. Messages from
+schedulers that are not in the `schedulers` table are ignored. A lost or late message only causes a briefly longer queue
+or an idle slot.
+
+A scheduler also receives its own demand messages, and uses these echoes to check that the broker works.
 """
 
 from __future__ import annotations
@@ -18,15 +21,15 @@ from warrener.scheduling.credit import ReserveAllocation, divide_slots, weight_d
 
 PUBLISH_INTERVAL = timedelta(milliseconds=500)
 MIN_PUBLISH_INTERVAL = timedelta(milliseconds=200)
-"""The shortest time between a report and that of a turn."""
+"""The minimum time between two demand messages, which applies when a change must be published early."""
 SOLO_PUBLISH_INTERVAL = timedelta(seconds=1)
-"""The shortest time between two reports of a changed demand while no other scheduler listens."""
+"""The minimum time between two demand messages when there are no other schedulers."""
 REPUBLISH_INTERVAL = timedelta(seconds=5)
-"""How often an unchanged or empty demand is repeated: silence means that the scheduler is gone."""
+"""How often an unchanged or empty demand is published again. A longer silence means that the scheduler is gone."""
 ECHO_TIMEOUT = REPUBLISH_INTERVAL + PUBLISH_INTERVAL * 4
-"""How soon our own messages must follow one another for the broker to count as well."""
+"""The maximum gap between the echoes of our own messages for the broker to count as healthy."""
 DEMAND_TTL = timedelta(seconds=3)
-"""How long a demand counts."""
+"""How long a received demand stays valid."""
 
 _NO_DEMAND = QueueDemand(in_flight=0, ready=0)
 _LONG_AGO = timedelta.max
@@ -34,14 +37,14 @@ _LONG_AGO = timedelta.max
 
 @dataclass(slots=True)
 class PeerSchedulers:
-    """The other schedulers, by their demand."""
+    """The latest demand of the other schedulers, and the demand that this scheduler last published."""
 
     name: str = ""
     """The name of this scheduler."""
     others: Collection[str] = frozenset()
-    """The schedulers that take part."""
+    """The names of the other live schedulers."""
     has_changes: bool = False
-    """Whether a reservation has begun or ended since our last message."""
+    """Whether a worker reservation has changed since the last published demand."""
     _received: Mapping[str, tuple[datetime, SchedulerDemand]] = field(default_factory=dict)
     _published: Mapping[TaskQueue, QueueDemand] = field(default_factory=dict)
     _previously_published: Mapping[TaskQueue, QueueDemand] = field(default_factory=dict)
@@ -50,14 +53,14 @@ class PeerSchedulers:
     _used_at: datetime | None = None
 
     _echoes: tuple[datetime, datetime] | None = None
-    """The times of the first and the last of our own messages that came back without a gap."""
+    """The times of the first and the latest echo in the current unbroken series."""
     _unanswered_since: datetime | None = None
-    """The time of our first message since anything last came from the broker."""
+    """When we first published a message after the broker's last delivery."""
     reconnected_at: datetime | None = None
-    """When the last outage of the broker ended."""
+    """When the last broker outage ended."""
 
     def record_demand(self, message: SchedulerDemand, now: datetime) -> None:
-        """Take in another scheduler's demand; a tick may be reading meanwhile, in a thread of its own."""
+        """Record a received demand message. A tick may be reading this object concurrently from another thread."""
         self.record_delivery(now)
         if message.scheduler == self.name:
             since, last = self._echoes or (now, now)
@@ -70,18 +73,19 @@ class PeerSchedulers:
     def record_delivery(self, now: datetime) -> None:
         """Record that the broker has delivered a demand or a heartbeat."""
         since, self._unanswered_since = self._unanswered_since, None
-        if since is not None and now - since >= ECHO_TIMEOUT:  # longer than the loss of one message could explain
+        # The gap is too long to be explained by a single lost message.
+        if since is not None and now - since >= ECHO_TIMEOUT:
             self.reconnected_at = now
 
     def is_broker_down(self, now: datetime) -> bool:
-        """Return whether the broker seems to be down: it delivers nothing, not even our own demand."""
+        """Return whether the broker appears to be down, because it delivers nothing, not even our own demand."""
         since = self._unanswered_since
         return since is not None and now - since >= DEMAND_TTL
 
     def is_broker_healthy(self, now: datetime, duration: timedelta) -> bool:
-        """Tell whether the broker has carried our own messages this long without a gap.
+        """Return whether the broker has echoed our own messages without a gap for at least `duration`.
 
-        If so, silence is the others' fault.
+        If it has, a lack of messages from another service is not the broker's fault.
         """
         since, last = self._echoes or (now, now)
         return last - since >= duration and now - last < ECHO_TIMEOUT
@@ -90,13 +94,19 @@ class PeerSchedulers:
         return self._echoes is not None and self._echoes[1] >= moment
 
     def get_share(self, task_queue: TaskQueue, slots: int, own: int, now: datetime, weight: float = 0.0) -> int:
-        """Return our share of a lane's slots, if our tasks in flight and ready want `own`, with this weight."""
+        """Return this scheduler's share of a task queue's slots.
+
+        `own` is the number of slots that its in-flight and ready tasks need, and `weight` is their fair-share weight.
+        """
         if not self.others:
             return slots
         return self._compute_shares(task_queue, slots, own, now, weight)[self.name]
 
     def get_reserve_allocations(self, task_queue: TaskQueue, slots: int, now: datetime) -> dict[str, ReserveAllocation]:
-        """Return the stakes of all schedulers by their last words, so that all come to the same."""
+        """Return each scheduler's allocation of the unreserved slots.
+
+        Only published demands are used, so that all schedulers compute the same result.
+        """
         own = self._published.get(task_queue, _NO_DEMAND)
         queue_demands = {
             name: demand.lanes.get(task_queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)
@@ -124,12 +134,12 @@ class PeerSchedulers:
         return divide_slots(slots, demands)
 
     def list_demands(self, now: datetime) -> list[SchedulerDemand]:
-        """Return the last words of the other schedulers."""
+        """Return the latest unexpired demand of each other scheduler."""
         return [demand for _, demand in self._iter_live_demands(now)]
 
     def get_used_slots(self, now: datetime) -> Mapping[str, int]:
-        """Return the slots of each worker that tasks of other schedulers take or have reserved."""
-        if now != self._used_at:  # once a tick is enough
+        """Return how many slots of each worker the other schedulers are using or have reserved."""
+        if now != self._used_at:  # Compute this only once per tick.
             self._used_at, self._used = now, Counter()
             for _, demand in self._iter_live_demands(now):
                 self._used.update(demand.used)
@@ -139,11 +149,11 @@ class PeerSchedulers:
         return sum(demand.lanes.get(task_queue, _NO_DEMAND).total for _, demand in self._iter_live_demands(now))
 
     def list_toggled_queues(self, task_queues: Mapping[TaskQueue, QueueDemand]) -> list[TaskQueue]:
-        """Return the lanes that have gained their first task or lost their last since our last message."""
+        """Return the task queues that got their first task or lost their last since the last published demand."""
         return sorted(task_queues.keys() ^ self._published.keys())
 
     def is_published(self, task_queues: Mapping[TaskQueue, QueueDemand]) -> bool:
-        """Tell whether our last message had this demand."""
+        """Return whether this demand is the same as the last published one."""
         return self._published == task_queues and not self.has_changes
 
     def get_time_since_publish(self, now: datetime) -> timedelta:
@@ -159,11 +169,11 @@ class PeerSchedulers:
         self._unanswered_since = self._unanswered_since or now
 
     def get_published_demand(self, task_queue: TaskQueue) -> int:
-        """Return our last told demand for a lane."""
+        """Return the last published demand for a task queue, in slots."""
         return self._published.get(task_queue, _NO_DEMAND).total
 
     def get_propagated_demand(self, task_queue: TaskQueue, now: datetime) -> int:
-        """Return our demand for a lane as it has surely reached the others."""
+        """Return the latest demand for a task queue that has had time to reach the other schedulers."""
         return (
             (
                 self._published

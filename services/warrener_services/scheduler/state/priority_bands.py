@@ -1,11 +1,11 @@
-"""Lines in their order: by level, then by the tag of their share, then by the turn of their first task.
+"""The data structures that keep ready tasks in scheduling order.
 
-Each step costs the logarithm of the number of lines, however they are divided among owners.
+A `ReadyWindow` holds the first tasks of a ready queue in memory, while the rest stay in the database. Memory use is
+therefore bounded, however many tasks are ready. When a window grows too large, it *spills*: it drops its last rows and
+remembers the sort key at which it was cut. When it runs low, it is refilled from the database in the same order.
 
-The first ready tasks of a line, kept in memory; the others stay in the store.
-
-Memory is bounded however many tasks are ready. Beyond `capacity` the window spills, and remembers the turn of its last
-row. When it runs low, it is refilled from the store, in the same order.
+A `PriorityBand` orders ready queues by priority level, then by fair-share tag, then by the sort key of their first
+task. Each operation is logarithmic in the number of queues, however they are divided among owners.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ WINDOW_CAPACITY = 2_000
 
 
 def get_sort_key(row: TaskRow) -> TaskSortKey:
-    """Return the place of a ready row in the order."""
+    """Return the key by which a ready task is sorted."""
     assert row.ready_at is not None
     assert row.queued_at is not None
     return TaskSortKey(row.level, row.deadline_at, row.queued_at, row.minus_path_s, row.ready_at, row.run, row.n)
@@ -38,24 +38,25 @@ _WindowEntry = tuple[TaskSortKey, int, TaskRow]
 
 
 class ReadyWindow:
-    """Ready rows in their order."""
+    """The first tasks of a ready queue, kept in memory in scheduling order."""
 
     def __init__(self, capacity: int = WINDOW_CAPACITY, *, spilled: bool = False) -> None:
         self.capacity = capacity
-        self._heap: list[_WindowEntry] = []  # also holds entries that were replaced or discarded, for a while
+        self._heap: list[_WindowEntry] = []  # May also hold stale entries, which are removed lazily.
         self._rows: dict[TaskRef, _WindowEntry] = {}
-        self._numbers = itertools.count()  # two rows of one task, old and new, may have the same turn
-        self._spilled = spilled  # the store may have more ready rows
+        # A tie-breaker, because the old and the new entry of a task may have the same sort key.
+        self._numbers = itertools.count()
+        self._spilled = spilled  # Whether the database may have more ready rows.
         self._stale = False
         self.shards: set[int] | None = None if spilled else set()
-        """The shards of all its rows, here or in the store; None if they are not known."""
-        self._spill_boundary: TaskSortKey | None = None  # of the last row that was here at the spill
+        """The shards of all tasks in the ready queue, in memory or in the database, or None if they are unknown."""
+        self._spill_boundary: TaskSortKey | None = None  # The sort key of the last row that was kept at the spill.
 
     def __len__(self) -> int:
         return len(self._rows)
 
     def __iter__(self) -> Iterator[TaskRow]:
-        """Go through the rows that are here, in no order."""
+        """Iterate over the rows in memory, which are not sorted."""
         return (entry[2] for entry in self._rows.values())
 
     def __contains__(self, ref: TaskRef) -> bool:
@@ -63,25 +64,25 @@ class ReadyWindow:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether the line has no ready task, here or in the store."""
+        """Whether the ready queue has no tasks, either in memory or in the database."""
         return not self._rows and not self._spilled and not self._stale
 
     @property
     def is_short(self) -> bool:
-        """Whether workers might soon want more ready tasks than there are."""
+        """Whether the queue is short enough that workers might soon run out of tasks."""
         return not self._spilled and len(self._rows) <= self.capacity // 2
 
     @property
     def needs_refill(self) -> bool:
-        """Whether to read more rows from the store, or to read them anew."""
+        """Whether the window must be refilled, because it is stale or running low."""
         return self._stale or (self._spilled and len(self._rows) <= self.capacity // 4)
 
     def mark_stale(self) -> None:
-        """Note that rows were lifted in the store, so the first ones must be read anew."""
+        """Mark the window for reloading, because the order of its rows has changed in the database."""
         self._stale, self.shards = True, None
 
     def push(self, row: TaskRow) -> Sequence[TaskRow]:
-        """Add a ready row, or move one to its new turn; return the rows that only the store keeps now."""
+        """Add a ready row or update its position, and return the rows that were evicted from memory."""
         entry = self._build_entry(row)
         if self.shards is not None:
             self.shards.add(row.shard)
@@ -96,7 +97,7 @@ class ReadyWindow:
         return []
 
     def refill(self, rows: Sequence[TaskRow], limit: int) -> Sequence[TaskRow]:
-        """Take the first `limit` ready rows of the store; return the rows that only the store keeps now."""
+        """Replace the contents with the result of a query for `limit` rows, and return the rows that were evicted."""
         new = {row.ref for row in rows}
         evicted = [row for ref, (_, _, row) in self._rows.items() if ref not in new]
         self._spilled, self._stale = len(rows) >= limit, False
@@ -107,7 +108,7 @@ class ReadyWindow:
 
     @property
     def first(self) -> TaskRow | None:
-        """The first row; None when there is none here."""
+        """The first row in scheduling order, or None if no row is in memory."""
         heap = self._heap
         while heap and self._rows.get(heap[0][2].ref) is not heap[0]:
             heapq.heappop(heap)
@@ -115,20 +116,20 @@ class ReadyWindow:
 
     @property
     def oldest(self) -> TaskRow | None:
-        """The row that has been here for the longest time."""
+        """The row that has been in the window for the longest time."""
         return next(iter(self), None)
 
     @property
     def sort_key(self) -> TaskSortKey | None:
-        """The turn of the first row; of a window that has run dry, the earliest that the store can have."""
+        """The sort key of the first row. For an empty window, this is the lower bound for the rows in the database."""
         return self._spill_boundary if self.first is None else self._heap[0][0]
 
     def widen(self) -> None:
-        """Keep more rows from now on: it ran dry while workers wanted more."""
+        """Increase the capacity, because the window ran empty while workers could have taken more tasks."""
         self.capacity = min(WINDOW_CAPACITY, 4 * self.capacity)
 
     def put_back(self, rows: Iterable[TaskRow]) -> None:
-        """Return rows that were discarded for a moment, to look behind them."""
+        """Restore rows that were removed temporarily in order to examine the rows behind them."""
         for row in rows:
             self._add(self._build_entry(row))
 
@@ -143,7 +144,7 @@ class ReadyWindow:
         heapq.heappush(self._heap, entry)
 
     def _compact(self) -> None:
-        """Drop outdated entries."""
+        """Remove the stale entries from the heap."""
         self._heap = list(self._rows.values())
         heapq.heapify(self._heap)
 
@@ -164,9 +165,12 @@ _EPSILON = 1e-3
 
 @dataclass(slots=True)
 class FairShareClock:
-    """The tags of a lane's keys. `ahead`: the slot-seconds in them that are only expected.
+    """The state of start-time fair queuing for one task queue.
 
-    `now` is the virtual time: the highest tag that has had a start, without what was only expected.
+    Attributes:
+        tags: For each share key (an owner or a project), its usage divided by its weight.
+        expected: For each share key, the slot-seconds that were charged in advance for in-flight tasks.
+        virtual_time: The highest tag at which a task has started, excluding advance charges.
     """
 
     tags: dict[str, float] = field(default_factory=dict)
@@ -174,29 +178,29 @@ class FairShareClock:
     virtual_time: float = 0.0
 
     def start(self, key: str, slot_s: float, weights: Mapping[str, float]) -> None:
-        """Charge a key for what it is expected to use."""
+        """Charge a share key in advance for the expected usage of a task."""
         expected = self.expected.get(key, 0.0)
         self.virtual_time = max(self.virtual_time, self.tags.get(key, 0.0) - expected / get_share_weight(key, weights))
         self.expected[key] = expected + slot_s
         self.charge(key, slot_s, weights)
 
     def end(self, key: str, slot_s: float) -> None:
-        """Note that a start with this charge has ended."""
+        """Record that a task with this advance charge has finished."""
         if (remaining := self.expected.pop(key, 0.0) - slot_s) > _EPSILON:
             self.expected[key] = remaining
 
     def charge(self, key: str, slot_s: float, weights: Mapping[str, float]) -> None:
-        """Charge a key; a negative amount corrects an earlier charge."""
+        """Charge a share key. A negative amount corrects an earlier charge."""
         self.tags[key] = max(0.0, self.tags.get(key, 0.0) + slot_s / get_share_weight(key, weights))
 
     def reactivate(self, key: str, min_tag: float | None) -> None:
-        """Let a key begin anew that was idle; `least`: the least tag of those that wait."""
+        """Raise the tag of an idle share key, so that it gains no credit. `min_tag` is the lowest waiting tag."""
         self.tags[key] = max(
             self.tags.get(key, 0.0), self.virtual_time if min_tag is None else min(min_tag, self.virtual_time)
         )
 
     def decay(self, factor: float, waiting: Container[str]) -> None:
-        """Let all charges decay to a part, and forget idle keys that would begin anew anyway."""
+        """Multiply all tags by `factor`, and drop the idle keys whose tags `reactivate` would raise anyway."""
         min_tag = max(self.virtual_time, _EPSILON)
         self.tags = {key: tag * factor for key, tag in self.tags.items() if tag > min_tag or key in waiting}
         self.virtual_time *= factor
@@ -204,7 +208,10 @@ class FairShareClock:
 
 @dataclass(slots=True, eq=False)
 class ReadyQueue:
-    """Ready tasks that are alike in all that could block them. `key`: the owner or project of their share."""
+    """A queue of ready tasks that are identical in everything that could block them.
+
+    `share_key` is the owner or project that their usage is charged to.
+    """
 
     name: TaskQueue
     task_queue: TaskQueue
@@ -213,22 +220,25 @@ class ReadyQueue:
     window: ReadyWindow
     band: PriorityBand | None = None
     woken_from: PriorityBand | None = None
-    """The band of blocked lines whose first it was; unless it is blocked there again, the next one wakes."""
+    """The blocked band that this queue was woken from.
+
+    Unless it is blocked there again, the band's next queue is woken.
+    """
     skipped: list[TaskRow] = field(default_factory=list)
-    """Its first tasks, while a release looks behind them."""
+    """The tasks that the current dispatch pass has skipped in order to examine later ones."""
     eligible_fraction: float = 1.0
-    """The part of its lane's slots that could do its tasks."""
+    """The fraction of the task queue's slots that can run these tasks."""
     max_concurrent_slots: float = math.inf
-    """How many of these its tasks could fill at a time."""
+    """How many of those slots these tasks could fill at the same time."""
 
 
 class _IndexedHeap(Generic[T]):
-    """A priority queue whose items can move, and leave."""
+    """A priority queue whose items can be reprioritized or removed."""
 
     __slots__ = ("_heap", "_number", "entries")
 
     def __init__(self) -> None:
-        self._heap: list[tuple[Any, int, T]] = []  # also holds outdated entries, for a while
+        self._heap: list[tuple[Any, int, T]] = []  # May also hold stale entries, which are removed lazily.
         self.entries: dict[T, tuple[Any, int, T]] = {}
         self._number = 0
 
@@ -247,7 +257,10 @@ class _IndexedHeap(Generic[T]):
 
 
 class PriorityBand:
-    """Lines of one lane, tier and class. `condition`: what all of them are blocked on, if anything."""
+    """The ready queues with the same task queue, priority tier and class, in scheduling order.
+
+    `condition` is the condition on which all of them are blocked, or None if they are not blocked.
+    """
 
     __slots__ = ("_keys", "_queues", "_share_clock", "condition")
 
@@ -263,7 +276,7 @@ class PriorityBand:
         return (ready_queue for heap in self._queues.values() for ready_queue in heap.entries)
 
     def put(self, ready_queue: ReadyQueue, sort_key: TaskSortKey) -> None:
-        """Take a line from the band that it was in, or move it to its new turn."""
+        """Move a ready queue into this band, or update its position within the band."""
         if ready_queue.band is not None and ready_queue.band is not self:
             ready_queue.band.remove(ready_queue)
         if ready_queue.share_key not in self._queues:
@@ -280,13 +293,13 @@ class PriorityBand:
         self.reposition(ready_queue.share_key)
 
     def reposition(self, key: str) -> None:
-        """Move the lines of a key to their place. That is needed when its tag has fallen."""
+        """Update the position of a share key's queues. This must be called when the key's tag has decreased."""
         if key in self._queues:
             sort_key = self._queues[key].peek()[0]
             self._keys.put(key, (sort_key[0], self._share_clock.tags.get(key, 0.0), sort_key))
 
     def peek(self) -> tuple[QueueRank, ReadyQueue]:
-        """Return the first line of a band that has any."""
+        """Return the first ready queue and its rank. The band must not be empty."""
         while True:
             rank, _, key = self._keys.peek()
             if not key or rank[1] == self._share_clock.tags.get(key, 0.0):

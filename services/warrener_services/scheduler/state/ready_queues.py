@@ -1,7 +1,8 @@
-"""The lines of ready tasks. A line opens with its first task, and closes with its last.
+"""Manages all ready queues. A ready queue is created with its first task and deleted when it becomes empty.
 
-A line whose first task cannot start is blocked on that condition, and costs nothing until the condition wakes it. Of
-the lines that are blocked alike only the first one wakes. It wakes the next one, unless it is blocked there again.
+If a queue's first task cannot start, the queue is blocked on that condition, and costs nothing until it is woken. Of
+the queues that are blocked for the same reason, only the first is woken. It wakes the next one in turn, unless it is
+blocked on the same condition again.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from warrener_services.scheduler.state.priority_bands import (
 )
 
 BlockCondition = tuple[str, str]
-"""One of the following words, and the name of a limit or of a lane."""
+"""One of the `BLOCKED_BY_*` constants, and the name of the limit or task queue that it refers to."""
 BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH, BLOCKED_BY_PAUSE, BLOCKED_BY_RESERVE = (
     "limit",
     "rate",
@@ -38,27 +39,27 @@ BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH, BLOCKE
 
 _TOTAL_WINDOW_ROWS = 20_000
 _MIN_WINDOW_ROWS = 32
-"""A new window has its part of so many rows, and at least so many."""
+"""A new window gets an equal share of `_TOTAL_WINDOW_ROWS`, but at least `_MIN_WINDOW_ROWS`."""
 _MAX_DEMAND_QUEUES = 200
-"""How many lines of a lane are counted for its demand."""
+"""The maximum number of ready queues that are counted when a task queue's demand is computed."""
 _REMATCH_BATCH_SIZE, _REMATCH_DELAY_PER_BAND = 100, timedelta(milliseconds=5)
 
 
 @dataclass(slots=True)
 class ReadyQueueGroup:
-    """The lines of a lane. `bands` has those that are not blocked, by `Profile.tier` and class."""
+    """The ready queues of one task queue. `bands` holds the unblocked ones, by `SchedulingKey.tier` and class."""
 
     share_clock: FairShareClock = field(default_factory=FairShareClock)
     starvation_guard: StarvationGuard = field(default_factory=StarvationGuard)
     queues: dict[TaskQueue, ReadyQueue] = field(default_factory=dict)
     bands: dict[tuple[int, str], PriorityBand] = field(default_factory=dict)
     dirty: dict[ReadyQueue, None] = field(default_factory=dict)
-    """Lines that may have another first task than their bands know."""
+    """The ready queues whose first task may have changed since they were positioned in their band."""
     keys: Counter[str] = field(default_factory=Counter)
 
 
 class ReadyQueues:
-    """All lines of a scheduler. `shared_by`: `owner` or `project`; empty without fair shares."""
+    """All ready queues of a scheduler. `shared_by` is `owner` or `project`, or empty if fair share is disabled."""
 
     def __init__(self) -> None:
         self.groups: dict[TaskQueue, ReadyQueueGroup] = defaultdict(ReadyQueueGroup)
@@ -66,7 +67,8 @@ class ReadyQueues:
         self._all: dict[TaskQueue, ReadyQueue] = {}
         self._to_refill: dict[ReadyQueue, None] = {}
         self._blocked: dict[BlockCondition, dict[Hashable, PriorityBand]] = {}
-        self._matched: tuple[datetime, timedelta] | None = None  # when, and the rest that follows
+        # When unmatched queues were last woken, and how long to wait before the next time.
+        self._matched: tuple[datetime, timedelta] | None = None
 
     def __iter__(self) -> Iterator[ReadyQueue]:
         return iter(self._all.values())
@@ -75,19 +77,22 @@ class ReadyQueues:
         return self._all.get(name)
 
     def edit_window(self, name: TaskQueue, *, spilled: bool = False) -> ReadyWindow:
-        """Return the window of a line for a change; `spilled`: if the line is new, the store has its rows."""
+        """Return a ready queue's window for modification, and create the queue if necessary.
+
+        Set `spilled` if a newly created queue may already have rows in the database.
+        """
         ready_queue = self._all.get(name) or self._create_queue(name, spilled=spilled)
         self.groups[ready_queue.task_queue].dirty[ready_queue] = None
         return ready_queue.window
 
     def list_heads(self, group: ReadyQueueGroup) -> list[tuple[QueueRank, ReadyQueue]]:
-        """Return the first line of each band of a lane."""
+        """Return the first ready queue of each unblocked band in a group, with its rank."""
         while group.dirty:
             self._reposition(group, group.dirty.popitem()[0])
         return [band.peek() for band in group.bands.values() if band]
 
     def take_to_refill(self, limit: int) -> list[ReadyQueue]:
-        """Take out lines whose windows have to be filled."""
+        """Return up to `limit` ready queues that need a refill, and remove them from the refill list."""
         for group in self.groups.values():
             self._to_refill.update(
                 (ready_queue, None) for ready_queue in group.dirty if ready_queue.window.needs_refill
@@ -98,7 +103,10 @@ class ReadyQueues:
         return [ready_queue for ready_queue in found if ready_queue.window.needs_refill]
 
     def block(self, ready_queue: ReadyQueue, condition: BlockCondition, block_key: Hashable = None) -> None:
-        """Block a line; the condition holds back all lines of its priority and class that have the same `alike`."""
+        """Block a ready queue on a condition.
+
+        Queues with the same priority, class and `block_key` are assumed to be blocked for the same reason.
+        """
         self.restore_skipped(ready_queue)
         group, bands = self.groups[ready_queue.task_queue], self._blocked.setdefault(condition, {})
         key, sort_key = (ready_queue.task_queue, ready_queue.scheduling_key[:2], block_key), ready_queue.window.sort_key
@@ -110,7 +118,7 @@ class ReadyQueues:
             self._finish_update(ready_queue)
 
     def skip(self, ready_queue: ReadyQueue, row: TaskRow) -> None:
-        """Look behind a task of a line, until `put_back`."""
+        """Remove a task from its ready queue until `restore_skipped` is called, so that later tasks can be examined."""
         self.edit_window(ready_queue.name).discard(row.ref)
         ready_queue.skipped.append(row)
 
@@ -120,7 +128,7 @@ class ReadyQueues:
             ready_queue.skipped.clear()
 
     def wake(self, condition: BlockCondition) -> bool:
-        """Let the lines have their turn again that are blocked on a condition; return whether there were any."""
+        """Wake the ready queues that are blocked on a condition, and return whether there were any."""
         bands = {key: band for key, band in self._blocked.pop(condition, {}).items() if band}
         if bands:
             self._blocked[condition] = bands
@@ -133,7 +141,7 @@ class ReadyQueues:
             self.wake(condition)
 
     def wake_unmatched(self, now: datetime) -> bool:
-        """Wake the lines that no worker matched; False if it is too soon, as they are so many."""
+        """Wake the ready queues that matched no worker. Return False if they are too many to wake again yet."""
         if self._matched is not None and abs(now - self._matched[0]) < self._matched[1]:
             return False
         band_count = sum(
@@ -144,7 +152,7 @@ class ReadyQueues:
         return True
 
     def iter_waiting_for_slots(self, task_queue: TaskQueue) -> Iterator[ReadyQueue]:
-        """Yield the first few lines of a lane that wait for nothing but slots."""
+        """Yield a limited number of a task queue's ready queues that are waiting only for slots."""
         bands = (
             *self.groups[task_queue].bands.values(),
             *self._blocked.get((BLOCKED_BY_CAPACITY, task_queue), {}).values(),
@@ -152,7 +160,7 @@ class ReadyQueues:
         return islice(chain.from_iterable(bands), _MAX_DEMAND_QUEUES)
 
     def resort(self, shared_by: str) -> None:
-        """Sort all lines again, because their keys or their tags have changed."""
+        """Re-sort all ready queues after their share keys or fair-share tags have changed."""
         self.shared_by, self._blocked = shared_by, {}
         for group in self.groups.values():
             for ready_queue in group.queues.values():
@@ -165,11 +173,11 @@ class ReadyQueues:
             group.keys = Counter(ready_queue.share_key for ready_queue in group.queues.values())
 
     def get_share_key(self, scheduling_key: SchedulingKey) -> str:
-        """Return the key of the share that tasks with a profile are charged to."""
+        """Return the owner or project that is charged for tasks with this scheduling key."""
         return getattr(scheduling_key, self.shared_by) if self.shared_by else ""
 
     def clean_up(self) -> None:
-        """Forget idle lanes, and conditions that block nothing."""
+        """Remove idle task queues, and conditions that no longer block any queue."""
         self._blocked = {condition: bands for condition, bands in self._blocked.items() if any(bands.values())}
         for name in [name for name, group in self.groups.items() if not group.queues and not group.share_clock.tags]:
             del self.groups[name]
@@ -193,9 +201,8 @@ class ReadyQueues:
     def _reactivate_share(self, group: ReadyQueueGroup, key: str) -> None:
         if key:
             firsts = [band.peek() for band in group.bands.values() if band]
-            tags = [
-                rank[1] for rank, ready_queue in firsts if ready_queue.woken_from is None
-            ]  # a blocked key may lag far behind
+            # Ignore queues that were just woken, because a blocked key's tag may lag far behind.
+            tags = [rank[1] for rank, ready_queue in firsts if ready_queue.woken_from is None]
             group.share_clock.reactivate(key, min(tags, default=None))
 
     def _reposition(self, group: ReadyQueueGroup, ready_queue: ReadyQueue) -> None:
@@ -213,14 +220,15 @@ class ReadyQueues:
 
     def _add_to_band(self, group: ReadyQueueGroup, ready_queue: ReadyQueue, sort_key: TaskSortKey) -> None:
         if ready_queue.share_key and get_block_condition(ready_queue) in (BLOCKED_BY_PAUSE, BLOCKED_BY_MATCH):
-            self._reactivate_share(group, ready_queue.share_key)  # its end is no burst
+            # The key must not get a burst of starts when the block ends.
+            self._reactivate_share(group, ready_queue.share_key)
         key = ready_queue.scheduling_key.tier, ready_queue.scheduling_key.task_class
         if key not in group.bands:
             group.bands[key] = PriorityBand(group.share_clock)
         group.bands[key].put(ready_queue, sort_key)
 
     def _finish_update(self, ready_queue: ReadyQueue) -> None:
-        """Do what follows when a line has had its turn, or has changed."""
+        """Schedule a refill and wake the next blocked queue as needed, after a ready queue was served or changed."""
         if ready_queue.window.needs_refill:
             self._to_refill[ready_queue] = None
         before, ready_queue.woken_from = ready_queue.woken_from, None
@@ -234,5 +242,5 @@ class ReadyQueues:
 
 
 def get_block_condition(ready_queue: ReadyQueue) -> str:
-    """Return the word of the condition that a line is blocked on; empty if it is not."""
+    """Return the `BLOCKED_BY_*` constant on which a ready queue is blocked, or an empty string if it is not."""
     return ready_queue.band.condition[0] if ready_queue.band is not None and ready_queue.band.condition else ""

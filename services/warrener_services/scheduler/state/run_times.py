@@ -1,10 +1,11 @@
-"""Earlier run times of tasks, as a hint for later ones: they decide the order of ready tasks, and the bundles.
+"""Tracks historical task run times, and the expected end times of long in-flight tasks.
 
-Run times are learned from reports, in memory. Now and then the changed ones go to the store, for the next scheduler.
-Only the order depends on them, so they may be old, or lost. The order goes by `settled_s`, which follows the moving
-mean only after a clear change. So noise neither reorders equal tasks nor causes writes. Bounded in every direction.
+Run times are learned from reports and kept in memory. Changed values are saved periodically for the next scheduler.
+They are only hints for ordering and batching tasks, so they may be outdated or lost. The scheduler uses `settled_s`,
+which follows the moving average only after a significant change, so that noise neither reorders equal tasks nor causes
+writes. The numbers of workflows and tasks in the history are bounded.
 
-The expected ends of long tasks in flight: as many tasks may be ordered ahead of free slots.
+The expected end times determine how many long tasks may be dispatched before their slots are free.
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ from warrener.scheduling.credit import FREE_SOON_WINDOW
 from warrener.scheduling.placement.capacity import DEFAULT_SPREAD, estimate_p95_duration_s
 
 MIN_RUN_TIME_S = 0.01
-"""Shorter run times count as this: a queue could not tell the difference."""
+"""Shorter run times are rounded up to this value, because the difference does not matter for scheduling."""
 
 MAX_WORKFLOWS = 20_000
 MAX_TASKS_PER_WORKFLOW = 5_000
 MAX_TASKS = 50_000
 
 _SMOOTHING = 0.2
-"""The weight of the latest run time in the mean: the last ten make nine tenths of it."""
+"""The weight of the latest run time in the moving average. The last ten run times make up about 90 % of it."""
 _CHANGE_THRESHOLD = 0.1
-"""The part of itself by which the mean must move to count as changed."""
+"""The relative change in the moving average at which `settled_s` is updated."""
 
 
 @dataclass(slots=True)
@@ -38,23 +39,23 @@ class _RunTimeMean:
     moving_s: float
     settled_s: float
     spread: float = DEFAULT_SPREAD
-    """The mean deviation, as a part of the mean."""
+    """The mean absolute deviation, as a fraction of the mean."""
 
 
 @dataclass(slots=True)
 class _WorkflowMeans:
     means: dict[str, _RunTimeMean] = field(default_factory=dict)
     version: int = 0
-    """Grows with each changed mean. While it stays, so do the expectations."""
+    """Incremented whenever an expected run time changes."""
     is_loaded: bool = False
-    """Whether the store was asked."""
+    """Whether the stored run times have been loaded from the database."""
 
 
 class RunTimeHistory:
-    """The mean run times of tasks, by the names of workflow and task."""
+    """The mean run time of each task, by workflow name and task name."""
 
     def __init__(self) -> None:
-        self._workflows: dict[str, _WorkflowMeans] = {}  # the workflow used last stands last
+        self._workflows: dict[str, _WorkflowMeans] = {}  # Ordered from least to most recently used.
         self._tasks = 0
         self._unsaved: dict[tuple[str, str], None] = {}
 
@@ -62,24 +63,24 @@ class RunTimeHistory:
         return self._tasks
 
     def get_expected_s(self, workflow: str, task: str) -> float | None:
-        """Return the expected run time of a task; None without a history."""
+        """Return a task's expected run time, or None if it has no history."""
         known = self._workflows.get(workflow)
         mean = known.means.get(task) if known else None
         return None if mean is None else mean.settled_s
 
     def get_p95_s(self, workflow: str, task: str, expected_s: float) -> float:
-        """Return the run time that about 95 % of a task's attempts stay below."""
+        """Return the estimated 95th percentile of a task's run time."""
         known = self._workflows.get(workflow)
         mean = known.means.get(task) if known else None
         return estimate_p95_duration_s(expected_s, DEFAULT_SPREAD if mean is None else mean.spread)
 
     def get_version(self, workflow: str) -> int:
-        """Return a number that stays while no expectation of a workflow changes."""
+        """Return a number that changes whenever an expected run time in this workflow changes."""
         known = self._workflows.get(workflow)
         return known.version if known else -1
 
     def record(self, workflow: str, task: str, seconds: float) -> None:
-        """Learn from the run time of a task."""
+        """Add an observed run time to a task's moving average."""
         seconds = max(seconds, MIN_RUN_TIME_S)
         known = self._workflows.get(workflow) or self._add_workflow(workflow)
         mean = known.means.get(task)
@@ -98,10 +99,10 @@ class RunTimeHistory:
         self._unsaved[workflow, task] = None
         self._evict()
 
-    # ── with the store ───────────────────────────────────────────────────────────────────────────────────────
+    # ── Loading and saving ───────────────────────────────────────────────────────────────────────────────────
 
     def is_loaded(self, workflow: str) -> bool:
-        """Tell whether the store's run times of a workflow were taken in; asking counts as a use of them."""
+        """Return whether a workflow's stored run times are loaded, and mark the workflow as recently used."""
         known = self._workflows.pop(workflow, None)
         if known is None:
             return False
@@ -109,7 +110,7 @@ class RunTimeHistory:
         return known.is_loaded
 
     def load(self, workflow: str, means_s: Mapping[str, float]) -> None:
-        """Take in the store's run times of a workflow. Means that were learned here since are newer, and stay."""
+        """Add a workflow's stored run times. Values that are already in memory are newer, and are kept."""
         known = self._workflows.get(workflow) or self._add_workflow(workflow)
         known.is_loaded = True
         known.version += 1
@@ -121,16 +122,16 @@ class RunTimeHistory:
 
     @property
     def has_unsaved(self) -> bool:
-        """Whether any mean is to be saved."""
+        """Whether any mean has changed since it was saved."""
         return bool(self._unsaved)
 
     def list_unsaved(self, limit: int, now: datetime) -> list[RunTimeRow]:
-        """Return some of the means that have changed since they were saved."""
+        """Return up to `limit` means that have changed since they were saved."""
         batch = ((*key, self.get_expected_s(*key)) for key in islice(self._unsaved, limit))
         return [RunTimeRow(workflow, task, mean_s, now) for workflow, task, mean_s in batch if mean_s is not None]
 
     def mark_saved(self, rows: list[RunTimeRow]) -> None:
-        """Note that the store has these means."""
+        """Record that these means were saved to the database."""
         for row in rows:
             self._unsaved.pop((row.workflow, row.task), None)
 
@@ -139,7 +140,7 @@ class RunTimeHistory:
         return known
 
     def _evict(self) -> None:
-        """Forget the workflows that were unused for the longest time."""
+        """Evict the least recently used workflows until the history is within its size limits."""
         while len(self._workflows) > 1 and (len(self._workflows) > MAX_WORKFLOWS or self._tasks > MAX_TASKS):
             workflow, known = next(iter(self._workflows.items()))
             del self._workflows[workflow]
@@ -152,24 +153,24 @@ _HEAP_SLACK = 1_000
 
 
 class ExpectedEndTracker:
-    """The expected ends of tasks in flight. A task that ended earlier, or is long overdue, does not count."""
+    """The expected end times of in-flight tasks. Tasks that finished early or are well overdue are ignored."""
 
     def __init__(self) -> None:
-        self._later: list[tuple[datetime, TaskRef]] = []  # a heap; also holds tasks that have ended, for a while
+        self._later: list[tuple[datetime, TaskRef]] = []  # A heap. Finished tasks are removed lazily.
         self._soon: dict[TaskRef, datetime] = {}
 
     def __len__(self) -> int:
         return len(self._later) + len(self._soon)
 
     def add(self, task: TaskRef, at: datetime, in_flight: Container[TaskRef], open_tasks: int) -> None:
-        """Note when a newly ordered task will probably end."""
+        """Record when a newly dispatched task is expected to finish."""
         heapq.heappush(self._later, (at, task))
         if len(self._later) > 2 * open_tasks + _HEAP_SLACK:
             self._later = [entry for entry in self._later if entry[1] in in_flight]
             heapq.heapify(self._later)
 
     def count_ending_soon(self, now: datetime, in_flight: Container[TaskRef]) -> int:
-        """Return how many tasks should end within `SOON`, or should just have ended."""
+        """Return how many in-flight tasks are expected to finish within `FREE_SOON_WINDOW` before or after now."""
         while self._later and self._later[0][0] <= now + FREE_SOON_WINDOW:
             at, task = heapq.heappop(self._later)
             self._soon[task] = at
@@ -178,5 +179,5 @@ class ExpectedEndTracker:
 
 
 def compute_expected_end(now: datetime, seconds: float) -> datetime:
-    """Return when a task of this length will end; a far future stays within the calendar."""
+    """Return the expected end time of a task, capped so that a huge run time cannot overflow `datetime`."""
     return now + timedelta(seconds=min(seconds, 1e8))

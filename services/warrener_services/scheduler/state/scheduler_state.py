@@ -1,13 +1,9 @@
-"""The book: a scheduler's memory between ticks.
+"""`SchedulerState`, the in-memory state that a scheduler keeps between ticks, and some of its smaller parts.
 
-The book is a part of the store, and knows nothing more.
-
-It holds the attempts in flight of its shards (bounded by credit), the best of the ready tasks (bounded by windows), and
-facts that can be learned again: workers, rates, leases. After any doubt the book is thrown away and read anew.
-
-Which owners and workflows have recently used much of the scheduler's CPU time. See `tick/cpu_budget.py`.
-
-The rows of the dispatcher that ticks go by: circuits and subscriptions, read once a second.
+The state is a cache of the database, and holds nothing that cannot be recovered. It contains the in-flight attempts of
+the scheduler's shards (bounded by the dispatch credit), the first ready tasks (bounded by the windows), and facts that
+can be learned again, such as workers, rates and leases. Whenever the state might be inconsistent with the database, it
+is discarded and reloaded.
 """
 
 from __future__ import annotations
@@ -58,11 +54,14 @@ from warrener_services.scheduler.state.workers.registry import SiteMonitor, Work
 
 @dataclass(slots=True)
 class CpuUsage:
-    """Recent heavy users of the scheduler's CPU time, each with the time at which its entry expires."""
+    """The owners and workflows that recently used much of the scheduler's CPU time, each with an expiry time.
+
+    See `tick/cpu_budget.py`.
+    """
 
     busy_owners: dict[str, datetime] = field(default_factory=dict)
     busy_workflows: dict[tuple[str, str], datetime] = field(default_factory=dict)
-    """By owner and workflow name."""
+    """Keyed by owner and workflow name."""
     paused_owners: dict[str, datetime] = field(default_factory=dict)
     next_search_at: dict[str, datetime] = field(default_factory=dict)
     """When each table may next be searched for work that is queued behind the backlog of a busy workflow."""
@@ -77,22 +76,24 @@ class CpuUsage:
 
 @dataclass(slots=True)
 class EventState:
-    """`probed`: the `try_at` of each circuit when we last sent a probe; `asked`: when we last asked for one.
+    """The event processor's circuits and subscriptions, which ticks reload once a second.
 
-    A subscription has a name and a project.
+    `probed` holds each circuit's `next_try_at` at the time of our last probe, and `probe_requested` holds when we last
+    requested permission to probe. Each subscription is a tuple of name, project and filter.
     """
 
     circuits: dict[str, Circuit] = field(default_factory=dict)
     probed: dict[str, datetime | None] = field(default_factory=dict)
     probe_requested: dict[str, datetime | None] = field(default_factory=dict)
     probing_attempts: dict[AttemptRef, str] = field(default_factory=dict)
-    """Attempts that try an unreachable target by themselves, with its circuit; it needs no other probe."""
+    """The running attempts that keep retrying an unreachable target, with its circuit, which then needs no other probe.
+    """
     subscriptions: Sequence[tuple[str, str, EventFilter]] = ()
     read_at: datetime | None = None
     has_wakeups: bool = True
-    """Whether the store may have wakeups."""
+    """Whether the database may hold unprocessed wakeups."""
     is_signalled: bool = False
-    """Whether another program has work for the dispatcher."""
+    """Whether another service has signalled that there is work for the event processor."""
 
 
 log = structlog.get_logger(__name__)
@@ -101,22 +102,22 @@ _CLEANUP_INTERVAL = timedelta(minutes=1)
 _LOST_QUEUE_RETENTION = timedelta(minutes=10)
 
 ROW_QUARANTINE_TIME = timedelta(minutes=1)
-"""How long a row is left aside that no scheduler can work with."""
+"""How long a row that cannot be processed is ignored before it is tried again."""
 
 MAX_CACHED_RUNS = 2_000
-"""How many runs are kept in memory."""
+"""The maximum number of run rows cached in memory."""
 
 MAX_STALE_REPORTS = 20
-"""How many reports that were not applied are kept for each task."""
+"""The maximum number of stale reports stored per task."""
 
 MAX_CACHED_DIGESTS = 10_000
-"""For how many definitions the book remembers that the store has them."""
+"""The maximum number of definitions that the scheduler remembers as already stored."""
 DIGEST_CACHE_TTL = timedelta(minutes=1)
-"""How long the book remembers that: a definition without runs leaves the store."""
+"""How long the scheduler remembers that a definition is stored. Definitions without runs are eventually deleted."""
 
 
 class WorkerReservation(NamedTuple):
-    """Room on a worker that is kept for a ready task, and its vacancy as it was reckoned at some moment."""
+    """Capacity on a worker that is reserved for a ready task. `vacancy` was computed at time `at`."""
 
     task: TaskRef
     worker: str
@@ -126,7 +127,7 @@ class WorkerReservation(NamedTuple):
 
 @dataclass(slots=True)
 class TaskQueueLoad:
-    """The load of a lane: the slots in flight, and how fast tasks complete."""
+    """Load statistics of one task queue: its in-flight slots, completion rate and mean run time."""
 
     in_flight: int = 0
     per_second: float = 0.0
@@ -134,23 +135,23 @@ class TaskQueueLoad:
     completed: int = 0
     finished: int = 0
     typical_s: float = 0.0
-    """The mean run time of late; right also after the first few tasks."""
+    """The recent mean run time. Unlike `mean_s`, it is already accurate after the first few tasks."""
     expected_ends: ExpectedEndTracker = field(default_factory=ExpectedEndTracker)
     arrivals: QueueTimeAssigner = field(default_factory=QueueTimeAssigner)
     classes: Counter[str] = field(default_factory=Counter)
-    """The slots in flight by class."""
+    """The number of in-flight slots of each task class."""
     reservations: dict[tuple[int, Hashable], WorkerReservation] = field(default_factory=dict)
-    """By priority and class of requirement."""
+    """The worker reservations, by priority and requirement class."""
     is_cut_short: bool = False
-    """Whether the last release left lines to the next one."""
+    """Whether the last dispatch pass reached its step limit and left ready queues for the next pass."""
     placement_method: str = ""
     idle_since: datetime | None = None
-    """As in our demand."""
+    """The value published as `QueueDemand.idle_since`."""
     turn_since: datetime | None = None
-    """Since when the other schedulers have had to wait for our next task."""
+    """Since when the other schedulers have had to wait for this scheduler to dispatch its next task."""
 
     def update_rate(self, elapsed_s: float) -> None:
-        """Fold the completions since the last tick into the rate."""
+        """Update the completion rate with the completions since the last update."""
         self.per_second = smooth_rate(self.per_second, self.completed, elapsed_s)
         self.completed = 0
 
@@ -163,9 +164,9 @@ class TaskQueueLoad:
 
 @dataclass(frozen=True, slots=True)
 class CriticalPaths:
-    """The longest paths of the tasks of a definition.
+    """The critical path of each task in a definition, in seconds.
 
-    `version`: that of the history behind them; None without a history.
+    `version` is the version of the run time history that was used, or None if no history was needed.
     """
 
     version: int | None
@@ -174,13 +175,13 @@ class CriticalPaths:
 
 @dataclass(slots=True)
 class SchedulerState:
-    """A scheduler's memory."""
+    """Everything that a scheduler keeps in memory between ticks."""
 
     epochs: Mapping[int, int] = field(default_factory=dict)
     fleet: WorkerRegistry = field(default_factory=WorkerRegistry)
     history: RunTimeHistory = field(default_factory=RunTimeHistory)
     run_cursors: RunCursors = field(default_factory=RunCursors)
-    paths: dict[str, CriticalPaths] = field(default_factory=dict)  # by the digests of definitions
+    paths: dict[str, CriticalPaths] = field(default_factory=dict)  # By definition digest.
     peers: PeerSchedulers = field(default_factory=PeerSchedulers)
     in_flight: dict[TaskRef, TaskRow] = field(default_factory=dict)
     ready: dict[TaskRef, TaskRow] = field(default_factory=dict)
@@ -188,46 +189,51 @@ class SchedulerState:
     share_usage: FairShareUsage = field(default_factory=FairShareUsage)
     scheduling: ActivePolicy = field(default_factory=ActivePolicy)
     open_runs: RunQuotaTracker = field(default_factory=RunQuotaTracker)
-    resources: dict[str, ResourceVector] = field(default_factory=dict)  # that jobs take, by worker
-    affinity_tasks: dict[RunId, dict[TaskRef, TaskRow]] = field(
-        default_factory=dict
-    )  # in flight, with spread or together
-    affinity_anchors: dict[RunId, dict[Hashable, AttributeValue]] = field(
-        default_factory=dict
-    )  # the places of `together`
-    unmatched: set[str] = field(default_factory=set)  # requirements of which the admins know that no worker meets them
-    recalled_at: datetime | None = None  # when overbooked workers were last looked for
-    broken_reserves: dict[TaskQueue, tuple[datetime, bool]] = field(default_factory=dict)  # since when; whether alerted
+    # The CPUs, memory and GPUs that jobs use, by worker.
+    resources: dict[str, ResourceVector] = field(default_factory=dict)
+    # The in-flight tasks that have `spread` or `together`, by run.
+    affinity_tasks: dict[RunId, dict[TaskRef, TaskRow]] = field(default_factory=dict)
+    # The attribute values that `together` has bound each run's tasks to.
+    affinity_anchors: dict[RunId, dict[Hashable, AttributeValue]] = field(default_factory=dict)
+    # The subjects of the open alerts about requirements that no worker meets.
+    unmatched: set[str] = field(default_factory=set)
+    recalled_at: datetime | None = None  # The time of the last check for overbooked workers.
+    # For each violated reserve, when the violation began and whether an alert was raised.
+    broken_reserves: dict[TaskQueue, tuple[datetime, bool]] = field(default_factory=dict)
     matched_at: datetime | None = None
-    queue_partition_keys: frozenset[str] = frozenset()  # `owner` and `project`, if each has lines of its own
+    # Which of `owner` and `project` currently get separate ready queues.
+    queue_partition_keys: frozenset[str] = frozenset()
     queue_loads: dict[TaskQueue, TaskQueueLoad] = field(default_factory=lambda: defaultdict(TaskQueueLoad))
-    used_slots: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # slots by worker, claimed or reserved
-    runs: dict[RunId, RunRow] = field(default_factory=dict)  # the last ones that changed, of our shards
+    # The slots of each worker that are claimed or assigned by a dispatch.
+    used_slots: dict[str, int] = field(default_factory=lambda: defaultdict(int))
+    # A cache of the most recently changed runs in this scheduler's shards.
+    runs: dict[RunId, RunRow] = field(default_factory=dict)
     sites: dict[RunId, str] = field(default_factory=dict)
     site_monitor: SiteMonitor = field(default_factory=SiteMonitor)
-    leases: dict[TaskRef, datetime] = field(default_factory=dict)  # extended beyond the time in the store
-    progress: dict[TaskRef, ProgressSnapshot] = field(default_factory=dict)  # of attempts that say how far they are
-    worker_crashes: dict[TaskRef, list[WorkerCrashRow]] = field(
-        default_factory=dict
-    )  # that tasks of ours are suspected of
+    # Lease expiry times that were extended beyond the `due_at` in the database.
+    leases: dict[TaskRef, datetime] = field(default_factory=dict)
+    # The latest progress of the attempts that report any.
+    progress: dict[TaskRef, ProgressSnapshot] = field(default_factory=dict)
+    # The worker crashes that each task is suspected of causing.
+    worker_crashes: dict[TaskRef, list[WorkerCrashRow]] = field(default_factory=dict)
     silences: dict[TaskRef, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """The attempts of a task whose workers fell silent, or reported them too late."""
-    crashed_instances: set[InstanceId] = field(
-        default_factory=set
-    )  # lives that these deaths, or deaths forgotten since, concern
+    """The numbers of each task's attempts whose workers went silent or reported too late."""
+    # The worker instances with recorded crashes, including crashes that have since been deleted.
+    crashed_instances: set[InstanceId] = field(default_factory=set)
     host_failures: HostFailureHistory = field(default_factory=HostFailureHistory)
-    quarantined_rows: dict[Hashable, datetime] = field(
-        default_factory=dict
-    )  # rows that no scheduler can work with, until when
-    pending_alerts: list[Alert] = field(default_factory=list)  # those of them that the next tick tells
+    # The rows that cannot be processed, each with the time at which it is tried again.
+    quarantined_rows: dict[Hashable, datetime] = field(default_factory=dict)
+    # Alerts about quarantined rows, which the next tick writes.
+    pending_alerts: list[Alert] = field(default_factory=list)
     has_new_dead_letters: bool = True
-    """Whether messages were parked since the last look; unknown at the beginning."""
+    """Whether dead letters were stored since the last poll. Initially True, because that is unknown."""
     stale_report_counts: Counter[TaskRef] = field(default_factory=Counter)
-    """How many reports were kept as evidence, by task."""
+    """The number of stale reports received for each task."""
     lost_queues: LostQueueTracker = field(default_factory=LostQueueTracker)
-    lost_workers: set[str] = field(default_factory=set)  # workers that the admins know to be lost
+    lost_workers: set[str] = field(default_factory=set)  # The workers that have an open `WORKER_LOST` alert.
     pending_claims: PendingClaimBuffer = field(default_factory=PendingClaimBuffer)
-    ignored: Counter[str] = field(default_factory=Counter)  # words without effect, since they were last told
+    # The number of ignored messages by reason, since they were last logged.
+    ignored: Counter[str] = field(default_factory=Counter)
     paused: set[RunId] = field(default_factory=set)
     limits: LimitAllocations = field(default_factory=LimitAllocations)
     throttles: dict[RunId, RunThrottle] = field(default_factory=dict)
@@ -235,20 +241,21 @@ class SchedulerState:
     maps: ActiveMaps = field(default_factory=ActiveMaps)
     cpu_usage: CpuUsage = field(default_factory=CpuUsage)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
-    """The results so far of submissions that take several ticks, by the body of their message."""
+    """The results so far of submissions that span several ticks, keyed by message body."""
     postponed_reports: dict[AttemptRef, tuple[ReportBatch, AttemptReport]] = field(default_factory=dict)
-    """Reports that the CPU budget has left for a later tick, each with its message. They have no receipt yet."""
-    expansions: dict[RunId, ChunkedExpansion] = field(
-        default_factory=dict
-    )  # accepted runs that are too large for one tick
-    stored_digests: set[str] = field(default_factory=set)  # digests of definitions that the store has
+    """The reports that the CPU budget has postponed, each with its message. No receipt was sent for them yet."""
+    # The runs that are being written in chunks because they are too large for one tick.
+    expansions: dict[RunId, ChunkedExpansion] = field(default_factory=dict)
+    stored_digests: set[str] = field(default_factory=set)  # The digests of definitions known to be in the database.
     digests_cached_at: datetime | None = None
-    targets: ActiveTargets = NO_ACTIVE_TARGETS  # the targets file, as it was when runs were last planned
-    next_poll_at: datetime | None = None  # when to look into the store by itself
-    next_schedule_poll_at: datetime | None = None  # when to look at schedules
-    recheck_after: str | None = ""  # the id after which waiting runs are checked next; None: no run needs that
+    targets: ActiveTargets = NO_ACTIVE_TARGETS  # The targets file as of the last time that a run was planned.
+    next_poll_at: datetime | None = None  # When to poll the database next.
+    next_schedule_poll_at: datetime | None = None  # When to poll for due schedules next.
+    # The run ID after which the next admission recheck starts, or None if no run needs one.
+    recheck_after: str | None = ""
     rechecked_at: datetime | None = None
-    is_schedule_due: bool = False  # whether one is due then; if not, the next look is soon enough
+    # Whether a schedule is due at `next_schedule_poll_at`. If not, the next regular poll is soon enough.
+    is_schedule_due: bool = False
     ticked_at: datetime | None = None
     cleaned_up_at: datetime | None = None
 
@@ -263,14 +270,14 @@ class SchedulerState:
         return until is not None and now < until
 
     def expire_row_quarantines(self, now: datetime) -> bool:
-        """Forget rows that were left aside long enough; return whether there were any, to be tried again."""
+        """Remove the expired row quarantines, and return whether there were any."""
         expired = [name for name, until in self.quarantined_rows.items() if until <= now]
         for name in expired:
             del self.quarantined_rows[name]
         return bool(expired)
 
     def track(self, row: TaskRow) -> None:
-        """Count a task by its state."""
+        """Add a task to the ready queues or the in-flight counters, according to its state."""
         if row.state is TaskState.READY:
             self.ready[row.ref] = row
             for spilled in self.ready_queues.edit_window(row.ready_queue).push(row):
@@ -282,7 +289,7 @@ class SchedulerState:
                 self.limits.count(row.limits, 1)
 
     def untrack(self, row: TaskRow) -> None:
-        """Undo `enter`, before the row changes."""
+        """Undo `track`. Call this before changing the row."""
         if row.state is TaskState.READY:
             if self.ready.pop(row.ref, None) is not None:
                 self.ready_queues.edit_window(row.ready_queue).discard(row.ref)
@@ -292,7 +299,7 @@ class SchedulerState:
                 self.limits.count(row.limits, -1)
 
     def _count_slots(self, row: TaskRow, slots: int) -> None:
-        """Count slots in use. Slots of a host that is out of reach count for nobody until the host is back."""
+        """Update the slot counters. Unreachable attempts do not count until their worker is reachable again."""
         if row.profile:
             self._count_by_scheduling_key(row, slots)
         if row.state is TaskState.UNREACHABLE:
@@ -322,15 +329,15 @@ class SchedulerState:
                 del self.affinity_tasks[row.run]
 
     def clear_attempt(self, ref: TaskRef) -> None:
-        """Drop the facts about an attempt that is over."""
+        """Drop the lease and progress of a finished attempt."""
         self.leases.pop(ref, None)
         if self.progress:
             self.progress.pop(ref, None)
 
     def cache_runs(self, runs: Iterable[RunRow]) -> None:
-        """Keep unfinished runs of our shards in memory; no other program changes them.
+        """Cache the unfinished runs of this scheduler's shards, and evict the oldest entries if the cache is full.
 
-        The oldest go when there are many.
+        Caching is safe because no other service changes these rows.
         """
         for run in runs:
             self.runs.pop(run.id, None)
@@ -340,11 +347,11 @@ class SchedulerState:
             del self.runs[next(iter(self.runs))]
 
     def count_ignored(self, reason: str) -> None:
-        """Count a message that had no effect for want of a proof."""
+        """Count a message that was ignored, usually because it had no valid token."""
         self.ignored[reason] += 1
 
     def cap_stale_reports(self, reports: Iterable[StaleReportRow]) -> list[StaleReportRow]:
-        """Return the reports to keep: the first few of each task tell enough."""
+        """Return the stale reports to store. The first few of each task are enough for diagnosis."""
         found: list[StaleReportRow] = []
         for report in reports:
             ref = TaskRef(report.run, report.n)
@@ -356,12 +363,12 @@ class SchedulerState:
         return found
 
     def schedule_poll(self, moment: datetime | None) -> None:
-        """Look into the store no later than this."""
+        """Make sure that the database is polled no later than `moment`."""
         if moment is not None and (self.next_poll_at is None or moment < self.next_poll_at):
             self.next_poll_at = moment
 
     def clean_up(self, now: datetime) -> None:
-        """Forget, now and then, idle lanes and workers that were silent for long: names come and go."""
+        """Remove idle task queues and long-silent workers once a minute, so that old names do not accumulate."""
         if self.cleaned_up_at is not None and now - self.cleaned_up_at < _CLEANUP_INTERVAL:
             return
         self.cleaned_up_at = now
@@ -378,7 +385,8 @@ class SchedulerState:
             if not load.in_flight and task_queue not in self.ready_queues.groups
         ]
         for task_queue in idle:
-            if not self.fleet.list_available(task_queue, now):  # lanes whose rate and mean are worth keeping
+            # A queue that still has workers keeps its rate and mean run time.
+            if not self.fleet.list_available(task_queue, now):
                 del self.queue_loads[task_queue]
 
     def _take_ignored_counts(self) -> dict[str, int]:
@@ -386,7 +394,7 @@ class SchedulerState:
         return {reason.replace(" ", "_"): count for reason, count in counts.items()}
 
     def update_rates(self, now: datetime) -> None:
-        """Fold completions into the lanes' rates, at most every ten milliseconds."""
+        """Update the completion rate of every task queue, at most every ten milliseconds."""
         if self.ticked_at is None:
             self.ticked_at = now
         elapsed = now - self.ticked_at

@@ -1,7 +1,7 @@
-"""Damaged rows of the store: another program has written to them, or a disk has failed.
+"""Detects and quarantines corrupt database rows, such as those from a manual edit or a disk failure.
 
-A scheduler reads many rows at once, and a damaged one must not spoil the others. So each row is checked when it is
-read. A damaged row is left aside for a while, and an alert tells of it.
+A scheduler reads many rows at a time, and one corrupt row must not affect the others. Each row is therefore validated
+when it is read. A corrupt row is ignored for a while, and an alert is raised.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ INVALID_NUMBERS_MESSAGE = "it has a number, or a moment, that no task can have"
 
 
 def filter_valid_tasks(state: SchedulerState, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
-    """Return the sound rows; leave the others aside."""
+    """Return the valid rows, and quarantine the others."""
     found: list[TaskRow] = []
     for row in rows:
         if (fault := find_row_fault(row)) is None:
@@ -47,17 +47,17 @@ def filter_valid_tasks(state: SchedulerState, rows: Iterable[TaskRow], now: date
 def quarantine_row(
     state: SchedulerState, name: Hashable, fault: str, now: datetime, alert: Alert | None = None
 ) -> None:
-    """Leave a row alone for a while, and let the next tick tell the admins; without an alert, that it is damaged."""
+    """Ignore a row for `ROW_QUARANTINE_TIME`, and have the next tick raise `alert` or a default corruption alert."""
     if not state.is_quarantined(name, now):
         log.error("a row of the store cannot be worked with; leaving it aside for a while", row=str(name), fault=fault)
         state.pending_alerts.append(alert or _build_alert(name, fault))
     state.quarantined_rows[name] = now + ROW_QUARANTINE_TIME
     if isinstance(name, TaskRef):
-        state.ready.pop(name, None)  # the row may be mended in the store meanwhile
+        state.ready.pop(name, None)  # Drop the cached copy, because the row may be repaired in the database.
 
 
 def find_row_fault(row: TaskRow) -> str | None:
-    """Return the fault of a task's row; None if it is sound."""
+    """Return what is wrong with a task's row, or None if it is valid."""
     try:
         parse_policy(row.policy)
         TaskKind(row.kind)
@@ -76,9 +76,9 @@ def find_row_fault(row: TaskRow) -> str | None:
 
 
 def has_valid_numbers(row: TaskRow) -> bool:
-    """Tell whether a task can have the numbers and moments of a row.
+    """Return whether the numbers and timestamps in a task's row have valid types and ranges.
 
-    SQLite keeps a text, or a fraction, also in a column for whole numbers.
+    The types need checking because SQLite also accepts text and floats in integer columns.
     """
     kinds = type(row.priority), type(row.weight), type(row.attempt), type(row.tries), type(row.unmet)
     return (

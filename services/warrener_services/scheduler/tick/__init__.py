@@ -1,1 +1,1 @@
-"""One tick: its unit of work over the book and a transaction, and the messages that leave it."""
+"""The tick, which is the scheduler's unit of work, and the objects that collect its changes and messages."""

@@ -1,6 +1,7 @@
-"""Alerts of a scheduler: tasks that failed for good, expired or are late, and messages that it parked.
+"""Builds the scheduler's alerts, such as those for failed, expired or late tasks and for dead letters.
 
-Each alert is written with the tick that caused it. A success costs a comparison.
+Each alert is written in the transaction of the tick that caused it. For a successful task, the only cost is a deadline
+comparison.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _CAUSE_EXPLANATIONS: dict[str, str] = {
 
 
 def build_task_end_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
-    """Return the alerts of a task that has just ended badly, or late."""
+    """Return the alerts for a task that has just failed, expired or finished after its deadline."""
     found: list[Alert] = []
     kind = None if row.excused else _get_alert_kind(row)
     if kind is not None:
@@ -48,13 +49,13 @@ def build_task_end_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
 
 
 def build_recovery_alert(row: TaskRow, handler: TaskRow) -> Alert:
-    """Return the end of the alert of a failed task, because another task has made up for it."""
+    """Return the alert that resolves a task's failure alert, because a handler task has recovered from it."""
     kind = _get_alert_kind(row) or AlertKind.TASK_FAILED
     return _build_task_alert(kind, row, f"{handler.name} has made up for the failure of {row.name}.", resolved=True)
 
 
 def build_reopen_alert(row: TaskRow) -> Alert | None:
-    """Return the end of a task's alert, because the task is tried again; call this before the task moves."""
+    """Return the alert that resolves a task's failure alert on a retry. Call this before the task's state changes."""
     kind = _get_alert_kind(row)
     return None if kind is None else _build_task_alert(kind, row, f"{row.name} is given another go.", resolved=True)
 
@@ -108,7 +109,11 @@ def _format_status_command(row: TaskRow) -> str:
 
 
 def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
-    """Return the alert of a missed deadline, in case it was not noticed yet, and its end if there is a result."""
+    """Return the alerts for a task that finished after its deadline.
+
+    The missed deadline is reported in case that has not happened yet. If the task succeeded, the alert is also
+    resolved. For a cancelled or skipped task, only the resolution is returned.
+    """
     assert row.finished_at is not None
     late_s = (row.finished_at - row.deadline_at).total_seconds()
     missed = _build_task_alert(
@@ -132,7 +137,7 @@ def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
 
 
 def build_run_end_alerts(run: RunRow, occasions: str) -> list[Alert]:
-    """Return the alert for the owner of a run that has just ended, if one of these occasions asks for it."""
+    """Return the notification for the owner of a finished run, if `occasions` (its `notify` setting) requests one."""
     failed = run.state == RunState.FAILED
     if "ended" not in occasions and not (failed and "failed" in occasions):
         return []
@@ -146,7 +151,7 @@ def build_run_end_alerts(run: RunRow, occasions: str) -> list[Alert]:
 
 
 def build_run_rejected_alert(run: RunRow, reason: str) -> Alert:
-    """Return the alert of an accepted run that cannot be planned."""
+    """Return the alert for an accepted run that cannot be planned."""
     return Alert(
         AlertKind.TASK_FAILED, run.id, f"Run {run.id} of {run.workflow} cannot be begun: {reason}", owner=run.owner,
         project=run.project,
@@ -155,7 +160,7 @@ def build_run_rejected_alert(run: RunRow, reason: str) -> Alert:
 
 
 def build_run_quarantined_alert(run: RunId, fault: str) -> Alert:
-    """Return the alert of a large run whose parts did not all come."""
+    """Return the alert for a large run whose background planning was aborted."""
     return Alert(
         AlertKind.ROW_QUARANTINED, run, f"Large run {run} has to wait, and is tried again every minute: {fault}.",
         cause="The process that thinks it through was killed, or failed; then the scheduler's log says why.",
@@ -164,7 +169,7 @@ def build_run_quarantined_alert(run: RunId, fault: str) -> Alert:
 
 
 def build_dead_letter_alert(message: DeadLetterRow) -> Alert:
-    """Return the alert of a parked message: one for all of them, which counts them."""
+    """Return the alert for a dead letter. All dead letters share one incident, which counts them."""
     return Alert(
         AlertKind.MESSAGE_DEAD_LETTERED, "parked",
         f"A message {message.kind or 'without a kind'} to {message.routing_key or 'nowhere'} was parked:"
@@ -175,9 +180,12 @@ def build_dead_letter_alert(message: DeadLetterRow) -> Alert:
 
 
 def build_clock_skew_alert(scheduler: str, behind: timedelta, ahead: timedelta) -> Alert:
-    """Return the alert of a scheduler's clock, or its end.
+    """Return the alert that raises or resolves a scheduler's clock skew incident.
 
-    `behind`: how far it was behind the database's. `ahead`: how far the moments lay in the future that it found there.
+    Args:
+        scheduler: The name of the scheduler.
+        behind: How far its clock was behind the database's clock.
+        ahead: How far in the future the timestamps were that it found in the database.
     """
     if ahead:
         text = (

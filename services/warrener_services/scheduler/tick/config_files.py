@@ -1,4 +1,4 @@
-"""The targets file and the scheduling file, as they hold for the plans of one tick."""
+"""Applies the targets file and the scheduling policy file to the plans that one tick creates."""
 
 from __future__ import annotations
 
@@ -25,17 +25,25 @@ log = structlog.get_logger(__name__)
 
 
 class TickConfigFiles:
-    """The files of admins."""
+    """Gives a tick access to the administrators' targets file and scheduling policy file."""
 
     def __init__(self, state: SchedulerState, tx: Transaction) -> None:
         self._state, self._tx = state, tx
-        self._has_targets = False  # whether the book has the present targets file
+        self._has_targets = False  # Whether the current targets file has been loaded in this tick.
 
     def prepare_plan(self, plan: RunPlan, *, late: bool, is_accepted: bool) -> RunPlan:
-        """Return a plan with its classes, and as the targets of its jobs take it; raises InvalidWorkflow.
+        """Return a plan with the task classes and the settings of its job targets applied.
 
-        `late`: only its sections are wanted, and a job with templates that its target does not take fails when it
-        begins. Gateways accept runs by the same targets file: it is read in the transaction that takes them up.
+        The targets file is read in the current transaction. Gateways validate runs against the same file.
+
+        Args:
+            plan: The plan of a run.
+            late: Whether only the specs are needed. If so, a job with templates that its target rejects fails when it
+                starts.
+            is_accepted: Whether the run is already stored, so that an unreadable targets file must not fail it.
+
+        Raises:
+            InvalidWorkflowError: If a task does not fit its class or its target.
         """
         if not late:
             plan = self._apply_classes(plan)
@@ -44,13 +52,13 @@ class TickConfigFiles:
         return apply_targets(plan, self._get_targets(is_accepted=is_accepted), defer_errors=late)
 
     def check_child_jobs(self, definition: WorkflowDefinition) -> Sequence[str]:
-        """Return what is wrong with the jobs of the workflows within another one, which are planned later."""
+        """Return the problems with the jobs of a definition's sub-workflows, which are not planned until later."""
         return (
             format_problems(validate_sub_workflow_jobs(definition, self._get_targets())) if definition.children else ()
         )
 
     def _apply_classes(self, plan: RunPlan) -> RunPlan:
-        """Class a plan by the file of the last look; only the present one may refuse it."""
+        """Apply the task classes from the cached policy. If that fails, reload the policy before rejecting the plan."""
         try:
             return apply_task_classes(plan, self._state.scheduling.policy)
         except InvalidWorkflowError:
@@ -58,20 +66,20 @@ class TickConfigFiles:
             return apply_task_classes(plan, self._state.scheduling.policy)
 
     def _get_targets(self, *, is_accepted: bool = False) -> TargetsConfig:
-        """Return the targets file that holds in this transaction."""
+        """Return the targets file as of this transaction."""
         if not self._has_targets:
             try:
                 self._state.targets = load_active_targets(self._tx, self._state.targets)
             except ValueError as error:
                 if is_accepted:
-                    raise  # the run is left aside until the file can be read
+                    raise  # The run is quarantined until the file can be read.
                 raise InvalidWorkflowError([str(error)]) from error
             self._has_targets = True
         return self._state.targets.config
 
 
 def refresh_scheduling_policy(state: SchedulerState, tx: Transaction) -> None:
-    """Go by the present scheduling file; if it cannot be read, by the last one."""
+    """Reload the scheduling policy file. If it cannot be parsed, keep the previous one."""
     try:
         state.scheduling = load_active_policy(tx, state.scheduling)
     except ValueError as error:
@@ -86,6 +94,6 @@ def refresh_scheduling_policy(state: SchedulerState, tx: Transaction) -> None:
 
 
 def update_partition_keys(state: SchedulerState) -> None:
-    """Give owners and projects lines of their own while they have shares, or dedicated workers."""
+    """Give each owner or project separate ready queues if fair share or dedicated workers distinguish between them."""
     keys = {state.ready_queues.shared_by, *(dedication.partition("=")[0] for dedication in state.fleet.dedications)}
     state.queue_partition_keys = frozenset(keys & {"owner", "project"})

@@ -1,17 +1,18 @@
-"""The CPU budget of a tick: a backstop that measures time, and so does not depend on cost estimates.
+"""The CPU budget of a tick, a safety net that measures actual CPU time instead of relying on cost estimates.
 
-A *step* is a piece of work whose cost depends on a user's input: expanding a run, evaluating the templates of a task,
-creating map items, applying a report that adds tasks, firing a schedule. The caller asks `allows` before a step, leaves
-the work for a later tick if the answer is no, and otherwise runs it inside `step`. There are three rules.
+A *step* is a piece of work whose cost depends on user input: expanding a run, rendering a task's templates, creating
+map items, applying a report that generates tasks, or evaluating a schedule. The caller checks `allows` before each
+step. If that returns False, it leaves the work for a later tick; otherwise it runs the work inside `step`.
 
-1. Steps are sorted into three tiers, as in a multilevel feedback queue: those of owners who have used little CPU time
-   recently, those of the quiet workflows of busy owners, and those of busy workflows. In each phase of a tick, each
-   tier may start steps for `SHARE_S`. So a busy workflow cannot use up the time of a quiet one, and the early phases of
-   a tick cannot starve the later ones.
-2. An owner whose steps take `LONG_S` in one tick is paused for as long again as they took. Other runs need several
-   ticks to finish, and so they wait for one long tick at most.
-3. Once a workflow has used `MAX_STEP_S` in one tick, its templates are interrupted, which fails their tasks, and an
-   alert is raised. This also bounds the few steps that cannot be postponed.
+An owner or a workflow is *busy* if it has recently used much CPU time, and *quiet* otherwise. There are three rules:
+
+1. Steps are sorted into three tiers, as in a multilevel feedback queue: quiet owners, quiet workflows of busy owners,
+  and busy workflows. In each phase of a tick, each tier may start steps for `TIER_SHARE_S`. A busy workflow therefore
+  cannot use up the time of a quiet one, and the early phases of a tick cannot starve the later ones.
+2. An owner whose steps take `LONG_S` in one tick is then paused for as long as they took. Other runs need several ticks
+  to finish, and the pause means that they wait for at most one long tick.
+3. Once a workflow has used `MAX_STEP_S` in one tick, the rendering of its templates is interrupted, which fails their
+  tasks and raises an alert. This also bounds the few steps that cannot be postponed.
 """
 
 from __future__ import annotations
@@ -29,18 +30,18 @@ from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.state.scheduler_state import CpuUsage
 
 TIER_SHARE_S = 0.05
-"""The CPU time of one tier in one phase of a tick. A step that has started may exceed it."""
+"""The CPU time available to one tier in one phase of a tick. A step that has already started may exceed it."""
 _BUSY_THRESHOLD_S = TIER_SHARE_S / 2
 """The CPU time in one tick after which an owner or a workflow counts as busy."""
 _BUSY_PERIOD = timedelta(seconds=5)
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
 _SEARCH_INTERVAL = timedelta(seconds=0.2)
-"""A search scans the whole backlog, so not every tick makes one."""
+"""The minimum time between searches for quiet work behind a backlog, because each search scans the whole backlog."""
 _MAX_EXCLUDED = 200
 
 
 class Chargeable(Protocol):
-    """A run, a task or a deployed workflow: whatever a step is charged to."""
+    """An object whose owner and workflow can be charged for a step, such as a run, a task or a deployed workflow."""
 
     @property
     def owner(self) -> str | None: ...
@@ -52,12 +53,12 @@ class Chargeable(Protocol):
 
 class _Step(NamedTuple):
     key: tuple[str, str]
-    """The owner and the workflow."""
+    """The owner and the workflow name."""
     limit: CpuLimit
 
 
 class CpuBudget:
-    """The CPU time that the steps of one tick have used."""
+    """Measures and limits the CPU time that the steps of one tick use."""
 
     def __init__(self, usage: CpuUsage, clock: CpuClock, now: datetime, changes: ChangeSet) -> None:
         self._usage, self._clock, self._now, self._changes = usage, clock, now, changes
@@ -67,10 +68,10 @@ class CpuBudget:
         self._by_workflow: dict[tuple[str, str], float] = defaultdict(float)
         self._running: _Step | None = None
         self.retry_at: datetime | None = None
-        """When to try the postponed work again; None if this tick has postponed nothing."""
+        """When to retry the postponed work, or None if this tick has postponed nothing."""
 
     def next_phase(self) -> None:
-        """Give each tier a new share."""
+        """Start a new phase of the tick, in which each tier gets a fresh share of CPU time."""
         self._by_tier = [0.0, 0.0, 0.0]
 
     def get_tier(self, work: Chargeable) -> int:
@@ -81,7 +82,7 @@ class CpuBudget:
         return 2 if (owner, work.workflow) in self._usage.busy_workflows else 1
 
     def allows(self, work: Chargeable) -> bool:
-        """Return whether a step may start or, inside a step, continue. If not, `retry_at` is set."""
+        """Return whether a step may start or, if called inside a step, continue. If not, set `retry_at`."""
         if (work.owner or "") in self._usage.paused_owners:
             self.retry_at = self.retry_at or self._now + _RETRY_PAUSED_AFTER
             return False
@@ -94,7 +95,7 @@ class CpuBudget:
 
     @contextmanager
     def step(self, work: Chargeable) -> Iterator[None]:
-        """Measure a step, and interrupt its templates at the limit. Steps can be nested."""
+        """Measure a step's CPU time, and interrupt template rendering at the limit. Steps can be nested."""
         outer, key = self._running, (work.owner or "", work.workflow)
         if outer is not None and outer.key == key:
             yield
@@ -110,7 +111,7 @@ class CpuBudget:
                     outer.limit.exempt(used_s)
 
     def get_exclusions(self, table: str) -> list[RunExclusion]:
-        """Return the filters that find the work of tiers 0 and 1 behind a backlog; none if it is too soon to search."""
+        """Return query filters that find the work of tiers 0 and 1 behind a backlog, or none if it is too soon."""
         usage = self._usage
         if not usage.busy_owners or self._now < usage.next_search_at.get(table, self._now):
             return []
@@ -125,7 +126,8 @@ class CpuBudget:
         self._by_workflow[owner, work.workflow] += used_s
         if (owner_s := self._by_owner[owner]) < _BUSY_THRESHOLD_S:
             return
-        ends_at = self._now + timedelta(seconds=2 * owner_s)  # `now` is the start of the tick
+        # `now` is the start of the tick, so add the time used plus a pause of equal length.
+        ends_at = self._now + timedelta(seconds=2 * owner_s)
         usage.busy_owners[owner] = ends_at + _BUSY_PERIOD
         if (workflow_s := self._by_workflow[owner, work.workflow]) >= _BUSY_THRESHOLD_S:
             usage.busy_workflows[owner, work.workflow] = ends_at + _BUSY_PERIOD

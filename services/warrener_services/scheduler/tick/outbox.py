@@ -1,7 +1,8 @@
-"""Messages that leave a tick after its commit: answers to workers, orders, events, replies.
+"""Collects the messages that are sent after a tick commits: dispatches, replies and events.
 
-Orders and events of runs are posted: they stand in the outbox until the broker has confirmed them. Answers, replies and
-events of tasks are loose: if one is lost, its receiver asks again or does without.
+Dispatches and run events are *reliable*: they stay in the outbox table until the broker confirms them. Replies to
+workers and submitters, and task events, are *best effort*: if one is lost, its recipient repeats the request or does
+without it.
 """
 
 from __future__ import annotations
@@ -47,17 +48,17 @@ _REPLY_TTL = timedelta(seconds=60)
 _WAKE_TTL = timedelta(seconds=5)
 _EVENTS_PER_MESSAGE = 1_000
 EVENT_TRANSITIONS = (Transition.GRANT, Transition.RETRY, Transition.LOSE_CONTACT, Transition.DEFER)
-"""The moves of a task that cause an event, besides its ends."""
+"""The task transitions that emit an event, in addition to those that finish a task."""
 _EVENT_CAUSES: Mapping[TaskState, frozenset[str]] = {
     **dict.fromkeys((TaskState.WAITING, TaskState.FAILED, TaskState.CANCELLED), frozenset(FailureCause)),
     TaskState.SKIPPED: frozenset(SkipReason),
 }
-"""The causes that events tell, by state. In other states a row may still have the cause of an earlier attempt."""
+"""The causes that task events include, by state. In other states, `cause` may be left over from an earlier attempt."""
 
 
 @dataclass(slots=True)
 class _WorkerReplies:
-    """The answers to one life of one worker."""
+    """The pending replies to one worker instance."""
 
     grants: list[ClaimGrant] = field(default_factory=list)
     refusals: list[ClaimRejection] = field(default_factory=list)
@@ -69,11 +70,11 @@ class _WorkerReplies:
 
     @property
     def lists(self) -> tuple[list[Any], ...]:
-        """In the order in which a worker heeds them."""
+        """The reply lists, in the order in which a worker processes them."""
         return self.grants, self.refusals, self.extensions, self.receipts, self.stops
 
     def take(self, number: int) -> _WorkerReplies:
-        """Take the first answers out."""
+        """Remove the first `number` replies, and return them as a new object."""
         first = _WorkerReplies()
         for source, destination in zip(self.lists, first.lists, strict=True):
             destination.extend(source[:number])
@@ -83,10 +84,10 @@ class _WorkerReplies:
 
 
 class TickOutbox:
-    """Collects during a tick; `posted` and `loose` are complete after `close`."""
+    """Collects a tick's outgoing messages. `reliable` and `best_effort` are complete after `finalize`."""
 
     def __init__(self, config: SchedulerConfig, now: datetime, get_heartbeat_seq: Callable[[str], int | None]) -> None:
-        """`heard` returns the number of a worker's last heartbeat."""
+        """Create an outbox. `get_heartbeat_seq` returns the sequence number of a worker's latest heartbeat."""
         self.reliable: list[tuple[int, Message]] = []
         self.best_effort: list[Message] = []
         self._config, self._now, self._get_heartbeat_seq = config, now, get_heartbeat_seq
@@ -94,21 +95,22 @@ class TickOutbox:
         self._accepted: dict[str, list[SubmissionResult]] = defaultdict(list)
         self._shards_to_wake: set[int] = set()
         self._run_events: list[tuple[RunId, str]] = []
-        self._task_events: list[tuple[RunId, str]] = []  # as JSON: events are the most frequent messages
+        # Stored as JSON for speed, because events are the most frequent messages.
+        self._task_events: list[tuple[RunId, str]] = []
         self.subscription_events: list[tuple[str, RunId, str, str]] | None = None
-        """With subscriptions: the events in their order, as subject, run, state and the rest of their JSON."""
+        """The events in order, as (type, run, state, rest of the JSON), or None if there are no subscriptions."""
         self.changed_runs: set[tuple[str, str, datetime | None]] = set()
-        """Project, workflow and logical time of the runs with events."""
+        """The project, workflow and logical time of each run that has emitted a run event."""
         self._extra_fields: dict[TaskRef, str] = {}
-        """Further fields of the events of few tasks, as JSON."""
+        """Additional fields for the next event of a task, as JSON. Few tasks have any."""
         self._timestamp = f"{now:%Y-%m-%dT%H:%M:%S.%f}Z"
 
     def get_replies(self, worker: str, instance_id: str) -> _WorkerReplies:
-        """Return the lists of a worker's next answer."""
+        """Return the pending replies to a worker instance, to which the caller can append."""
         return self._replies[worker, instance_id]
 
     def stop(self, row: TaskRow, reason: str) -> None:
-        """Tell the holder of an attempt, if there is one, to stop."""
+        """Tell the worker that holds a task's attempt, if any, to stop it."""
         if row.worker is not None and row.boot is not None:
             stop = StopCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
             self.get_replies(row.worker, row.boot).stops.append(stop)
@@ -120,7 +122,7 @@ class TickOutbox:
         self.reliable.append((shard, message))
 
     def reply_to_submission(self, queue: str, correlation_id: str | None, results: Sequence[SubmissionResult]) -> None:
-        """Answer a submission on the queue that it named; without a correlation id, together with others."""
+        """Send a submission's results to its reply queue. Replies without a correlation ID are batched per queue."""
         if correlation_id is None:
             self._accepted[queue] += results
         else:
@@ -128,7 +130,7 @@ class TickOutbox:
 
     def _reply(self, queue: str, correlation_id: str | None, results: Sequence[SubmissionResult]) -> None:
         body = encode(SubmitReply(results=list(results)))
-        if len(body) > MAX_BODY_BYTES and len(results) > 1:  # no broker would take it
+        if len(body) > MAX_BODY_BYTES and len(results) > 1:  # The broker would reject a message of this size.
             for half in _split_into_batches(results, (len(results) + 1) // 2):
                 self._reply(queue, correlation_id, half)
             return
@@ -140,7 +142,7 @@ class TickOutbox:
         )  # fmt: skip
 
     def forward(self, message: MessageBody, field: str, parts: Sequence[AttemptModel]) -> None:
-        """Pass parts of a message on to the owners of their shards: they came to us by mistake, or too late."""
+        """Forward the parts of a message that were misrouted or arrived after a rebalance to their shard leaders."""
         by_shard: dict[int, list[AttemptModel]] = {}
         for part in parts:
             by_shard.setdefault(get_run_shard(part.run), []).append(part)
@@ -152,11 +154,11 @@ class TickOutbox:
             self.reliable.append((shard, self._encode_message(REPORTS_EXCHANGE, str(shard), body)))
 
     def wake(self, shard: int) -> None:
-        """Tell another scheduler that the store has news for its shard."""
+        """Notify the leader of another shard that the database has new work for it."""
         self._shards_to_wake.add(shard)
 
     def send_hint(self, topic: str, body: MessageBody, *, signed: bool = False) -> None:
-        """Send a hint to every program that listens to a control topic; losing it does no harm."""
+        """Broadcast a best-effort message on a control topic. Losing the message must be harmless."""
         raw = encode(body)
         self.best_effort.append(
             Message(
@@ -177,7 +179,7 @@ class TickOutbox:
             self.subscription_events.append(("runs", run.id, run.state, rest))
 
     def add_event_field(self, row: TaskRow, field: str, value: str) -> None:
-        """Add a field to the next event of a task; `value` is JSON."""
+        """Add a field to a task's next event. `value` must already be serialized as JSON."""
         self._extra_fields[row.ref] = f',"{field}":{value}'
 
     def add_task_event(self, row: TaskRow) -> None:
@@ -196,11 +198,11 @@ class TickOutbox:
 
     @property
     def runs_with_events(self) -> set[RunId]:
-        """The runs whose tasks have events."""
+        """The runs that have task events in this tick."""
         return {run for run, _ in self._task_events}
 
     def finalize(self, runs: Mapping[RunId, RunRow]) -> None:
-        """Write the collected answers and events as messages; `runs`: those of `runs_with_events` that are known."""
+        """Turn the collected replies and events into messages. `runs` holds the known rows of `runs_with_events`."""
         for queue, results in self._accepted.items():
             for batch in _split_into_batches(results, MAX_RUNS_PER_MESSAGE):
                 self._reply(queue, None, batch)
@@ -215,7 +217,8 @@ class TickOutbox:
             [prefixes[run] + rest for run, rest in self._task_events], _EVENTS_PER_MESSAGE
         ):
             self.best_effort.append(self._build_events_message("tasks", event_batch))
-        for shard in sorted(self._shards_to_wake):  # to the owner alone: the others would spend a tick on nothing
+        # Send only to the shard's leader, because the other schedulers would waste a tick.
+        for shard in sorted(self._shards_to_wake):
             wake = WakeupMessage(shards=[shard])
             self.best_effort.append(
                 self._encode_message(REPORTS_EXCHANGE, str(shard), wake, mandatory=False, expires=_WAKE_TTL)
@@ -225,7 +228,7 @@ class TickOutbox:
         self._shards_to_wake.clear()
 
     def _flush_replies(self, worker: str, instance_id: InstanceId, replies: _WorkerReplies) -> None:
-        """Write the answers to one life of a worker, in as many messages as they need."""
+        """Serialize the replies to one worker instance, using several messages if they are too large for one."""
         number = sum(map(len, replies.lists))
         if number <= MAX_REPLY_ITEMS:
             body = SchedulerReply(
@@ -286,7 +289,7 @@ class TickOutbox:
 
 
 def format_event_prefix(run_id: RunId, run: RunRow | None) -> str:
-    """Write the beginning of an event: its run, and the run's owner."""
+    """Serialize the start of an event's JSON object: the run's ID, owner, project and key."""
     owner, key = (
         (run.owner[:MAX_SHORT_STRING_LENGTH], run.key[:MAX_SHORT_STRING_LENGTH]) if run is not None else ("", "")
     )

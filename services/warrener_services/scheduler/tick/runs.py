@@ -1,4 +1,4 @@
-"""The runs of one tick: new ones, and changed ones."""
+"""Tracks the runs that one tick creates or changes."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ _FINAL_TRANSITIONS = {
     RunState.CANCELLED: RunTransition.CONFIRM_CANCEL,
 }
 _EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
-"""The states of a run that cause an event."""
+"""The run states that emit an event."""
 
 
 class TickRuns:
-    """Runs by their ids, each as this tick leaves it."""
+    """A tick's view of the runs, which overlays its uncommitted changes on the cache and the database."""
 
     def __init__(
         self, state: SchedulerState, tx: Transaction, now: datetime, outbox: TickOutbox, changes: ChangeSet
@@ -50,59 +50,59 @@ class TickRuns:
         self.changed: dict[RunId, RunRow] = {}
         self.definitions: dict[str, DefinitionRow] = {}
         self.large: list[RunId] = []
-        """Runs to be planned beside the ticks."""
+        """The runs to plan in the background."""
         self.crash_points: list[str] = []
-        """The crash points behind the commit of this tick: it leaves work on a run to later ticks."""
+        """The crash points to trigger after the commit, because this tick leaves work on a run for later ticks."""
         self.ended_children: list[RunRow] = []
-        """Runs that worked for a task of another run, which does not know of their end yet."""
+        """The finished child runs whose parent tasks have not been updated yet."""
         self._released: dict[RunId, RunRow] = {}
-        """Runs whose `rerun_pending` was cleared since the last count."""
+        """The runs whose `rerun_pending` was cleared since the last call to `count_finished`."""
         self.ended: list[RunRow] = []
-        """Runs that have given up their admission slots in this tick. They may have restarted since."""
+        """The runs that released their admission slots in this tick. They may have restarted since."""
         self.schedules_to_refresh: set[str] = set()
-        """Deployed workflows with a run that asks for a slot of its origin, or returns one."""
+        """The deployed workflows with a run that requests or releases a slot of its origin."""
         self.decided_keys: set[str] = set()
-        """The keys of `concurrency` whose runs this tick has decided on."""
+        """The `concurrency` keys for which this tick has already decided admission."""
         self._keys: dict[RunKey, RunRow | None] = {}
-        """The keys that were looked up, with their runs."""
+        """The run keys that were looked up, each with its run, or None if it has none."""
 
     def __getitem__(self, run: RunId) -> RunRow:
-        """Return a run that this tick has added or fetched."""
+        """Return a run that this tick has already added or fetched."""
         return self.new.get(run) or self.changed[run]
 
-    # ── finding them ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── Reading runs ─────────────────────────────────────────────────────────────────────────────────────────
 
     def get_for_update(self, run: RunId) -> RunRow | None:
-        """Return a run to change; the tick saves its changes."""
+        """Return a run for modification, or None if it does not exist. The tick saves the run when it commits."""
         self.fetch({run})
         return self.new.get(run) or self.changed.get(run)
 
     def fetch(self, runs: AbstractSet[RunId]) -> None:
-        """Make these runs known to this tick: from the book, else from the store."""
+        """Fetch these runs for modification, from the cache if possible and otherwise from the database."""
         unknown = runs - self.new.keys() - self.changed.keys()
         recent = {run: self._state.runs[run] for run in unknown if run in self._state.runs}
         self.changed.update(recent)
         self.changed.update(self._tx.runs.load(unknown - recent.keys()))
 
     def get_current(self, loaded: RunRow) -> RunRow:
-        """Return a run as this tick left it, for a row just read from the store."""
+        """Return the in-memory version of a run that was just read from the database, if there is one."""
         return self.new.get(loaded.id) or self.changed.get(loaded.id) or self._state.runs.get(loaded.id) or loaded
 
     def preload_keys(self, keys: Collection[RunKey]) -> None:
-        """Look up which of these keys have a run already: for all submissions of a tick at once, as that is quicker."""
+        """Look up the runs with these keys in one query, which is faster than one query per submission."""
         if keys:
             self._keys.update(dict.fromkeys(keys))
             self._keys.update(self._tx.runs.get_by_keys(keys))
 
     def find_by_key(self, key: RunKey) -> RunRow | None:
-        """Return the run of a key, perhaps a run of this tick."""
+        """Return the run with this key, including a run created in this tick, or None."""
         if key not in self._keys:
             self.preload_keys([key])
         run = self._keys[key]
         return None if run is None else self.get_current(run)
 
     def read_many(self, runs: AbstractSet[RunId]) -> dict[RunId, RunRow]:
-        """Return these runs for reading, as far as they exist; most are in memory."""
+        """Return those of the runs that exist, for reading only. Most are served from memory."""
         found: dict[RunId, RunRow] = {}
         for run_id in runs:
             run = self.changed.get(run_id) or self.new.get(run_id) or self._state.runs.get(run_id)
@@ -112,7 +112,7 @@ class TickRuns:
         return {**found, **self._tx.runs.load(unknown)} if unknown else found
 
     def get_start_deadline(self, row: TaskRow, ready_at: datetime) -> datetime | None:
-        """Return when the grace of a task ends; None without one, and after a try."""
+        """Return a task's start deadline, or None if it has no start timeout or has already had a try."""
         policy = parse_policy(row.policy)
         if policy.grace_s is None or row.tries:
             return None
@@ -122,49 +122,53 @@ class TickRuns:
             while policy.grace_from == "logical" and run.parent is not None:
                 if (outer := self.read_many({run.parent}).get(run.parent)) is None:
                     break
-                run = outer  # an inner run has the logical time of its outermost run
+                run = outer  # A child run uses the logical time of its top-level run.
             begins_at = run.counts_from or run.accepted_at
             begins_at = max(begins_at, run.accepted_at) if policy.grace_from == "run" else begins_at
         return begins_at + timedelta(seconds=policy.grace_s)
 
-    # ── making and changing them ─────────────────────────────────────────────────────────────────────────────
+    # ── Creating and changing runs ───────────────────────────────────────────────────────────────────────────
 
     def get_definition(self, digest: str) -> str | None:
-        """Return a definition of the store, or one that this tick keeps."""
+        """Return a definition's text from this tick's new definitions or from the database."""
         new = self.definitions.get(digest)
         return self._tx.runs.get_definition(digest) if new is None else new.definition
 
     def save_definition(self, definition: WorkflowDefinition) -> None:
-        """Keep the definition of a new run, unless the store is known to have it."""
+        """Save a definition when this tick commits, unless it is known to be stored already."""
         state = self._state
         if (
             len(state.stored_digests) >= MAX_CACHED_DIGESTS
             or state.digests_cached_at is None
             or not timedelta() <= self._now - state.digests_cached_at < DIGEST_CACHE_TTL
         ):
-            state.stored_digests.clear()  # the store is asked to keep them once more, which changes nothing
+            state.stored_digests.clear()  # Definitions are then saved again, which is harmless.
             state.digests_cached_at = self._now
         if definition.digest not in state.stored_digests:
             self.definitions[definition.digest] = build_definition_row(definition, self._now)
             state.stored_digests.add(definition.digest)
 
     def add(self, run: RunRow) -> None:
-        """Insert a run that is not expanded yet."""
+        """Add a new run that has not been expanded yet."""
         self.new[run.id] = self._keys[run.run_key] = run
 
     def mark_dirty(self, run: RunRow) -> None:
-        """Save a run with this tick."""
+        """Mark a run to be saved when this tick commits."""
         if run.id not in self.new:
             self.changed[run.id] = run
 
     def expand_in_chunks(self, run: RunRow, command: RunCommand | None = None) -> None:
-        """Have a run planned beside the ticks, which write it in parts; or what a person wants of it."""
+        """Request that a run, or a command that reopens it, be planned in the background and written in chunks."""
         if run.id not in self._state.expansions:
             self._state.expansions[run.id] = ChunkedExpansion(command)
             self.large.append(run.id)
 
     def transition(self, run: RunRow, transition: RunTransition) -> None:
-        """Move a run, and tell of it. Raises IllegalMove, and changes nothing."""
+        """Change a run's state, and emit its event and notifications.
+
+        Raises:
+            IllegalTransitionError: If the run's state does not allow the transition. Nothing is changed in that case.
+        """
         run.state = apply_run_transition(run.state, transition)
         run.finished_at = self._now if run.state in FINAL_RUN_STATES else None
         self.mark_dirty(run)
@@ -186,7 +190,7 @@ class TickRuns:
             self._outbox.add_run_event(run)
 
     def queue(self, run: RunRow) -> None:
-        """Make an ended run `accepted` again, and remember its end."""
+        """Move a finished run back to `accepted`, and remember its final state."""
         run.previous_state, run.previous_finished_at = run.state, run.finished_at
         self.transition(run, RunTransition.QUEUE)
 
@@ -199,25 +203,29 @@ class TickRuns:
         self.mark_dirty(run)
 
     def abandon_restart(self, run: RunRow) -> None:
-        """Give up the restart of a run, and wake those who wait for it. Its owner gets no second notification."""
+        """Abandon a run's restart, and wake the tasks that are waiting for it. Its owner is not notified again."""
         run.paused_at = None
         self._state.paused.discard(run.id)
         self.ended.append(run)
         self._outbox.add_run_event(run)
-        if run.parent is not None:  # its task may have begun to wait for it meanwhile
+        if run.parent is not None:  # The parent task may have started to wait for this run in the meantime.
             self.ended_children.append(run)
 
     def set_rerun_pending(self, run: RunRow, *, is_pending: bool) -> None:
-        """Keep a run from ending while tasks stop for a rerun, or let the next count decide about its end."""
+        """Set or clear `rerun_pending`, which keeps a run from finishing while its tasks are stopped for a rerun.
+
+        After the flag is cleared, the next call to `count_finished` checks whether the run has finished.
+        """
         if run.rerun_pending and not is_pending:
             self._released[run.id] = run
         run.rerun_pending = is_pending or None
         self.mark_dirty(run)
 
     def count_finished(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
-        """Count ended tasks into their runs, and end the runs that are complete.
+        """Add finished tasks to the counts of their runs, and finish the runs that are complete.
 
-        Return those that seem to have only their closing tasks left, and those that a failure should halt.
+        Returns:
+            The runs that appear to have only `finally` tasks left, and the runs that a failure should halt.
         """
         counted, self._released = self._released, {}
         for row in finished:
@@ -229,7 +237,7 @@ class TickRuns:
             run.cancelled += row.state in COUNTS_AS_CANCELLED
         for run in [*counted.values()]:
             if run.rerun_pending:
-                self._state.schedule_poll(self._now)  # the last task that the rerun waits for may have stopped
+                self._state.schedule_poll(self._now)  # The last task that the rerun is waiting for may have stopped.
                 del counted[run.id]
             elif run.unfinished == 0:
                 self.transition(

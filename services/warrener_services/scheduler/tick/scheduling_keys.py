@@ -1,4 +1,4 @@
-"""The profile of a task, by its row and by what the book knows now."""
+"""Computes a task's scheduling key, which selects its ready queue, from its row and the scheduler's state."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 
 def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None = None) -> SchedulingKey:
-    """Return the profile of a task; `section`: that of its next attempt, if it differs from the row's."""
+    """Return a task's scheduling key. Pass `spec` if the next attempt's spec differs from the one in the row."""
     key = _build_key_from_policy(row.policy, row.priority, row.weight, row.deadline_at != NEVER)
     pauses = state.fleet.restrictions.pauses
     if row.kind == TaskKind.CALL and not (
@@ -49,7 +49,10 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
 
 
 def format_initial_key(state: SchedulerState, row: TaskRow) -> str:
-    """Write the profile of a task that becomes ready. A damaged one is plain, and is left aside in its turn."""
+    """Return the serialized scheduling key of a task that is becoming ready.
+
+    A corrupt task gets the default key, and is quarantined when it reaches the front of its queue.
+    """
     try:
         return format_scheduling_key(compute_scheduling_key(state, row))
     except (ValueError, TypeError, AttributeError):
@@ -57,7 +60,7 @@ def format_initial_key(state: SchedulerState, row: TaskRow) -> str:
 
 
 def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:
-    """Tell whether workers might soon want more tasks like this one than are ready."""
+    """Return whether the ready queue for tasks like this one is short enough that workers might soon run out."""
     ready_queue = state.ready_queues.get(
         build_ready_queue_name(row.lane, row.limits, row.site, format_initial_key(state, row))
     )
@@ -65,8 +68,9 @@ def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def _build_key_from_policy(text: str, priority: int, slots: int, has_deadline: bool) -> SchedulingKey:  # noqa: FBT001 - a cache key
-    """Return the part of a profile that many tasks share. Any `run` stands for the task's own."""
+# the arguments form the cache key
+def _build_key_from_policy(text: str, priority: int, slots: int, has_deadline: bool) -> SchedulingKey:  # noqa: FBT001
+    """Return the part of a scheduling key that many tasks share. `run="*"` is a placeholder for the task's run."""
     policy = parse_policy(text)
     placement = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
     requirements_digest = "" if placement == "{}" else hashlib.blake2b(placement.encode(), digest_size=8).hexdigest()

@@ -1,11 +1,13 @@
-"""One tick: all deliveries since the last one, in one transaction.
+"""The tick, which processes all messages that arrived since the previous tick in one transaction.
 
-    deliveries ─▶ acts ─▶ moves ─▶ successors ─▶ runs ─▶ release ─▶ changes ─▶ commit ─▶ publish, then settle
+    messages ─▶ handlers ─▶ transitions ─▶ successors ─▶ runs ─▶ dispatch ─▶ commit ─▶ publish ─▶ ack
 
-A tick is the group commit of the scheduler: at idle it holds one message, under load as many as came while the last one
-was being committed. A tick is synchronous, changes the book in place, only reads the store, and sends nothing. Its
-changes are written in one go at its end, and its messages leave after that commit. If anything raises, nothing was
-written, and the book is thrown away.
+A tick is the scheduler's group commit. When the scheduler is idle, a tick handles a single message. Under load, it
+handles all messages that arrived while the previous tick was being committed.
+
+A tick is synchronous, modifies the in-memory state in place, only reads from the database, and sends nothing. Its
+changes are written together at its end, and its messages are published after that commit. If anything raises, nothing
+has been written, and the in-memory state is discarded and reloaded.
 """
 
 from __future__ import annotations
@@ -57,97 +59,105 @@ from warrener_services.scheduler.tick.runs import TickRuns
 from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
 
 MAX_CHANGED_TASKS = 5_000
-"""A tick that has made or changed this many tasks postpones the rest, because every other run waits for it."""
+"""A tick that has created or changed this many tasks postpones further work, because all other runs wait for it."""
 MAX_PLANNING_COST = 500_000_000
-"""The same bound for the cost of planning, about half a second."""
+"""A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
 
 
 @dataclass(slots=True)
 class OutdatedAdditions:
-    """The tasks of a run that run again and had added others, which are about to be removed."""
+    """The reopened tasks of a run that had generated other tasks, which are about to be removed."""
 
     adders: set[str] = field(default_factory=set)
     held_back: list[tuple[TaskRow, str | None, TaskRow]] = field(default_factory=list)
-    """The ended needs that the added tasks were not told of, so that they do not start: (need, condition, task)."""
+    """Dependency results that were withheld so that the generated tasks do not start, as (dependency, condition, task).
+    """
 
 
 class Tick:
-    """One unit of work over the book and a transaction."""
+    """One unit of work, which reads from a transaction, modifies the in-memory state, and collects the changes.
+
+    All handlers take the tick as their first argument, and change tasks and runs through it.
+    """
 
     def __init__(self, state: SchedulerState, config: SchedulerConfig, tx: Transaction, now: datetime) -> None:
         self.state, self.config, self.tx, self.now = state, config, tx, now
         self.outbox = TickOutbox(config, now, state.fleet.get_heartbeat_seq)
         self.changes = ChangeSet()
-        """The changes that this tick leaves in the store; `close` completes them."""
+        """The changes to write to the database. They are complete only in the result of `finalize`."""
         self.cpu = CpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
         self.runs = TickRuns(state, tx, now, self.outbox, self.changes)
         self.finished: list[TaskRow] = []
-        self.finished_by_ref: dict[TaskRef, TaskRow] = {}  # the same by their names
-        self.propagated_count = 0  # how many of them were carried on to their successors
-        self._counted = 0  # how many of them are in the counts of their runs
-        self.unthrottled_runs: set[RunId] = set()  # throttled runs in which fewer tasks go on than before
-        self.held: dict[RunId, list[TaskRow]] = defaultdict(list)  # by throttles; the store does not know it yet
+        self.finished_by_ref: dict[TaskRef, TaskRow] = {}  # The same tasks as `finished`, by reference.
+        self.propagated_count = 0  # How many of the finished tasks have been propagated to their successors.
+        self._counted = 0  # How many of the finished tasks have been added to their runs' counts.
+        self.unthrottled_runs: set[RunId] = set()  # The throttled runs whose number of active tasks has decreased.
+        # The tasks that this tick has held back, which the database does not show as held yet.
+        self.held: dict[RunId, list[TaskRow]] = defaultdict(list)
         self.retried: dict[TaskRef, AttemptRow] = {}
-        """Attempts that failed in this tick, of tasks that are tried again."""
-        self.current_row: Hashable | None = None  # the row of the store that the tick works on
+        """The attempts that failed in this tick and will be retried."""
+        # The key of the row being processed, which is quarantined if the tick raises.
+        self.current_row: Hashable | None = None
         self.log_chunks: dict[tuple[TaskRef, int, str, int], LogChunkRow] = {}
-        self.attempts_of_dead_workers: dict[
-            InstanceId, set[TaskRef]
-        ] = {}  # lives that are over, with the attempts that they held
-        self.runs_with_lost_attempts: set[RunId] = set()  # runs that lost an attempt because its worker fell silent
-        # The cost of planning, as `Work` counts it, and that of deciding templates, items, and runs within runs.
+        # The tasks that each crashed worker instance held.
+        self.attempts_of_dead_workers: dict[InstanceId, set[TaskRef]] = {}
+        # The runs that lost an attempt because its worker went silent.
+        self.runs_with_lost_attempts: set[RunId] = set()
+        # The cost of planning runs, and of evaluating templates, map items and child runs, in `EvaluationBudget` units.
         self.planning_cost = self.evaluation_cost = 0
         self._budget = EvaluationBudget()
-        self.quarantines: dict[str, HostQuarantine | None] = {}  # by host; None takes the penalty away
+        self.quarantines: dict[str, HostQuarantine | None] = {}  # The changed records by host. None deletes the record.
         self._new_maps: dict[TaskRef, MapRow] = {}
         self._maps: dict[TaskRef, MapRow] = {}
-        self.rendered_specs: dict[
-            tuple[TaskRef, int], str
-        ] = {}  # of attempts whose templates were filled in, by their numbers
+        # The specs rendered in this tick, by task and attempt number.
+        self.rendered_specs: dict[tuple[TaskRef, int], str] = {}
         self.usage: dict[AttemptRef, UsageRow] = {}
-        """The new usage and progress of attempts; few attempts tell any."""
+        """The new resource usage and progress of attempts. Few attempts report any."""
         self.deferred_commands: dict[int, bool] = {}
-        """The ids of intents that this tick defers until their run is admitted (True), or releases (False)."""
+        """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""
         self.expanded: set[RunId] = set()
-        """Runs whose tasks, or some of them, the store does not have yet."""
+        """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
         self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
-        """The successors of each task, with their conditions, in runs that this tick revises."""
+        """For each run that this tick has revised, the successors of each task with their edge conditions."""
         self.outdated_additions: dict[RunId, OutdatedAdditions] = {}
-        """The runs in which this tick has reopened a task that had added others."""
+        """The runs in which this tick has reopened a task that had generated other tasks."""
         self.opened_maps: list[TaskRow] = []
-        """Maps whose items can begin, with successors that may follow these."""
-        self.postponed_maps: set[TaskRef] = set()  # maps whose next items have to wait for the next tick
+        """The newly opened maps with successors, some of which may follow them item by item."""
+        self.postponed_maps: set[TaskRef] = set()  # The maps whose next items must wait for the next tick.
         self.finished_upstream_items: list[tuple[TaskRow, TaskRow]] = []
-        """Ended items, each with one that was made behind it."""
+        """Pairs of an already finished map item and the newly created item that follows it."""
         self.following_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
-        """The items that this tick has made behind others that go on."""
+        """For each unfinished map item, the items that this tick has created to follow it."""
         self._new_tasks: dict[TaskRef, TaskRow] = {}
-        self._runs_with_new_tasks: set[RunId] = set()  # runs that got some of these besides tasks that they had before
+        self._runs_with_new_tasks: set[RunId] = set()  # The runs that already had tasks and got more in this tick.
         self._changed: dict[TaskRef, TaskChange] = {}
         self._fenced_shards: set[int] = set()
-        self.unstarted_items: list[TaskRow] = []  # new items with data, which begin like other tasks
+        # New map items that await, produce, defer or are cached, and so must go through `start_task`.
+        self.unstarted_items: list[TaskRow] = []
         self.config_files = TickConfigFiles(state, tx)
-        self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}  # ready after their grace, with the last need
+        # The tasks that became ready after their start deadline, each with the name of its last dependency.
+        self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}
         self.boosted_priorities: dict[TaskRef, int] = {}
-        """The priorities of the orders that the floor has chosen: those of the tasks that they go before."""
+        """For each task that the starvation guard chose, the priority of the tasks it overtakes, used for its message.
+        """
 
     def prepare_plan(self, plan: RunPlan, *, late: bool = False) -> RunPlan:
-        """Return a plan with its classes, and as its targets take it; see `TickConfigFiles.fitted`."""
+        """Return a plan with task classes and targets applied. See `TickConfigFiles.prepare_plan`."""
         return self.config_files.prepare_plan(plan, late=late, is_accepted=self.current_row is not None)
 
-    # ── tasks ────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def get_current(self, loaded: TaskRow) -> TaskRow:
-        """Return the one object of a task in this tick, for a row just read from the store."""
+        """Return the in-memory object of a task that was just read from the database, so that there is only one."""
         return self.get_changed(loaded.ref) or self.state.find(loaded.ref) or loaded
 
     def get_changed(self, ref: TaskRef) -> TaskRow | None:
-        """Return a task as this tick left it, if this tick touched it."""
+        """Return a task if this tick has created or changed it, otherwise None."""
         change = self._changed.get(ref)
         return change.row if change is not None else self._new_tasks.get(ref)
 
     def list_changed_in_run(self, run: RunId) -> list[TaskRow]:
-        """Return the tasks of a run that this tick has changed or made."""
+        """Return the tasks of a run that this tick has created or changed."""
         changed = [change.row for ref, change in self._changed.items() if ref.run == run]
         return changed + [row for row in self._new_tasks.values() if row.run == run]
 
@@ -160,12 +170,16 @@ class Tick:
         return self._changed.values()
 
     def mark_dirty(self, row: TaskRow) -> None:
-        """Remember the store's values of a task before its first change in this tick."""
+        """Mark a task to be saved, and remember its stored state and attempt. Call this before changing either."""
         if row.ref not in self._new_tasks and row.ref not in self._changed:
             self._changed[row.ref] = TaskChange(row, row.state, row.attempt)
 
     def transition(self, row: TaskRow, transition: Transition, **fields: Any) -> None:
-        """Move a task and set the fields that change with it. Raises IllegalMove, and changes nothing."""
+        """Change a task's state, set the given fields, and update all in-memory counters and queues.
+
+        Raises:
+            IllegalTransitionError: If the task's state does not allow the transition. Nothing is changed in that case.
+        """
         new_state = apply_transition(row.state, transition)
         throttle = self.get_throttle(row.run) if has_flag(row.policy, "groups") else None
         was_active = throttle is not None and is_active(row)
@@ -191,7 +205,8 @@ class Tick:
                 row.excused = True
             self.finished.append(row)
             self.finished_by_ref[row.ref] = row
-            if may_use_events(row.policy):  # also if the row is damaged: it may lead others
+            # This also covers a corrupt row, because other tasks may be waiting for it as their cache leader.
+            if may_use_events(row.policy):
                 self.add_inbox_item(InboxItemType.TASK_ENDED, format_task_key(row.ref))
             self.state.worker_crashes.pop(row.ref, None)
             self.state.silences.pop(row.ref, None)
@@ -203,15 +218,14 @@ class Tick:
             self.outbox.add_task_event(row)
 
     def make_ready(self, row: TaskRow, transition: Transition) -> None:
-        """Make a task ready: its needs are met, its retry time has come, or `requeue` sends it back."""
+        """Make a task ready after its dependencies are met, its retry delay has passed, or it was requeued."""
         if transition is Transition.NEEDS_MET and self.get_throttle_capacity(row) < 1:
             self.mark_dirty(row)
-            row.due_at = None  # it is held until another one ends
+            row.due_at = None  # The task is held until another task of the run finishes.
             self.held[row.run].append(row)
             return
-        is_requeued = transition is Transition.REQUEUE or (
-            row.requeues and row.due_at
-        )  # at once, or after its back-off
+        # A task is requeued either immediately or after a backoff.
+        is_requeued = transition is Transition.REQUEUE or (row.requeues and row.due_at)
         if is_requeued and row.ready_at:
             ready_at, queued_at = row.ready_at, row.queued_at or row.ready_at
         else:
@@ -223,7 +237,8 @@ class Tick:
             worker=None, boot=None, ordered_at=None, started_at=None, profile=format_initial_key(self.state, row),
         )  # fmt: skip
         if is_requeued and row.ref in self._changed:
-            self._changed[row.ref].relined = True  # a book that was read anew may have given it another profile
+            # After a state reload, the scheduling key may differ from the stored one.
+            self._changed[row.ref].relined = True
         if row.run in self.state.paused:
             self.transition(row, Transition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
@@ -231,12 +246,13 @@ class Tick:
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
         arrivals = self.state.queue_loads[row.lane].arrivals
-        if '"within":"lifo"' in row.policy:  # not parsed: the policy of a damaged row is examined in its turn
+        # Avoid parsing here. A corrupt policy is detected when the task reaches the front of its queue.
+        if '"within":"lifo"' in row.policy:
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.max_pass)
         return arrivals.assign(row.run, self.now)
 
     def update_task(self, row: TaskRow, **fields: Any) -> None:
-        """Set fields by which the book counts or orders a task, whose state stays."""
+        """Set fields that affect how a task is counted or sorted, without changing its state."""
         self.mark_dirty(row)
         self.state.untrack(row)
         for name, value in fields.items():
@@ -246,15 +262,15 @@ class Tick:
         self.state.track(row)
 
     def get_throttle_capacity(self, row: TaskRow) -> float:
-        """Return how many more tasks like this one may go on in their run."""
+        """Return how many more tasks like this one may become active under the `max_parallel` of its run and groups."""
         if not has_flag(row.policy, "groups"):
             return math.inf
         return min(self.get_throttle(row.run).get_capacity(row), self.get_run_capacity(row.run))
 
     def get_run_capacity(self, run: RunId) -> float:
-        """Return how many more tasks a run may start under its own `max_parallel` and that of its enclosing runs.
+        """Return how many more tasks a run may start under its own `max_parallel` and that of its ancestor runs.
 
-        If an enclosing run is full, it remembers this run, so that it can offer it the next free slot.
+        If an ancestor is full, it records this run so that it can offer it the next free slot.
         """
         throttle = self.get_throttle(run)
         capacity = throttle.limits.get("", math.inf) - throttle.active[""]
@@ -271,11 +287,11 @@ class Tick:
             if outer.update_lent(run, throttle) < 0:
                 self.unthrottled_runs.add(throttle.parent)
             else:
-                outer.borrowers[run] = None  # a map there may have more items than it found slots
+                outer.borrowers[run] = None  # A map in the child run may have more items than it found slots for.
             run, throttle = throttle.parent, outer
 
     def get_throttle(self, run: RunId) -> RunThrottle:
-        """Return the throttle of a run; when it is first asked for, the tasks that go on are counted."""
+        """Return a run's throttle, and count the run's active tasks on first use."""
         throttle = self.state.throttles.get(run)
         if throttle is None:
             row = self.runs.get_for_update(run)
@@ -286,7 +302,7 @@ class Tick:
         return throttle
 
     def _link_throttle(self, run: RunRow, throttle: RunThrottle) -> None:
-        """Connect a throttle that was just counted with those of its parent run and its inner runs."""
+        """Link a newly created throttle to the throttles of its parent run and child runs."""
         parent = None if run.parent is None else self.runs.read_many({run.parent}).get(run.parent)
         if parent is not None and parent.finished_at is None and "" in json.loads(parent.groups or "{}"):
             throttle.parent = parent.id
@@ -302,7 +318,7 @@ class Tick:
         self, row: TaskRow, delay: timedelta, cause: FailureCause, message: str, exit_code: int | None,
         *, worker: WorkerName | None,
     ) -> None:  # fmt: skip
-        """Try a failed attempt again after a delay."""
+        """Record a failed attempt, and schedule a retry after a delay."""
         self.record_attempt(row, Transition.RETRY, cause, message, exit_code, worker=worker)
         self.retried[row.ref] = self.changes.attempts[-1]
         self.transition(
@@ -311,7 +327,7 @@ class Tick:
         )  # fmt: skip
 
     def reset_resume_point(self, row: TaskRow) -> None:
-        """Make the next attempt of a task start from nothing: no checkpoint, inner run or progress is handed to it."""
+        """Make a task's next attempt start from scratch, without an earlier checkpoint, child run or progress."""
         if row.can_resume:
             self.mark_dirty(row)
             row.first_attempt = row.attempt + 1
@@ -320,7 +336,7 @@ class Tick:
         self, row: TaskRow, transition: Transition, cause: str | None, message: str, exit_code: int | None = None,
         *, worker: WorkerName | None = None,
     ) -> None:  # fmt: skip
-        """Keep the attempt of a task that goes on."""
+        """Add a task's current attempt to the history, before the task gets another attempt."""
         if transition is not Transition.REQUEUE:
             row.requeues = 0
         self.changes.attempts.append(
@@ -332,23 +348,24 @@ class Tick:
 
     @property
     def has_changes(self) -> bool:
-        """Whether any task or run was added or changed, or fetched for a change."""
+        """Whether any task or run was added, changed or fetched for modification."""
         return bool(self._changed or self._new_tasks or self.runs.new or self.runs.changed or self.usage)
 
     def replace_spec(self, row: TaskRow, spec: str, *, templated: bool) -> None:
-        """Replace the section of a task: its templates were filled in, or are open again."""
+        """Replace a task's spec. `templated` says whether the new spec still has unrendered templates."""
         row.section, row.templated = spec, templated
         self.mark_dirty(row)
         if (change := self._changed.get(row.ref)) is not None:
             change.rewritten = True
 
-    def set_flag(self, row: TaskRow, flag: str, value: bool = True) -> None:  # noqa: FBT001, FBT002 - it is the word's
-        """Let the policy of a task say one thing more, or no more."""
+    # the value of the flag
+    def set_flag(self, row: TaskRow, flag: str, value: bool = True) -> None:  # noqa: FBT001, FBT002
+        """Set or clear a flag in the task's policy."""
         row.policy = parse_policy(row.policy).model_copy(update={flag: value}).model_dump_json(exclude_defaults=True)
         self.replace_spec(row, row.section, templated=row.templated)
 
     def merge_changes(self, changes: ChangeSet) -> None:
-        """Make changes of ended runs that were thought through beside the ticks those of this one."""
+        """Add a chunk of changes, which background planning computed for a finished run, to this tick."""
         for change in changes.tasks:
             self._changed[change.row.ref] = change
             self.state.schedule_poll(change.row.due_at)
@@ -372,7 +389,10 @@ class Tick:
             getattr(self.changes, name).extend(getattr(changes, name))
 
     def list_cancellable_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
-        """Return tasks of a run that can be cancelled: up to `limit` of the store, and those about to start."""
+        """Return the cancellable tasks among `stored`, plus the run's ready, in-flight and new tasks that it may lack.
+
+        `limit` is the limit of the query that returned `stored`.
+        """
         rows = {row.ref: row for row in map(self.get_current, stored)}
         if run.tasks > limit:
             known = (*self.state.in_flight.values(), *self.state.ready.values())
@@ -382,17 +402,17 @@ class Tick:
         return [row for row in rows.values() if can_transition(row.state, Transition.CANCEL)]
 
     def list_run_tasks(self, run: RunId) -> list[TaskRow]:
-        """Return every task of a run, those of this tick included."""
+        """Return all tasks of a run, including this tick's changes."""
         stored = [self.get_current(loaded) for loaded in self.tx.tasks.list_by_run(run)]
         return stored or [row for row in self._new_tasks.values() if row.run == run]
 
-    # ── runs ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Runs ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def expand(self, run: RunRow, tasks: Iterable[TaskRow], needs: Iterable[DependencyEdge]) -> None:
-        """Give a run its tasks, all or more of them.
+        """Add all of a run's tasks, or one chunk of them.
 
-        Tasks without needs are ready at once. If something about them is still to be decided, that happens when the
-        store has them and their successors.
+        Tasks without dependencies become ready immediately. Those with unrendered templates, a delay or an approval are
+        instead started by a later tick, once they and their successors are committed.
         """
         self.runs.mark_dirty(run)
         self.expanded.add(run.id)
@@ -407,12 +427,12 @@ class Tick:
                 self.make_ready(row, Transition.NEEDS_MET)
 
     def insert(self, row: TaskRow) -> None:
-        """Add a task to a run that has its others already."""
+        """Add a task to a run that is already expanded."""
         self._new_tasks[row.ref] = row
         self._runs_with_new_tasks.add(row.run)
 
     def save_map(self, row: MapRow, *, is_new: bool = False) -> None:
-        """Save a map with this tick."""
+        """Mark a map's row to be saved when this tick commits."""
         if is_new:
             self._new_maps[row.ref] = row
             self._maps.pop(row.ref, None)
@@ -420,18 +440,22 @@ class Tick:
             self._maps[row.ref] = row
 
     def get_changed_map(self, ref: TaskRef) -> MapRow | None:
-        """Return a map as this tick left it, if this tick has changed it."""
+        """Return a map's row if this tick has created or changed it, otherwise None."""
         return self._new_maps.get(ref) or self._maps.get(ref)
 
     def get_item_chunk(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
-        """Return the stored part of a map's list that contains a position, and the position of its first item."""
+        """Return the start index and the items of the chunk of a map's list that contains `position`."""
         new = [chunk for chunk in self.changes.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position]
         chunk = new[-1] if new else self.tx.maps.get_item_chunk(ref, position)
         assert chunk is not None, "an item is made from its list"
         return chunk.first, parse_item_chunk(chunk.items)
 
     def get_upstream_results(self, run: RunId, unresolved_spec: Mapping[str, Any]) -> TaskResults:
-        """Return the ends that a packed section asks for, as this tick left them. Raises TaskFailed(TEMPLATE)."""
+        """Return the upstream results that an unresolved spec refers to, including this tick's changes.
+
+        Raises:
+            TaskFailedError: With cause `TEMPLATE`, if the results cannot be loaded, for example if they are too large.
+        """
         return load_task_results(
             self.tx,
             run,
@@ -442,34 +466,36 @@ class Tick:
         )
 
     def iter_reserved_numbers(self, run: RunId) -> Iterator[int]:
-        """Yield numbers that this tick has given to tasks of a run, and the last ones that its maps have reserved."""
+        """Yield a run's uncommitted task numbers: those of its new tasks, and the last one reserved by each new map."""
         yield from (row.first + (row.size or row.made) - 1 for row in self._new_maps.values() if row.run == run)
         if run in self.revised_edges or run in self.expanded:
             yield from (ref.n for ref in self._new_tasks if ref.run == run)
 
     @property
     def is_full(self) -> bool:
-        """Whether further runs and intents have to wait for the next tick."""
+        """Whether further runs and commands must wait for the next tick."""
         return len(self._new_tasks) + len(self._changed) >= MAX_CHANGED_TASKS or self.planning_cost >= MAX_PLANNING_COST
 
     @property
     def is_over_budget(self) -> bool:
-        """Whether tasks with something left open have to wait for the next tick.
+        """Whether tasks with unrendered templates must wait for the next tick.
 
-        Their cost is bounded by itself: however many runs are submitted, some of these tasks begin in each tick.
+        Their cost is limited separately from planning, so some of them start in every tick, however many runs are
+        submitted.
         """
         return self.evaluation_cost + self._budget.cost >= MAX_PLANNING_COST
 
     def new_evaluation_budget(self) -> EvaluationBudget:
-        """Return the bound for deciding what one task left open; its cost counts in this tick."""
+        """Return a new budget for evaluating one task's templates. Its cost is added to this tick's evaluation cost."""
         self.evaluation_cost += self._budget.cost
         self._budget = EvaluationBudget()
         return self._budget
 
     def update_run_counts(self) -> tuple[list[RunRow], list[RunRow]]:
-        """Count the ended tasks into their runs, and alert the runs that ended badly.
+        """Add the newly finished tasks to their runs' counts, and raise alerts for those that failed or were late.
 
-        Return the runs whose closing tasks may begin, and those that a failure should halt.
+        Returns:
+            The runs whose `finally` tasks may start, and the runs that a failure should halt.
         """
         new, self._counted = self.finished[self._counted :], len(self.finished)
         self.runs.fetch({row.run for row in new})
@@ -481,36 +507,37 @@ class Tick:
         return self.runs.count_finished(new)
 
     def is_counted(self, row: TaskRow) -> bool:
-        """Tell whether the end of a task is in the counts of its run."""
+        """Return whether a finished task is already included in its run's counts."""
         return not any(row is entry for entry in self.finished[self._counted :])
 
-    # ── admins ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Alerts, inbox items and dead letters ─────────────────────────────────────────────────────────────────
 
     def alert(self, alert: Alert) -> None:
-        """Alert the admins when this tick is committed; an open alert is only counted once more."""
+        """Raise an alert when this tick commits. If the alert is already open, only its count increases."""
         self.changes.alerts.append((alert, self.now))
 
     def add_inbox_item(self, item_type: InboxItemType, subject: str, body: str = "") -> None:
-        """Tell the dispatcher when this tick is committed."""
+        """Send an item to the event processor's inbox when this tick commits."""
         self.changes.inbox_items.append(InboxItemRow(0, item_type, subject, body, self.now))
 
     def flush_pending_alerts(self) -> None:
-        """Alert the rows that were left aside since the last tick, and those that the store could not read."""
+        """Raise the alerts for rows that were quarantined or unreadable since the last tick."""
         self.changes.alerts.extend((alert, self.now) for alert in self.state.pending_alerts)
         self.state.pending_alerts.clear()
 
     def dead_letter(self, message: DeadLetterRow) -> None:
-        """Park a message that no program can handle."""
+        """Store an unprocessable message as a dead letter, and raise an alert."""
         self.changes.dead_letters.append(message)
         self.state.has_new_dead_letters = True
         self.alert(build_dead_letter_alert(message))
 
-    # ── shards ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Shards ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def owns(self, shard: int) -> bool:
-        """Tell whether this scheduler owns a shard.
+        """Return whether this scheduler leads a shard.
 
-        If it does, the commit checks the shard's epoch: a scheduler that was paused cannot answer from an old book.
+        If it does, the commit will check the shard's epoch. A scheduler that was suspended and lost the shard therefore
+        cannot reply from outdated state.
         """
         if not self.state.owns(shard):
             return False
@@ -518,13 +545,13 @@ class Tick:
         return True
 
     def fence_all_shards(self) -> None:
-        """Let the commit check the epochs of all our shards: what this tick does is right only while we own them."""
+        """Make the commit check the epochs of all our shards, because this tick is valid only if we still lead them."""
         self._fenced_shards.update(self.state.epochs)
 
-    # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Finalizing ───────────────────────────────────────────────────────────────────────────────────────────
 
     def finalize(self, sent: Sequence[str] = ()) -> ChangeSet:
-        """Complete `changes` and `out`; `sent`: messages that the broker has confirmed."""
+        """Finalize the outbox, and return all changes to write. `sent` holds the IDs of confirmed outbox messages."""
         self.state.cache_runs(self.runs.new.values())
         self.state.cache_runs(self.runs.changed.values())
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
@@ -551,7 +578,7 @@ class Tick:
         )
 
     def _collect_epochs(self) -> dict[int, int]:
-        """Return the epochs of the shards that this tick writes to, or answers for."""
+        """Return the epochs of the shards that this tick writes to or replies for."""
         touched = set(self._fenced_shards)
         touched.update(row.shard for row in self._new_tasks.values())
         touched.update(change.row.shard for change in self._changed.values())

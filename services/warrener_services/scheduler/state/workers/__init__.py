@@ -1,1 +1,1 @@
-"""The workers and hosts that a scheduler knows: how much each may get, and whom it trusts with how much."""
+"""What a scheduler knows about workers and hosts: their capacity, liveness, restrictions and failure history."""

@@ -1,12 +1,13 @@
-"""How many of its slots each worker may fill, by the drains of people and the penalties of hosts.
+"""Per-host state: drains and quarantines, recent failures, and measured speed.
 
-The store has drains and penalties, and every scheduler reads them once a second. A worker says in its heartbeats which
-limit it obeys. A scheduler corrects a wrong limit only right after a look into the store. Otherwise two schedulers
-might tell a worker two limits in turn.
+Drains and quarantines limit how many slots a worker may use. They are stored in the database, and every scheduler
+reloads them once a second. A worker reports its current limit in its heartbeats. A scheduler corrects a wrong limit
+only immediately after a reload, because two schedulers might otherwise keep sending the worker different limits.
 
-The recent troubles of hosts: enough to tell a host's own trouble from a general one.
+The failure history distinguishes a problem with one host from a general problem.
 
-The speeds of hosts for each kind: their run times against those of the fleet for the same tasks. 1 is the mean.
+A host's speed compares its run times with those of the whole fleet for the same tasks. It is measured per task kind,
+and 1 is the average.
 """
 
 from __future__ import annotations
@@ -31,23 +32,23 @@ _MAX_RESUMED = 1_000
 
 @dataclass(slots=True)
 class HostRestrictions:
-    """Drains by kind and name, penalties by host, as they were at the last look."""
+    """The drains (by scope and name), pauses and host quarantines as of the last poll."""
 
     drains: dict[tuple[str, str], DrainRow] = field(default_factory=dict)
     quarantines: dict[str, HostQuarantine] = field(default_factory=dict)
     polled_at: datetime | None = None
     is_stale: bool = True
-    """Whether a worker obeys a limit that we do not know: then look into the store before the time."""
+    """Whether to reload early, because a worker reports a slot limit that this scheduler did not expect."""
     sent_limits: dict[str, tuple[int | None, datetime]] = field(default_factory=dict)
 
     planned: dict[tuple[str, str], datetime] = field(default_factory=dict)
-    """The beginnings of the drains that are still to come."""
+    """The start times of planned drains."""
     pauses: frozenset[tuple[str, str]] = frozenset()
     resumed: dict[tuple[str, str], datetime] = field(default_factory=dict)
-    """The ends of recent pauses: graces begin anew there."""
+    """The end times of recent pauses, from which start timeouts count again."""
 
     def load_drains(self, drains: Sequence[DrainRow], now: datetime) -> None:
-        """Take in the drains and pauses of the store."""
+        """Update the drains and pauses from their database rows."""
         active = {(str(entry.what), entry.name): entry for entry in drains if entry.is_active(now)}
         self.drains = {name: entry for name, entry in active.items() if entry.what in WORKER_DRAIN_SCOPES}
         self.planned = {(entry.what, entry.name): entry.begins_at or now for entry in drains if entry.is_planned(now)}
@@ -55,7 +56,7 @@ class HostRestrictions:
         self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
     def find_drain(self, worker: WorkerRecord) -> DrainRow | None:
-        """Return the drain of a worker, of its host, of its site, or of the target whose lane it has."""
+        """Return the drain that applies to a worker through its name, host, site or target, if any."""
         return (
             next((self.drains[entry] for entry in _list_drain_keys(worker) if entry in self.drains), None)
             if self.drains
@@ -63,7 +64,7 @@ class HostRestrictions:
         )
 
     def get_time_to_drain_s(self, worker: WorkerRecord, now: datetime) -> float:
-        """Return in how many seconds a planned drain of a worker begins; infinity without one."""
+        """Return the seconds until a planned drain of a worker starts, or infinity if none is planned."""
         moments = (
             [self.planned[entry] for entry in _list_drain_keys(worker) if entry in self.planned] if self.planned else ()
         )
@@ -72,7 +73,7 @@ class HostRestrictions:
     def get_slot_limit(
         self, worker: WorkerRecord, now: datetime, is_only_host: Callable[[WorkerRecord], bool]
     ) -> SlotLimit:
-        """Return the limit of a worker; `alone` tells whether no other host could do its work."""
+        """Return a worker's slot limit. `is_only_host` returns whether no other host can run the worker's tasks."""
         drain = self.find_drain(worker)
         if drain is not None:
             action = "its target was paused" if drain.what == "target" else "drained"
@@ -98,20 +99,23 @@ _MAX_TASKS = 2_000
 
 @dataclass(slots=True)
 class HostFailureHistory:
-    """The recent failures and successes, as far as they tell a host's own trouble from a general one."""
+    """Recent failures and successes, used to distinguish a problem with one host from a general problem."""
 
-    _succeeded_at: dict[tuple[str, str], datetime] = field(default_factory=dict)  # by kind and host
-    _failed: dict[tuple[str, str], dict[str, datetime]] = field(default_factory=dict)  # by task, the hosts
+    _succeeded_at: dict[tuple[str, str], datetime] = field(default_factory=dict)  # By task kind and host.
+    # The hosts on which each task has failed, by workflow and task name.
+    _failed: dict[tuple[str, str], dict[str, datetime]] = field(default_factory=dict)
     _crashed_instances: dict[str, None] = field(default_factory=dict)
-    _blamed: dict[str, dict[TaskRef, None]] = field(default_factory=dict)  # the reasons of strikes, by host
+    # For each host, the tasks that have already been counted as failures against it.
+    _blamed: dict[str, dict[TaskRef, None]] = field(default_factory=dict)
 
     def record_success(self, kind: str, host: str, now: datetime) -> None:
         _record_observation(self._succeeded_at, (kind, host), now)
 
     def record_failure(self, row: TaskRow, host: str, now: datetime) -> bool:
-        """Note that a task failed on a host.
+        """Record that a task failed on a host, and return whether the host is at fault.
 
-        Return whether the host is to blame: others did such work, and none failed at this task.
+        The host is at fault if another host recently succeeded at this kind of task, and no other host failed at this
+        task.
         """
         hosts = self._failed.setdefault((row.workflow, row.name), {})
         _record_observation(hosts, host, now)
@@ -125,7 +129,7 @@ class HostFailureHistory:
         return succeeded_on_others and not failed_on_others
 
     def record_crash(self, instance_id: str) -> bool:
-        """Tell whether the end of this life is news."""
+        """Record the crash of a worker instance, and return whether it was not known before."""
         is_first = instance_id not in self._crashed_instances
         self._crashed_instances[instance_id] = None
         if len(self._crashed_instances) > _MAX_TASKS:
@@ -133,7 +137,7 @@ class HostFailureHistory:
         return is_first
 
     def record_blame(self, host: str, tasks: Collection[TaskRef]) -> bool:
-        """Tell whether none of these tasks has brought this host a strike before; from now on, all of them have."""
+        """Record that these tasks count against a host, and return whether none of them had been counted before."""
         blamed = self._blamed.setdefault(host, {})
         is_first = blamed.keys().isdisjoint(tasks)
         blamed.update(dict.fromkeys(tasks))
@@ -142,12 +146,12 @@ class HostFailureHistory:
         return is_first
 
     def clear(self, host: str) -> None:
-        """Forget the troubles of a host without a penalty."""
+        """Forget which tasks were counted against a host, after its failure record is cleared."""
         self._blamed.pop(host, None)
 
 
 def _record_observation(seen: dict[_K, datetime], key: _K, now: datetime) -> None:
-    """Note a new observation, and forget old ones: names of hosts come and go."""
+    """Record an observation and drop the expired ones, so that short-lived host names do not accumulate."""
     seen.pop(key, None)
     seen[key] = now
     while now - seen[oldest := next(iter(seen))] >= FAILURE_WINDOW:
@@ -155,24 +159,26 @@ def _record_observation(seen: dict[_K, datetime], key: _K, now: datetime) -> Non
 
 
 _MIN_SAMPLE_S = 0.5
-"""Shorter run times say more of chance than of a host."""
+"""Shorter run times are ignored, because they reflect noise more than the host's speed."""
 _SMOOTHING = 0.1
 _MIN_SAMPLES = 3
-"""How many run times a host needs before it has a speed."""
+"""The number of run times needed before a host's speed is used."""
 _MAX_LOG_SPEED = math.log(10)
 _MAX_SPEED_ENTRIES = 10_000
 
 
 @dataclass(slots=True)
 class HostSpeedTracker:
-    """The measured speeds. They are a hint, which a new scheduler learns again."""
+    """The measured speeds of hosts. They are only hints and are not saved, so a new scheduler measures them again."""
 
-    _log_speeds: dict[str, dict[str, tuple[float, int]]] = field(default_factory=dict)  # by kind and host, with a count
+    # The mean log speed and the sample count, by task kind and host.
+    _log_speeds: dict[str, dict[str, tuple[float, int]]] = field(default_factory=dict)
     _sums: dict[str, float] = field(default_factory=lambda: defaultdict(float))
-    _hosts: dict[tuple[str, str], str] = field(default_factory=dict)  # of tasks that ran on one alone; else empty
+    # The only host that has run each task, or an empty string once several hosts have.
+    _hosts: dict[tuple[str, str], str] = field(default_factory=dict)
 
     def get_speed(self, kind: str, host: str) -> float:
-        """Return the speed of a host in tenths; 1 while it is unknown."""
+        """Return a host's relative speed, rounded to one decimal, or 1 if it is not known yet."""
         hosts = self._log_speeds.get(kind, {})
         log_speed, count = hosts.get(host, (0.0, 0))
         return (
@@ -182,7 +188,7 @@ class HostSpeedTracker:
         )
 
     def record(self, kind: str, host: str, task: tuple[str, str], seconds: float, usual_s: float | None) -> None:
-        """Learn from a run time and the usual one. A task that only one host has done compares nothing."""
+        """Update a host's speed from a run time and the usual run time. Tasks that ran on only one host are ignored."""
         if seconds < _MIN_SAMPLE_S and (usual_s or 0) < _MIN_SAMPLE_S:
             return
         if len(self._hosts) >= _MAX_SPEED_ENTRIES:

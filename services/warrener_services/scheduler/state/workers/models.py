@@ -1,12 +1,12 @@
-"""Two workers of one name: a copied disk, or a container started twice.
+"""The scheduler's record of a worker, and the detection of two workers that use the same name.
 
-Each takes answers that are meant for the other, and both stand still.
+Duplicate names result from a copied disk or a container that was started twice. Each of the two workers consumes
+replies that are meant for the other, so both stall.
 
-A restarted worker is no twin. Its earlier life may be heard again for a moment, by heartbeats that were under way, but
-does not go on. So after each change of lives the worker is asked for a heartbeat, and lives that keep answering in turn
-are twins. The one that began later has to end, once the earlier one has proved that it holds work.
-
-A worker, as a scheduler knows it.
+A restart must not be mistaken for a duplicate. Delayed heartbeats from the previous instance may still arrive for a
+moment, but they soon stop. The scheduler therefore requests a heartbeat after each change of instance ID, and treats
+instances that keep alternating as duplicates. The newer instance is told to exit once the older one has proved that it
+holds work.
 """
 
 from __future__ import annotations
@@ -28,52 +28,52 @@ NO_SLOT_LIMIT = SlotLimit()
 
 @dataclass(slots=True)
 class WorkerRecord:
-    """A worker, by its last heartbeat."""
+    """A worker as described by its latest heartbeat."""
 
     name: WorkerName
     instance_id: InstanceId
     seq: int
-    """The number of its last heartbeat."""
+    """The sequence number of the latest heartbeat."""
     kind: TaskKind
     task_queues: tuple[TaskQueue, ...]
     site: str
     host: str
     member: str | None
     slots: int
-    """How many slots may be filled: without those withheld for load, and within the worker's limit."""
+    """The number of usable slots, after subtracting those withheld because of load and applying the slot limit."""
     state: str
     last_heartbeat_at: datetime
     total_slots: int
     withheld: int
     applied_limit: int | None
-    """The limit that the worker obeys, and the one that it should obey."""
+    """The slot limit that the worker is applying. `limit` is the one that it should apply."""
     limit: SlotLimit = NO_SLOT_LIMIT
     free: int = 0
-    """The slots that it reported as free, for tasks of any lane and scheduler."""
+    """The number of slots that the worker reported as free, across all task queues and schedulers."""
     isolates: bool = False
     jobs_outlive_worker: bool = False
     directory_id: str = ""
-    """The id of its site's folder."""
+    """The ID of the site directory that the worker uses."""
     previous_heartbeat_at: datetime | None = None
-    """When its life before this one was last heard; None if this scheduler has heard no other."""
+    """The time of the previous instance's last heartbeat, or None if this scheduler has seen no other instance."""
 
     dedicated: frozenset[str] = frozenset()
     digest: str = ""
     reported_attributes: HostAttributes | None = None
-    """The attributes that it told with this digest."""
+    """The host attributes that the worker reported for the current `digest`."""
     attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
-    """All that requirements can ask of it."""
+    """All attributes that task requirements can refer to."""
     cached: Mapping[str, int] = field(default_factory=dict)
     load: float = 0.0
     speed: float = 1.0
 
     @property
     def has_attributes(self) -> bool:
-        """Whether its attributes are known, if it has any."""
+        """Whether the worker's attributes are known, or it has none."""
         return self.reported_attributes is not None or not self.digest
 
     def update_attributes(self, heartbeat: Heartbeat, previous: WorkerRecord | None, speed: float) -> None:
-        """Take in what a heartbeat says that the worker is and has."""
+        """Update the worker's attributes, dedications, cached inputs, load and speed from a heartbeat."""
         self.reported_attributes = heartbeat.attributes or (
             previous.reported_attributes if previous is not None and previous.digest == heartbeat.digest else None
         )
@@ -82,7 +82,7 @@ class WorkerRecord:
         self.attributes = get_worker_attributes(heartbeat, self.reported_attributes, self.speed)
 
     def get_last_heartbeat(self, instance_id: str) -> datetime:
-        """Return when a life of this worker was last heard; of an unknown life, the earliest moment that is likely."""
+        """Return the time of an instance's last heartbeat, or the earliest likely time if the instance is unknown."""
         return (
             self.last_heartbeat_at
             if instance_id == self.instance_id
@@ -91,31 +91,34 @@ class WorkerRecord:
 
 
 DUPLICATE_THRESHOLD = 3
-"""How often a life must be heard again after another one: a second apart, each time with a later number."""
+"""How many alternations between instances confirm a duplicate name.
+
+They must be at least a second apart, and each must have a higher sequence number.
+"""
 
 MIN_ALTERNATION_INTERVAL = timedelta(seconds=1)
 MAX_INSTANCES = 100
-"""How many lives of one name are remembered: the latest ones."""
+"""The maximum number of instances remembered for one name. The oldest are dropped."""
 
 DUPLICATE_EXPIRY = timedelta(minutes=1)
-"""How long one life must be heard alone until the twins count as over."""
+"""How long only one instance must use a name before the duplicate counts as resolved."""
 
 
 @dataclass(slots=True)
 class DuplicateWorkerName:
-    """The lives of one name that were heard in turn."""
+    """The instances that have recently sent heartbeats under the same worker name."""
 
     changed_at: datetime
     hosts: dict[InstanceId, str] = field(default_factory=dict)
     alternations: int = 0
     is_alerted: bool = False
-    """Whether the admins know."""
+    """Whether an alert was raised for this name."""
     _sequences: dict[InstanceId, int] = field(default_factory=dict)
     _verified: set[InstanceId] = field(default_factory=set)
     _alternated_at: datetime | None = None
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> None:
-        """Take in a heartbeat of another life than the last one."""
+        """Record a heartbeat from a different instance than the previous heartbeat."""
         self.changed_at, self.hosts[heartbeat.boot] = now, heartbeat.host
         before = self._sequences.get(heartbeat.boot)
         if (
@@ -126,21 +129,21 @@ class DuplicateWorkerName:
             self.alternations, self._alternated_at = self.alternations + 1, now
 
     def record_previous(self, known: WorkerRecord) -> None:
-        """Note the last number of a life before another life is heard."""
+        """Save the last sequence number of the instance that is about to be replaced."""
         self._sequences[known.instance_id], self.hosts[known.instance_id] = known.seq, known.host
 
     def trim(self) -> None:
-        """Forget the first lives if there are too many."""
+        """Drop the oldest instances if there are more than `MAX_INSTANCES`."""
         for instance_id in list(self.hosts)[:-MAX_INSTANCES]:
             del self.hosts[instance_id]
             self._sequences.pop(instance_id, None)
 
     def mark_verified(self, instance_id: InstanceId) -> None:
-        """Note that a life holds work that it was granted."""
+        """Record that an instance has proved that it holds a granted attempt."""
         self._verified.add(instance_id)
 
     def outranks(self, known: InstanceId, other: InstanceId) -> bool:
-        """Tell whether a life has proved that it holds work, while another life of the same time has not."""
+        """Return whether the duplicate is confirmed, and `known`, unlike `other`, has proved that it holds work."""
         return self.is_confirmed and known in self._verified and other not in self._verified
 
     @property
@@ -149,18 +152,18 @@ class DuplicateWorkerName:
 
     @property
     def first(self) -> InstanceId:
-        """The life that began first. Ids of lives sort by time, so all schedulers name the same one."""
+        """The instance that started first. Instance IDs sort by time, so all schedulers choose the same one."""
         return min(self.hosts)
 
     @property
     def superfluous(self) -> list[InstanceId]:
-        """The lives that have to end."""
+        """The instances that must exit."""
         return sorted(self.hosts.keys() - {self.first}) if self.is_confirmed and self.first in self._verified else []
 
 
 @dataclass(slots=True)
 class DuplicateNameDetector:
-    """The names that several lives have used of late."""
+    """Tracks the worker names that more than one instance has used recently."""
 
     _known: dict[WorkerName, DuplicateWorkerName] = field(default_factory=dict)
     _pending_requests: set[WorkerName] = field(default_factory=set)
@@ -173,7 +176,7 @@ class DuplicateNameDetector:
         return self._known.get(name)
 
     def record_instance_change(self, known: WorkerRecord, heartbeat: Heartbeat, now: datetime) -> DuplicateWorkerName:
-        """Take in a new life of a worker; return the known lives of its name."""
+        """Record that a worker's instance ID has changed, and return the record of the instances with its name."""
         duplicate = self._known.setdefault(known.name, DuplicateWorkerName(now))
         duplicate.record_previous(known)
         duplicate.record_heartbeat(heartbeat, now)
@@ -182,12 +185,12 @@ class DuplicateNameDetector:
         return duplicate
 
     def record_shutdown(self, name: WorkerName) -> None:
-        """Note that a life ends as planned: the next one is a restart."""
+        """Record a clean shutdown, so that the next instance counts as a restart and not as a duplicate."""
         if (duplicate := self._known.get(name)) is not None and not duplicate.is_alerted:
             del self._known[name]
 
     def take_heartbeat_requests(self, now: datetime) -> list[WorkerName]:
-        """Return the workers that should be asked for a heartbeat now; all together, once a second."""
+        """Return the workers from which to request a heartbeat now. Requests are batched, at most once a second."""
         if not self._pending_requests or (
             self._requested_at is not None and now - self._requested_at < MIN_ALTERNATION_INTERVAL
         ):
@@ -196,6 +199,6 @@ class DuplicateNameDetector:
         return names
 
     def take_resolved(self, now: datetime) -> Iterator[tuple[WorkerName, DuplicateWorkerName]]:
-        """Yield and forget the names that one life alone has used for a while."""
+        """Remove and yield the names that only one instance has used for `DUPLICATE_EXPIRY`."""
         for name in [name for name, duplicate in self._known.items() if now - duplicate.changed_at >= DUPLICATE_EXPIRY]:
             yield name, self._known.pop(name)

@@ -1,7 +1,8 @@
-"""Claims that come before the first heartbeat of their worker: a new scheduler knows no worker yet.
+"""Buffers claims that arrive before their worker's first heartbeat, as happens after a scheduler starts.
 
-A claim counts only from a worker whose lanes are known. So these claims are kept for a moment, and their workers are
-asked for a heartbeat. The claim of a silent worker is refused, and the attempt stays with the order that is on its way.
+A claim can be validated only if the worker's task queues are known. The scheduler therefore holds such claims briefly
+and requests a heartbeat. If none arrives, the claim is refused, and the attempt stays dispatched so that another worker
+can claim it.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ HEARTBEAT_WAIT = timedelta(seconds=2)
 
 HEARTBEAT_REQUEST_INTERVAL = timedelta(seconds=1)
 MAX_PENDING_CLAIMS = 1_000
-"""How many messages of claims wait at most; the oldest are refused beyond that."""
+"""The maximum number of buffered claim messages. Beyond that, the oldest are refused."""
 
 
 @dataclass(slots=True)
 class PendingClaimBuffer:
-    """The claims of unknown workers, the oldest first."""
+    """The claims of workers that are not known yet, oldest first."""
 
     _claims: dict[WorkerName, list[tuple[datetime, ClaimBatch]]] = field(default_factory=dict)
     _requested_at: dict[WorkerName, datetime] = field(default_factory=dict)
@@ -33,19 +34,19 @@ class PendingClaimBuffer:
         return bool(self._claims)
 
     def add(self, message: ClaimBatch, now: datetime) -> None:
-        """Keep a message until its worker is heard."""
+        """Buffer a claim message until its worker sends a heartbeat."""
         self._claims.setdefault(message.worker, []).append((now, message))
         self._count += 1
 
     def take(self, worker: WorkerName) -> Sequence[ClaimBatch]:
-        """Return the claims of a worker that has now been heard."""
+        """Remove and return the buffered claims of a worker."""
         claims = self._claims.pop(worker, [])
         self._requested_at.pop(worker, None)
         self._count -= len(claims)
         return [message for _, message in claims]
 
     def take_expired(self, now: datetime) -> Sequence[ClaimBatch]:
-        """Return the claims whose workers were not heard in time."""
+        """Remove and return the claims that have waited too long for a heartbeat, or that exceed the buffer's size."""
         expired: list[ClaimBatch] = []
         for worker, claims in list(self._claims.items()):
             if now - claims[0][0] < HEARTBEAT_WAIT and self._count <= MAX_PENDING_CLAIMS:
@@ -54,7 +55,7 @@ class PendingClaimBuffer:
         return expired
 
     def take_heartbeat_requests(self, now: datetime) -> list[WorkerName]:
-        """Return the workers that should be asked for a heartbeat now."""
+        """Return the workers from which to request a heartbeat now."""
         names = [
             name
             for name in self._claims

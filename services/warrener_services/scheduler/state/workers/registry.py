@@ -1,7 +1,4 @@
-"""The workers that a scheduler knows, by their heartbeats, and their hosts, by gossip.
-
-The sites of our runs: when each was last heard, and the round through the runs at lost ones.
-"""
+"""The worker registry, built from heartbeats and membership updates, and the monitor that detects lost sites."""
 
 from __future__ import annotations
 
@@ -22,13 +19,13 @@ from warrener_services.scheduler.state.workers.models import DuplicateNameDetect
 from warrener_services.scheduler.state.workers.site_directories import SiteDirectoryTracker
 
 UNRESPONSIVE_PERIOD = timedelta(minutes=5)
-"""A worker that let an order for it alone lapse gets such orders after all others, for this long."""
+"""How long a worker is the last choice for placement after it let a dispatch addressed to it time out."""
 
 WORKER_EXPIRY = timedelta(minutes=10)
-"""A worker that has been silent for this long is forgotten."""
+"""A worker is removed from the registry after it has been silent for this long."""
 
 DEFAULT_MAX_WORKERS = 5_000
-"""The default for the number of workers that are known at a time."""
+"""The default maximum number of workers in the registry."""
 
 _REQUEST_INTERVAL, _REQUEST_BATCH_SIZE = timedelta(seconds=5), 500
 _get_capabilities = attrgetter(
@@ -38,24 +35,24 @@ _OPEN_HOSTS_TTL = timedelta(seconds=1)
 
 
 class WorkerRegistry:
-    """All workers, by name and by lane.
+    """All workers known to a scheduler, indexed by name and by task queue.
 
-    A bound holds, because any program that may write to the broker can invent workers.
+    The size is limited, because any client with write access to the broker can invent workers.
     """
 
     def __init__(self, max_workers: int = DEFAULT_MAX_WORKERS) -> None:
         self.max_workers = max_workers
         self.rejected_count = 0
-        """How many new workers were turned away since the last question: the fleet has no room for them."""
+        """The number of new workers that were rejected since the last check, because the registry was full."""
         self.is_full_alerted = False
-        """Whether the admins know that the fleet has no room."""
+        """Whether an alert about the full registry is open."""
         self.last_heartbeat_at: datetime | None = None
-        """The time of the last heartbeat of any worker."""
+        """The time of the latest heartbeat from any worker."""
         self._workers: dict[str, WorkerRecord] = {}
         self._by_task_queue: dict[TaskQueue, dict[str, WorkerRecord]] = defaultdict(dict)
         self._failed_at: dict[str, datetime] = {}
         self._returned: dict[str, tuple[datetime, datetime]] = {}
-        """Members that gossip calls alive again, with the times of their failure and of their return."""
+        """The members that gossip reports as alive again, each with the times of its failure and its return."""
         self._unresponsive_at: dict[str, datetime] = {}
         self._left_at: dict[str, datetime] = {}
         self._closed: set[str] = set()
@@ -66,10 +63,11 @@ class WorkerRegistry:
         self.duplicates = DuplicateNameDetector()
         self.speeds = HostSpeedTracker()
         self.dedications: set[str] = set()
-        """All that known workers are dedicated to."""
+        """All selectors, such as `owner=ada`, to which any known worker is dedicated."""
         self.has_changed = False
-        """Whether a worker has come, or could do other tasks, since the last release."""
-        self._requested_at: dict[str, datetime | None] = {}  # workers to ask for a heartbeat with attributes
+        """Whether a worker has appeared or changed its capabilities since the last dispatch pass."""
+        # The workers from which to request a heartbeat with attributes, and when that was last done.
+        self._requested_at: dict[str, datetime | None] = {}
 
     def __iter__(self) -> Iterator[WorkerRecord]:
         return iter(self._workers.values())
@@ -78,7 +76,7 @@ class WorkerRegistry:
         return len(self._workers)
 
     def remove_expired(self, now: datetime, max_silence: timedelta = WORKER_EXPIRY) -> None:
-        """Forget workers that have been silent for long; names come and go, with containers for example."""
+        """Remove workers that have long been silent, so that names such as container IDs do not accumulate."""
         for name in [worker.name for worker in self if now - worker.last_heartbeat_at >= max_silence]:
             self._remove(name)
         self._unresponsive_at = {
@@ -89,12 +87,12 @@ class WorkerRegistry:
         self._left_at = {name: at for name, at in self._left_at.items() if now - at < max_silence}
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> bool:
-        """Take a heartbeat in; forget a worker that leaves. Return whether the worker is known now."""
+        """Add, update or remove a worker according to its heartbeat, and return whether it is now registered."""
         known = self._workers.get(heartbeat.worker)
         if known is not None and known.instance_id != heartbeat.boot and now - known.last_heartbeat_at < HEARTBEAT_TTL:
             duplicate = self.duplicates.record_instance_change(known, heartbeat, now)
             if duplicate.outranks(known.instance_id, heartbeat.boot):
-                return True  # a life that holds nothing does not replace one that holds work
+                return True  # An instance without work must not replace one that holds work.
         if heartbeat.state == "leaving":
             self.duplicates.record_shutdown(heartbeat.worker)
             if known is not None and known.instance_id == heartbeat.boot:
@@ -141,7 +139,7 @@ class WorkerRegistry:
                 worker.site = self.site_directories.get_location(site, worker.directory_id)
 
     def _has_capacity(self, now: datetime) -> bool:
-        """Tell whether one more worker may be known; silent workers make room."""
+        """Return whether another worker can be registered, removing silent workers if the registry is full."""
         if len(self) >= self.max_workers and not self.rejected_count:
             self.remove_expired(now, HEARTBEAT_TTL)
         return len(self) < self.max_workers
@@ -170,7 +168,7 @@ class WorkerRegistry:
             self._requested_at.setdefault(worker.name)
 
     def take_attribute_requests(self, now: datetime) -> list[str]:
-        """Return the workers that should be asked for their attributes now."""
+        """Return the workers from which to request attributes now."""
         names = [name for name, at in self._requested_at.items() if at is None or now - at >= _REQUEST_INTERVAL][
             :_REQUEST_BATCH_SIZE
         ]
@@ -186,7 +184,7 @@ class WorkerRegistry:
                 del self._by_task_queue[task_queue]
 
     def apply_restrictions(self, now: datetime) -> set[str]:
-        """Reckon anew how many slots each worker may fill; return the workers that have since lost all of them."""
+        """Recompute every worker's slot limit, and return the workers whose limit has just dropped to zero."""
         self._open_hosts_at = None
         for worker in self:
             self._apply_restriction(worker, now)
@@ -199,13 +197,13 @@ class WorkerRegistry:
         worker.slots = max(0, min(maximum, worker.total_slots - worker.withheld)) if worker.state == "up" else 0
 
     def _is_only_host(self, worker: WorkerRecord, now: datetime) -> bool:
-        """Tell whether no other host could do this worker's tasks."""
+        """Return whether no other host can run this worker's tasks."""
         if self._open_hosts_at is None or now - self._open_hosts_at >= _OPEN_HOSTS_TTL:
             self._open_hosts_at, self._open_hosts = now, self._find_open_hosts(now)
         return all(self._open_hosts.get(task_queue, set()) <= {worker.host} for task_queue in worker.task_queues)
 
     def _find_open_hosts(self, now: datetime) -> dict[TaskQueue, set[str]]:
-        """Return, for each lane, the hosts that could do its tasks."""
+        """Return, for each task queue, the hosts that can currently run its tasks."""
         found: dict[TaskQueue, set[str]] = defaultdict(set)
         for worker in self:
             quarantine = self.restrictions.quarantines.get(worker.host)
@@ -217,13 +215,13 @@ class WorkerRegistry:
         return found
 
     def get_host_site(self, host: str) -> str:
-        """Return the site of a host's workers; empty if no worker there is known."""
+        """Return the site of a host's workers, or an empty string if the host has no known worker."""
         return next((worker.site for worker in self if worker.host == host), "")
 
     def count_excess_slots(self, task_queue: TaskQueue, used: Mapping[str, int], now: datetime) -> int:
-        """Return the busy slots of workers that may take nothing more: drained, or limited.
+        """Return the number of busy slots beyond what workers may currently use, for example because they are drained.
 
-        The capacity of a lane includes them, because their tasks are in flight.
+        These slots count towards the task queue's capacity, because their tasks count as in flight.
         """
         excess = 0
         for worker in self._iter_queue_workers(task_queue):
@@ -232,7 +230,7 @@ class WorkerRegistry:
         return excess
 
     def record_members(self, message: MembershipUpdate, now: datetime) -> bool:
-        """Take in the news of gossip about members; return whether a member has failed since the last news."""
+        """Apply a membership update from gossip, and return whether it reports a newly failed member."""
         named = {member.name for member in message.members}
         before = dict(self._failed_at)
         if message.full:
@@ -254,7 +252,7 @@ class WorkerRegistry:
         return has_new_failure
 
     def is_returning(self, worker: WorkerRecord, now: datetime) -> bool:
-        """Return whether the host of a worker has just come back, and the worker has not been heard since it failed.
+        """Return whether a worker's host has just come back, but the worker has sent no heartbeat since the failure.
 
         Such a worker needs time to reconnect. Its attempts are still unreachable, so its free slots are unknown.
         """
@@ -262,22 +260,22 @@ class WorkerRegistry:
         return times is not None and worker.last_heartbeat_at <= times[0] and now - times[1] < HEARTBEAT_TTL
 
     def list_lost(self) -> set[str]:
-        """Return the workers whose member has failed, as gossip says, and that have sent no heartbeat since.
+        """Return the workers whose host gossip reports as failed, and that have sent no heartbeat since.
 
-        Gossip is a hint: a heartbeat after the news outweighs it.
+        Gossip is only a hint, so a later heartbeat overrides it.
         """
         return {name for name, worker in self._workers.items() if self._is_lost(worker)}
 
     def list_available(self, task_queue: TaskQueue, now: datetime) -> list[WorkerRecord]:
-        """Return the workers that can take orders of a lane now."""
+        """Return the workers that can accept dispatches from a task queue now."""
         return [worker for worker in self._iter_queue_workers(task_queue) if self._is_available(worker, now)]
 
     def list_known(self, task_queue: TaskQueue) -> list[WorkerRecord]:
-        """Return all workers of a lane, also those that are away or drained."""
+        """Return all workers of a task queue, including those that are unavailable or drained."""
         return list(self._iter_queue_workers(task_queue))
 
     def count_slots(self, now: datetime) -> Counter[TaskQueue]:
-        """Return the slots of each lane's workers that can take orders now."""
+        """Return the total slots of the available workers of each task queue."""
         found: Counter[TaskQueue] = Counter()
         for worker in self:
             if self._is_available(worker, now):
@@ -285,20 +283,20 @@ class WorkerRegistry:
         return found
 
     def is_alive(self, name: str, now: datetime) -> bool:
-        """Tell whether a worker has sent its last heartbeat in time."""
+        """Return whether a worker is known and its next heartbeat is not overdue."""
         worker = self._workers.get(name)
         return worker is not None and now - worker.last_heartbeat_at < HEARTBEAT_OVERDUE_AFTER
 
     def get_left_at(self, name: str) -> datetime | None:
-        """Return when a worker said goodbye; None if it has come back."""
+        """Return when a worker shut down cleanly, or None if it has not or has restarted since."""
         return self._left_at.get(name)
 
     def mark_unresponsive(self, name: str, now: datetime) -> None:
-        """Note that a worker did not take an order for it alone: it may send heartbeats, and consume nothing."""
+        """Record that a worker ignored a dispatch addressed to it. A worker can send heartbeats yet consume nothing."""
         self._unresponsive_at[name] = now
 
     def mark_responsive(self, name: str) -> None:
-        """Note that a worker takes orders."""
+        """Record that a worker is consuming dispatches again."""
         self._unresponsive_at.pop(name, None)
 
     def is_unresponsive(self, name: str, now: datetime) -> bool:
@@ -309,11 +307,11 @@ class WorkerRegistry:
         return self._workers.get(name)
 
     def serves(self, name: str, task_queue: TaskQueue) -> bool:
-        """Tell whether a worker takes orders from a lane, its own lane included."""
+        """Return whether a worker consumes from a task queue, which may be its own worker queue."""
         return task_queue == get_worker_queue(name) or name in self._by_task_queue.get(task_queue, ())
 
     def get_heartbeat_seq(self, name: str) -> int | None:
-        """Return the number of a worker's last heartbeat."""
+        """Return the sequence number of a worker's latest heartbeat, or None if the worker is unknown."""
         worker = self._workers.get(name)
         return None if worker is None else worker.seq
 
@@ -336,12 +334,15 @@ class WorkerRegistry:
 
 @dataclass(slots=True)
 class SiteMonitor:
-    """The silence of sites. It counts from the moment when this scheduler began to watch a site."""
+    """Tracks how long each site has had no worker heartbeat, counted from when this scheduler began to monitor it."""
 
     runs_to_check: deque[RunId] = field(default_factory=deque)
-    """The runs at lost sites that this round has still to look at."""
+    """The runs at lost sites that the current sweep has not checked yet."""
     failing: set[RunId] = field(default_factory=set)
-    """The runs of which this round has failed tasks: their next tasks fail without a wait of their own."""
+    """The runs in which the current sweep has failed tasks.
+
+    Their next tasks fail without waiting for the timeout again.
+    """
     next_check_at: datetime | None = None
     _last_heartbeat_at: dict[str, datetime] = field(default_factory=dict)
     _checked_at: datetime | None = None
@@ -349,9 +350,13 @@ class SiteMonitor:
     def find_silent(
         self, locations: Iterable[str], fleet: WorkerRegistry, now: datetime, timeout: timedelta
     ) -> set[str]:
-        """Watch these places; return those where no worker with files was heard for so long, drained ones included."""
+        """Monitor these locations, and return those where no worker with file access sent a heartbeat within `timeout`.
+
+        Heartbeats from drained workers count too.
+        """
         if self._checked_at is not None and now - self._checked_at >= WORKER_EXPIRY:
-            self._last_heartbeat_at.clear()  # workers may have come and gone meanwhile
+            # Start over, because workers may have appeared and expired unnoticed since the last check.
+            self._last_heartbeat_at.clear()
         workers = sorted((worker.last_heartbeat_at, worker.site) for worker in fleet if worker.kind in SITE_BOUND_KINDS)
         latest = {site: at for at, site in workers}
         known = {location: self._last_heartbeat_at.get(location, now) for location in set(locations)}

@@ -1,4 +1,8 @@
-"""The folders behind the name of a site: hosts that share no files must not share a run either."""
+"""Detects when hosts use the same site name but different directories, so that they never share a run.
+
+Each directory is a separate *location*. The location of a site's oldest directory is the site name itself. Any other
+location is named `site~suffix`, where the suffix is the end of the directory's ID.
+"""
 
 from __future__ import annotations
 
@@ -9,27 +13,27 @@ from warrener.scheduling.alerts import Alert, AlertKind
 
 _RETENTION = timedelta(minutes=10)
 _MAX_DIRECTORIES = 100
-"""How many folders of a site are told apart. Each further folder is a place of its own, and never the site."""
+"""The maximum number of directories tracked per site. Any further one is a separate location, never the site itself."""
 _MAX_SITES = 5_000
-"""How many sites are remembered: those with the latest heartbeats."""
+"""The maximum number of sites tracked. Those with the oldest heartbeats are dropped."""
 _MAX_LISTED_HOSTS = 3
 _SUFFIX_LENGTH = 4
 
 
 def build_stable_location(site: str, directory: str) -> str:
-    """Return the lasting name of a run's place: its folder, whatever other folders get the site's name later."""
+    """Return a location name that keeps referring to this directory, even if others later use the same site name."""
     return f"{site}~{directory[-_SUFFIX_LENGTH:]}" if directory else site
 
 
 @dataclass(slots=True)
 class SiteDirectoryTracker:
-    """The folders of each site by their ids, with the time and host of each one's last heartbeat."""
+    """The directories of each site by ID, each with the time and host of its latest heartbeat."""
 
     _seen: dict[str, dict[str, tuple[datetime, str]]] = field(default_factory=dict)
     _alerted: set[str] = field(default_factory=set)
 
     def record(self, site: str, directory: str, host: str, now: datetime) -> bool:
-        """Take in a worker's folder; return whether workers of this site have changed their places."""
+        """Record a worker's directory, and return whether the locations of the site's workers have changed."""
         if not directory:
             return False
         known = self._seen.pop(site, {})
@@ -43,7 +47,7 @@ class SiteDirectoryTracker:
         return min(directories) != min(known, default=directory)
 
     def get_location(self, site: str, directory: str) -> str:
-        """Return the place of a worker: the oldest folder is the site, each other one a place of its own."""
+        """Return a worker's location: the site name for the site's oldest directory, and a suffixed name otherwise."""
         return (
             site
             if not directory or directory == min(self._seen.get(site, (directory,)))
@@ -51,16 +55,16 @@ class SiteDirectoryTracker:
         )
 
     def resolve_location(self, location: str) -> str:
-        """Return the present name of a run's place: while its folder is the oldest one, that is the site."""
+        """Return the current name of a stable location, which is the site name while its directory is the oldest."""
         site, _, suffix = location.partition("~")
         return site if suffix and min(self._seen.get(site, ("",))).endswith(suffix) else location
 
     def get_directory_suffix(self, location: str) -> str:
-        """Return the end of the id of a place's folder; empty if it is not known."""
+        """Return the suffix of the ID of a location's directory, or an empty string if it is unknown."""
         return location.partition("~")[2] or min(self._seen.get(location, ("",)))[-_SUFFIX_LENGTH:]
 
     def take_alert(self, site: str) -> Alert | None:
-        """Return an alert, once, when a site turns out to be several folders, or is one again."""
+        """Return an alert, once per change, when a site turns out to have several directories or has only one again."""
         directories = self._seen.get(site, {})
         if (len(directories) > 1) == (site in self._alerted):
             return None
