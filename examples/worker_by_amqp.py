@@ -62,9 +62,9 @@ class Worker:
 
     async def hear(self, message) -> None:
         """Pass answers on to who waits for them; grants and refusals of an earlier life are none of ours."""
-        text = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # what is empty is left out
-        ours = [*text["grants"], *text["refusals"]] if text["boot"] == ME["boot"] else []
-        for kind, answers in (("claims/1", ours), ("reports/1", text["receipts"])):
+        reply = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # what is empty is left out
+        ours = [*reply["grants"], *reply["refusals"]] if reply["boot"] == ME["boot"] else []
+        for kind, answers in (("claims/1", ours), ("reports/1", reply["receipts"])):
             for one in answers:
                 if waits := self.asked.pop((kind, *ref(one).values()), None):
                     waits.set_result(one)

@@ -83,7 +83,8 @@ def _render_labels(drawn: Sequence[tuple[SystemResult, RoundMetrics]]) -> Iterat
         middle = _TOP + _STEP * number + _BAR / 2
         weight = ' font-weight="600"' if row.system is WARRENER else ""
         yield f'<text class="text" x="20" y="{middle:g}"{weight}>{escape(row.system.title)}</text>'
-        yield f'<text class="faint" x="20" y="{middle + 13:g}" font-size="11">{escape(row.system.persists_label)}</text>'
+        label = escape(row.system.persists_label)
+        yield f'<text class="faint" x="20" y="{middle + 13:g}" font-size="11">{label}</text>'
 
 
 def _render_bars(panel: _Panel, drawn: Sequence[tuple[SystemResult, RoundMetrics]]) -> Iterator[str]:
@@ -97,7 +98,8 @@ def _render_bars(panel: _Panel, drawn: Sequence[tuple[SystemResult, RoundMetrics
         top, kind = _TOP + _STEP * number, "ours" if row.system is WARRENER else "other"
         primary, secondary = panel.primary(metrics) * scale, panel.secondary(metrics) * scale
         if secondary:
-            yield f'<rect class="{kind}-far" x="{panel.left}" y="{top}" width="{secondary:.1f}" height="{_BAR}" rx="2"/>'
+            size = f'width="{secondary:.1f}" height="{_BAR}"'
+            yield f'<rect class="{kind}-far" x="{panel.left}" y="{top}" {size} rx="2"/>'
         yield f'<rect class="{kind}" x="{panel.left}" y="{top}" width="{primary:.1f}" height="{_BAR}" rx="2"/>'
         end = panel.left + max(primary, secondary) + 7
         yield f'<text class="text" x="{end:.1f}" y="{top + 15}">{panel.format_label(metrics)}</text>'

@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 class ComparedSystem:
     """One row of the table. Without a `command` it is Warrener.
 
-    `persists_label` is short, for the plot. `command` starts the workers; its first word is a program of the environment
-    of the others. `share` is its part of a round's tasks, so that a slow one takes about as long as a quick one.
+    `persists_label` is a short text for the plot. `command` starts the workers; its first item is a program in the
+    environment of the compared systems. `share` scales the number of tasks in a round, so that a slow system takes
+    about as long as a fast one.
     """
 
     name: str

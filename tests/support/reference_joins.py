@@ -1,4 +1,4 @@
-"""Joins as the documentation tells them: a second, naive reading, to judge the tables of `warrener.scheduling.joins` by."""
+"""A naive implementation of the documented join rules, for checking the tables of `warrener.scheduling.joins`."""
 
 from __future__ import annotations
 

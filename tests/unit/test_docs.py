@@ -178,8 +178,8 @@ def test_the_ways_of_data_name_files_that_are_there() -> None:
 
 
 def test_the_files_that_the_documentation_names_are_there() -> None:
-    there = [f"/{path.relative_to(ROOT)}" for top in ("common", "services", "tests", "benchmarks", "scripts", "examples")
-             for path in (ROOT / top).rglob("*.py")]  # fmt: skip
+    tops = ("common", "services", "tests", "benchmarks", "scripts", "examples")
+    there = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
     named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "how-it-works.md").read_text())
     assert len(named) > 20
     assert [name for name in named if not any(path.endswith(f"/{name}") for path in there)] == []

@@ -29,7 +29,7 @@ MODELS: dict[str, type[BaseModel]] = {
     **MESSAGE_TYPES,
     **{
         name: found
-        for part in (alerts, data, admin, runs, schedules, admin, tasks)
+        for part in (admin, alerts, data, runs, schedules, tasks)
         for name, found in vars(part).items()
         if inspect.isclass(found) and issubclass(found, BaseModel) and found is not BaseModel
     },
@@ -103,7 +103,7 @@ def is_bounded(part: Checks) -> bool:
 
 def test_the_walk_finds_what_is_there() -> None:
     found = everything()
-    assert {"heartbeat/1.attempts.token", "Submission.runs.priority", "demand/1.lanes.sites"} <= {
+    assert {"heartbeat/1.attempts.token", "SubmitRequest.runs.priority", "demand/1.lanes.sites"} <= {
         one for one, _ in found
     }
     assert {part["type"] for _, part in found} >= {"str", "int", "float", "list", "dict", "any"}
@@ -116,7 +116,9 @@ def test_everything_that_travels_is_bounded() -> None:
 
 def test_every_parameter_of_a_request_is_bounded() -> None:
     found = parameters()
-    assert {"logs(name)", "logs(start)", "alerts(before)", "drain(name)"} <= {place for place, _ in found}
+    assert {"get_log_page(name)", "get_log_page(start)", "list_alerts(before)", "drain(name)"} <= {
+        place for place, _ in found
+    }
     in_heads = {"str", "list"}  # a request's head has at most 64 KiB
     assert {place for place, part in found if part["type"] not in in_heads and not is_bounded(part)} == set()
 
@@ -127,7 +129,7 @@ def test_no_pattern_lets_a_line_end_through() -> None:
     for pattern, place in patterns.items():
         check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
         sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if takes(check, text))
-        assert place == "AckAsked.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
+        assert place == "AckAlertRequest.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
 
 
 def takes(check: TypeAdapter[Any], text: str) -> bool:

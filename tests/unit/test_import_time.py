@@ -44,7 +44,7 @@ def test_a_client_loads_no_messages_but_those_that_it_shows() -> None:
         "print(*(name for name in sys.modules if 'warrener.messages.' in name))"
     )
     assert set(printed_by(poll).split()) == {
-        f"warrener.messages.{name}" for name in ("wire", "heartbeats", "run_ends", "usage")
+        f"warrener.messages.{name}" for name in ("base", "control", "heartbeats", "usage")
     }
 
 

@@ -17,7 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.messages.base import MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 
-TaskNameText = Annotated[str, SanitizeForStorage, Field(min_length=1, max_length=300)]
+TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForStorage]
 
 
 class RunCommandRequest(RequestModel):

@@ -13,9 +13,9 @@ from tests.support.servers.process import find_free_port
 
 ALIKE = """
 import random
-from tests.support.servers.process import free_port
+from tests.support.servers.process import find_free_port
 random.SystemRandom = lambda: random.Random(1)
-print(free_port())
+print(find_free_port())
 """
 
 
