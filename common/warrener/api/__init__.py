@@ -1,1 +1,1 @@
-"""TODO: describe this package."""
+"""The request and response models of the REST API, shared by the gateway and its clients."""

@@ -1,7 +1,4 @@
-"""Workers, hosts and settings as the gateway shows them.
-
-The scheduling file, fair shares and plans as the gateway shows them.
-"""
+"""REST models for administration: workers, hosts, settings, drains, limits, the scheduling policy and run plans."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from warrener.messages.heartbeats import HostAttributes
 
 
 class WorkerTagView(ResponseModel):
-    """A worker's tag, read."""
+    """The status that a worker publishes in its gossip tag."""
 
     state: LongString
     free: Int64
@@ -25,7 +22,7 @@ class WorkerTagView(ResponseModel):
 
 
 class WorkerView(ResponseModel):
-    """A worker as the gateway has heard it."""
+    """A worker, as known to the gateway from its heartbeats."""
 
     name: LongString
     kind: LongString
@@ -40,11 +37,11 @@ class WorkerView(ResponseModel):
     attempts: Int64 = 0
     heard_at: UtcDatetime
     gossip: Literal["alive", "leaving", "left", "failed"] | None = None
-    """The status of the member beside it, by gossip; None without one, or without news of it."""
+    """The gossip status of the member on the worker's host, or `None` if there is no member or no information."""
     gossip_since: UtcDatetime | None = None
-    """The beginning of this status, as far as the gateway knows."""
+    """The time at which this status began, as far as the gateway knows."""
     tag: WorkerTagView | None = None
-    """The worker's tag in the gossip pool; usually a few seconds old."""
+    """The status from the worker's gossip tag, which is usually a few seconds old."""
     digest: LongString = ""
     attributes: HostAttributes | None = None
     dedicated: list[LongString] = Field(
@@ -60,7 +57,7 @@ class WorkerView(ResponseModel):
 
 
 class ConfigValueView(ResponseModel):
-    """A setting of all programs, as configured while they run."""
+    """An installation-wide setting that was configured at run time."""
 
     name: LongString
     value: LongString
@@ -69,13 +66,13 @@ class ConfigValueView(ResponseModel):
 
 
 class SetConfigRequest(RequestModel):
-    """The value that a setting should have."""
+    """A request to change an installation-wide setting."""
 
     value: str = Field(max_length=200)
 
 
 class AdminFileView(ResponseModel):
-    """A version of a file that admins apply; 0: there never was one."""
+    """A version of a configuration file that administrators apply. Version 0 means that none was ever applied."""
 
     version: Int64
     file: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS, description="Its content.")
@@ -84,7 +81,7 @@ class AdminFileView(ResponseModel):
 
 
 class TargetsView(AdminFileView):
-    """A version of the targets file."""
+    """A version of the targets file, with the targets that are paused."""
 
     paused: dict[LongString, LongString] = Field(
         default={}, max_length=MAX_RESPONSE_ITEMS, description="By target: who has paused it, and why."
@@ -92,7 +89,7 @@ class TargetsView(AdminFileView):
 
 
 class ApplyFileRequest(RequestModel):
-    """A targets file, or a scheduling file, that should hold."""
+    """A request to apply a new version of the targets file or the scheduling file."""
 
     file: dict[str, Json] = Field(description="Its content; empty: as without a file.")
     after: int = Field(ge=0, le=2**31 - 2, description="The version that it follows.")
@@ -102,21 +99,21 @@ class ApplyFileRequest(RequestModel):
 
 
 class MemberView(ResponseModel):
-    """A member of the gossip pool: a host, or a program with an agent of its own."""
+    """A member of the gossip pool, which is either a host or a service with its own Serf agent."""
 
     name: LongString
     status: Literal["alive", "leaving", "left", "failed"]
     since: UtcDatetime
-    """The beginning of this status, as far as the gateway knows."""
+    """The time at which this status began, as far as the gateway knows."""
     address: LongString = ""
     workers: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    """Its workers, now or when it was last heard."""
+    """The member's workers, currently or when it was last seen."""
     asks: bool = False
-    """Whether this is no host, but an agent that only asks the pool a question (`warrener find`)."""
+    """Whether the member is not a host, but a temporary agent that queries the pool for `warrener find`."""
 
 
 class DrainView(ResponseModel):
-    """Workers that get no more work, or tasks that are paused, by the word of a person."""
+    """An operator's drain of workers or pause of tasks."""
 
     what: LongString
     begins_at: UtcDatetime | None = None
@@ -128,7 +125,7 @@ class DrainView(ResponseModel):
 
 
 class DrainRequest(RequestModel):
-    """The wish for a drain, with its reason."""
+    """A request to drain workers or to pause tasks."""
 
     begins_at: UtcDatetime | None = Field(default=None, description="When it begins; default: now.")
     ends_at: UtcDatetime | None = Field(default=None, description="When it ends by itself.")
@@ -139,7 +136,7 @@ class DrainRequest(RequestModel):
 
 
 class LimitView(ResponseModel):
-    """A limit: how much work may go on at a time under one name."""
+    """A named limit on the amount of work that may run concurrently."""
 
     name: LongString
     most: Int64 | None = Field(default=None, description="The most that may go on; null: it was removed.")
@@ -154,7 +151,7 @@ class LimitView(ResponseModel):
 
 
 class LimitTaskView(ResponseModel):
-    """A task that has a limit, or waits for it."""
+    """A task that holds a limit or is waiting for it."""
 
     run: LongString
     task: LongString
@@ -162,7 +159,7 @@ class LimitTaskView(ResponseModel):
 
 
 class HoldView(ResponseModel):
-    """A part of a limit that a person or an outside program has."""
+    """Units of a limit that a user or an external program holds."""
 
     id: LongString
     name: LongString
@@ -175,7 +172,7 @@ class HoldView(ResponseModel):
 
 
 class HoldRequest(RequestModel):
-    """The wish for a hold."""
+    """A request to hold units of a limit for a period of time."""
 
     seconds: float = Field(ge=1, le=366 * 86_400, allow_inf_nan=False, description="For how long, from now.")
     weight: int = Field(default=1, ge=1, le=1_000_000, strict=True)
@@ -186,7 +183,7 @@ class HoldRequest(RequestModel):
 
 
 class LimitDetailView(LimitView):
-    """A limit with the tasks that have it, and the next ones, the first of each."""
+    """A limit with its holds, the first tasks that hold it, and the first tasks that are waiting for it."""
 
     held_by: list[LimitTaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     holds: list[HoldView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
@@ -194,7 +191,7 @@ class LimitDetailView(LimitView):
 
 
 class SetLimitRequest(RequestModel):
-    """The wish for a limit."""
+    """A request to create or replace a limit."""
 
     most: int | None = Field(None, ge=0, le=1_000_000, strict=True, description="The most that may go on at a time.")
     rate: str | None = Field(None, max_length=40, description="How many tasks may start in some time, such as 100/1m.")
@@ -206,7 +203,7 @@ class SetLimitRequest(RequestModel):
 
 
 class PoolView(ResponseModel):
-    """A pool of workers, by the word of its elastic program."""
+    """A pool of workers, as reported by its autoscaler."""
 
     name: LongString
     host: LongString
@@ -226,7 +223,11 @@ class PoolView(ResponseModel):
 
 
 class GatewayHealthView(ResponseModel):
-    """Whether the gateway can take submissions (store), and whether schedulers hear of them at once (broker)."""
+    """The health of the gateway's dependencies.
+
+    `store` is true if the database is available, so that the gateway can accept submissions. `broker` is true if the
+    broker is available, so that schedulers are notified of submissions immediately.
+    """
 
     store: bool
     broker: bool
@@ -238,7 +239,7 @@ _FiniteFloat = Annotated[float, Field(ge=-1e30, le=1e30, allow_inf_nan=False)]
 
 
 class FairShareView(ResponseModel):
-    """The part of a lane that an owner or a project has used of late, and the part that its weight stands for."""
+    """An owner's or project's recent share of a task queue (`used`), and the share that its weight gives it (`due`)."""
 
     lane: LongString
     key: LongString
@@ -248,7 +249,7 @@ class FairShareView(ResponseModel):
 
 
 class SchedulingPolicyView(AdminFileView):
-    """A version of the scheduling file, with the largest shares, and all pauses and drains."""
+    """A version of the scheduling file, with the largest fair shares and all pauses and drains."""
 
     shares: list[FairShareView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     paused: list[DrainView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
@@ -260,7 +261,7 @@ class SchedulingPolicyView(AdminFileView):
 
 
 class PlannedTaskView(ResponseModel):
-    """A task as it would run. Times are seconds from now if nothing else ran; null if they are unknown."""
+    """A task in a plan. Times are in seconds from now, assume that nothing else is running, and are null if unknown."""
 
     name: LongString
     task_class: LongString = ""
@@ -275,7 +276,7 @@ class PlannedTaskView(ResponseModel):
 
 
 class PlanView(ResponseModel):
-    """A run as it would go; of a large one the first tasks."""
+    """A prediction of how a run would execute. For a large run, only the first tasks are listed."""
 
     workflow: LongString
     tasks: list[PlannedTaskView] = Field(max_length=MAX_RESPONSE_ITEMS)

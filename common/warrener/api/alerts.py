@@ -1,4 +1,4 @@
-"""Alerts and parked messages as the gateway shows them."""
+"""REST models for alerts, notifications, owners' email addresses and dead letters."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener.scheduling.alerts import Severity
 
 
 class DeadLetterView(ResponseModel):
-    """A parked message."""
+    """A dead letter, which is a message that could not be processed."""
 
     id: Int64
     message_id: LongString
@@ -26,14 +26,17 @@ class DeadLetterView(ResponseModel):
 
 
 class DeadLetterDetailView(DeadLetterView):
-    """A parked message with its body, as text, and its headers."""
+    """A dead letter with its headers, and its body as text."""
 
     headers: dict[LongString, LongString] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
     body: LongString = ""
 
 
 class AlertView(ResponseModel):
-    """An alert. `sorted`: an alert desk has seen it; `repeats`: how often it was raised again."""
+    """An alert.
+
+    `sorted` is true once an alert processor has processed it. `repeats` counts how often it was raised again.
+    """
 
     id: Int64
     kind: LongString
@@ -56,7 +59,7 @@ class AlertView(ResponseModel):
 
 
 class NotificationView(ResponseModel):
-    """A mail to one address, or a call of one webhook, with its outcome or the reason why it waits."""
+    """An email to one address or a call of one webhook, with its outcome or the reason why it is delayed."""
 
     destination: LongString
     tries: Int64 = 0
@@ -65,14 +68,14 @@ class NotificationView(ResponseModel):
 
 
 class AlertDetailView(AlertView):
-    """An alert with the end of the log; a test also with its letters."""
+    """An alert with its log excerpt. A test alert also lists its notifications."""
 
     excerpt: LongString = ""
     letters: list[NotificationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
 
 class AckAlertRequest(RequestModel):
-    """A person takes care of an alert; the note says how."""
+    """A request to acknowledge an alert. The note describes the action that is being taken."""
 
     by: str = Field(
         min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]+$", description="The person who acknowledges it."
@@ -83,20 +86,20 @@ class AckAlertRequest(RequestModel):
 
 
 class SetMailboxRequest(RequestModel):
-    """An address for the mails of `notify`."""
+    """A request to set the address that receives an owner's `notify` emails."""
 
     address: str = Field(max_length=320)
     owner: NameText | None = Field(default=None, description="Without it: the caller, which is refused for now.")
 
 
 class ConfirmMailboxRequest(RequestModel):
-    """The code that was mailed to an address."""
+    """A request to confirm an email address with the code that was sent to it."""
 
     code: str = Field(max_length=100)
 
 
 class MailboxView(ResponseModel):
-    """The mailbox of an owner."""
+    """An owner's email address, and any new address that awaits confirmation."""
 
     owner: LongString
     address: LongString | None = Field(default=None, description="The confirmed address, which gets the mails.")

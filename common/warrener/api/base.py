@@ -1,7 +1,6 @@
-"""The bodies of the REST contract, shared by the gateway and its clients.
+"""The base classes of the REST API's request and response models.
 
-Clients read answers tolerantly: they ignore fields that they do not know. The gateway reads requests
-strictly: an unknown field is refused.
+Clients ignore unknown fields in responses. The gateway rejects unknown fields in requests.
 """
 
 from __future__ import annotations
@@ -9,16 +8,17 @@ from __future__ import annotations
 from pydantic import BaseModel, ConfigDict
 
 MAX_PAGE_SIZE = 1000
-"""The most rows in one answer."""
+"""The maximum number of items in one page of a response."""
 
 
 class ResponseModel(BaseModel):
-    """An answer: frozen, and tolerant of unknown fields."""
+    """The base class of response bodies. Instances are immutable, and unknown fields are ignored."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
 
 class RequestModel(BaseModel):
-    """A request of a person: an unknown field is an error."""
+    """The base class of request bodies. Instances are immutable, and an unknown field is an error."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")  # built at once: FastAPI warns of unfinished bodies
+    # The build is not deferred, because FastAPI warns about incomplete models.
+    model_config = ConfigDict(frozen=True, extra="forbid")

@@ -1,4 +1,4 @@
-"""Packs on their way to the gateway."""
+"""REST models for uploading code packages to the gateway."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from warrener.messages.base import DigestText
 
 
 class OfferPackageRequest(RequestModel):
-    """A pack that the gateway should keep."""
+    """A request that lists the chunks of a code package for the gateway to store."""
 
     pieces: list[DigestText] = Field(
         min_length=1, max_length=MAX_PACKAGE_CHUNKS, description="Their SHA-256, in order."
@@ -18,7 +18,7 @@ class OfferPackageRequest(RequestModel):
 
 
 class UploadChunkRequest(RequestModel):
-    """A piece of a pack."""
+    """A request that uploads one chunk of a code package."""
 
     model_config = ConfigDict(val_json_bytes="base64")
 
@@ -26,6 +26,6 @@ class UploadChunkRequest(RequestModel):
 
 
 class OfferPackageResponse(ResponseModel):
-    """The pieces that the gateway still needs; without any, it keeps the pack."""
+    """The chunks that still have to be uploaded. If there are none, the gateway has stored the package."""
 
     missing: list[DigestText] = Field(max_length=MAX_PACKAGE_CHUNKS)

@@ -1,4 +1,4 @@
-"""Data sets, events, consumers, the cache, circuits and subscriptions."""
+"""REST models for datasets, events, consumers, the result cache, circuit breakers and subscriptions."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _Names = Annotated[list[ShortString], Field(max_length=MAX_RESPONSE_ITEMS)]
 
 
 class AnnouncementRequest(RequestModel):
-    """A new version of a partition."""
+    """An announcement of a new version of a dataset partition."""
 
     dataset: PathText = Field(description="The data set and its partition, as in sst/2026-03-01.")
     digest: Annotated[ShortString, SanitizeForStorage] = ""
@@ -47,7 +47,7 @@ class AnnouncementRequest(RequestModel):
 
 
 class AnnouncementBatchRequest(ActorRequest):
-    """Announcements that are committed together."""
+    """A batch of announcements, which are committed in one transaction."""
 
     announcements: list[AnnouncementRequest] = Field(min_length=1, max_length=MAX_PAGE_SIZE)
 
@@ -58,19 +58,23 @@ class _DatasetVersionRequest(ActorRequest):
 
 
 class RetractionRequest(_DatasetVersionRequest):
-    """A version that should not be used."""
+    """A request to retract a dataset version, so that it is no longer used."""
 
     reason: NoteText = ""
 
 
 class DatasetChecksRequest(_DatasetVersionRequest):
-    """The results of checks of a version."""
+    """A request to record the results of checks on a dataset version."""
 
     checks: _Checks
 
 
 class PartitionView(ResponseModel):
-    """A version of a partition. `offset` names it among all; `sources`: the offsets of those that it was made from."""
+    """A version of a dataset partition.
+
+    `offset` identifies the version among all datasets. `sources` lists the offsets of the versions from which it was
+    derived.
+    """
 
     dataset: ShortString
     version: Int64
@@ -90,7 +94,7 @@ class PartitionView(ResponseModel):
 
 
 class DatasetView(ResponseModel):
-    """A data set."""
+    """A summary of a dataset."""
 
     dataset: ShortString
     versions: Int64
@@ -100,7 +104,10 @@ class DatasetView(ResponseModel):
 
 
 class DatasetDetailView(DatasetView):
-    """A data set, its newest versions, and the deployed workflows around it. `lineage` is that of the first version."""
+    """A dataset with its newest versions and the deployed workflows that produce or use it.
+
+    `lineage` refers to the first version in `newest`.
+    """
 
     newest: list[PartitionView] = Field(max_length=MAX_PAGE_SIZE)
     produced_by: _Names
@@ -111,7 +118,7 @@ class DatasetDetailView(DatasetView):
 
 
 class SignalRequest(RequestModel):
-    """An event for the tasks that await its name."""
+    """A signal, which is an event for the tasks that await its name."""
 
     name: TopicText
     key: KeyText | None = None
@@ -119,54 +126,58 @@ class SignalRequest(RequestModel):
 
 
 class EventRequest(RequestModel):
-    """An event as it came. A source takes each `id` once."""
+    """A raw event for an event source. The source accepts each `id` only once."""
 
     body: LongString
     id: KeyText | None = None
 
 
 class EventBatchRequest(RequestModel):
-    """Events that are committed together."""
+    """A batch of events, which are committed in one transaction."""
 
     events: list[EventRequest] = Field(min_length=1, max_length=MAX_PAGE_SIZE)
 
 
 class StoredEventsResponse(ResponseModel):
-    """The offsets of events that are committed; `new`: how many were no repetitions."""
+    """The offsets of the committed events. `new` is the number of events that were not duplicates."""
 
     offsets: list[SequenceNumber] = Field(max_length=MAX_PAGE_SIZE)
     new: Count
 
 
 class CallbackRequest(RequestModel):
-    """The end of a deferred task: its output, or why it has failed."""
+    """The result of a deferred task, which is either its output or an error message."""
 
     output: Json = None
     error: NoteText | None = None
 
 
 class CallbackResponse(ResponseModel):
-    """The fate of an answer: `taken`, a `double` that is ignored, or `late` and only kept."""
+    """The outcome of a callback.
+
+    `fate` is `taken` if the callback was accepted, `double` if it was ignored as a duplicate, and `late` if it arrived
+    too late and was only recorded.
+    """
 
     fate: Literal["taken", "double", "late"]
 
 
 class ApplySourcesRequest(ActorRequest):
-    """A file of sources. Those that it does not name stay as they are."""
+    """A request to apply a file of event sources. Sources that the file does not mention are left unchanged."""
 
     file: dict[str, Json]
     dry_run: bool = False
 
 
 class ApplySourcesResponse(ResponseModel):
-    """The changes of a file of sources."""
+    """The changes and warnings that result from applying a file of event sources."""
 
     changes: list[LongString] = Field(max_length=MAX_RESPONSE_ITEMS)
     warnings: list[MessageText] = Field(max_length=MAX_RESPONSE_ITEMS)
 
 
 class ConsumerView(ResponseModel):
-    """A trigger or a source. `behind` and the counts of `held` and `dead` stop at 100,000."""
+    """A trigger or an event source. `behind` and the `held` and `dead` counts are capped at 100,000."""
 
     name: ShortString
     project: ShortString
@@ -179,7 +190,7 @@ class ConsumerView(ResponseModel):
 
 
 class DeliveryView(ResponseModel):
-    """The decision of a consumer on an announcement or an event."""
+    """The result of delivering an announcement or an event to a consumer."""
 
     offset: SequenceNumber
     at: UtcDatetime
@@ -190,19 +201,23 @@ class DeliveryView(ResponseModel):
 
 
 class ConsumerActionRequest(ActorRequest):
-    """Dead letters; without offsets the first 10,000."""
+    """The offsets of the dead letters to replay or discard. Without offsets, the first 10,000 are selected."""
 
     offsets: list[SequenceNumber] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
 class AffectedCountResponse(ResponseModel):
-    """The number of things that a request has changed."""
+    """The number of objects that a request changed."""
 
     number: Count
 
 
 class CacheStatsView(ResponseModel):
-    """The accounting of a cache: asked = returned + waited + executed. The others count leaders and their attempts."""
+    """The statistics of a result cache.
+
+    `asked` is the sum of `returned`, `waited` and `executed`. The other counters refer to the tasks that compute
+    results, and to their attempts.
+    """
 
     asked: Int64
     returned: Int64
@@ -215,7 +230,7 @@ class CacheStatsView(ResponseModel):
 
 
 class CacheEntryView(ResponseModel):
-    """A key of the cache, and the task that has made its result, or makes it."""
+    """A cache key, and the task that computed or is computing its result."""
 
     key: ShortString
     workflow: ShortString
@@ -226,7 +241,7 @@ class CacheEntryView(ResponseModel):
 
 
 class InvalidateCacheRequest(RequestModel):
-    """The results to drop: those that fit all given fields."""
+    """A request to delete the cached results that match all of the given fields."""
 
     key: KeyText | None = Field(default=None, description="A key, or its beginning.")
     workflow: NameText | None = None
@@ -242,13 +257,13 @@ class InvalidateCacheRequest(RequestModel):
 
 
 class CircuitActionRequest(ActorRequest):
-    """A person's word on a circuit."""
+    """An operator's request to open or close a circuit breaker."""
 
     reason: NoteText = ""
 
 
 class CircuitView(ResponseModel):
-    """A circuit with faults; it is open since `opened_at`."""
+    """A circuit breaker that has recorded failures. If it is open, `opened_at` is the time at which it opened."""
 
     name: ShortString
     reason: MessageText
@@ -264,7 +279,7 @@ def _validate_state(name: str) -> str:
 
 
 class SubscriptionRequest(RequestModel):
-    """The events to keep, and where to push them. An empty list takes all."""
+    """A request to create a subscription, with its event filters and push destination. An empty filter matches all."""
 
     about: list[Literal["runs", "tasks", "data"]] = Field(default=[], max_length=3)
     workflows: list[NameText] = Field(default=[], max_length=100)
@@ -285,7 +300,7 @@ class SubscriptionRequest(RequestModel):
 
 
 class SubscriptionView(ResponseModel):
-    """A subscription. Its events are pushed up to `offset`; `trouble` says why not further."""
+    """An event subscription. Its events have been pushed up to `offset`, and `trouble` explains any delay."""
 
     name: ShortString
     rule: dict[str, Json]
@@ -294,7 +309,7 @@ class SubscriptionView(ResponseModel):
 
 
 class EventPage(ResponseModel):
-    """Events in their order, each with its `offset`; ask for the next ones `after` that of the page."""
+    """A page of events in order, each with its offset. Pass the page's `offset` as `after` to get the next page."""
 
     subscription: ShortString
     events: list[dict[str, Json]] = Field(max_length=MAX_RESPONSE_ITEMS)

@@ -1,7 +1,4 @@
-"""Runs, as requests and answers of the gateway have them.
-
-Interventions: the requests of people to change the course of a run, and their outcomes.
-"""
+"""REST models for submitting and reading runs, and for run commands such as rerun, skip and approve."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForSt
 
 
 class RunCommandRequest(RequestModel):
-    """The name and the reason of a person; both are kept with the run."""
+    """The base of run commands. The user's name and reason are recorded in the run's audit log."""
 
     reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500)
     name: Annotated[str, SanitizeForStorage] = Field(
@@ -30,7 +27,7 @@ class RunCommandRequest(RequestModel):
 
 
 class RerunRequest(RunCommandRequest):
-    """The tasks of a run that run again."""
+    """A request to run some tasks of a run again."""
 
     tasks: list[TaskNameText] = Field(
         default=[], max_length=1_000, description="These, and all that follows them; none: those that failed."
@@ -44,7 +41,7 @@ class RerunRequest(RunCommandRequest):
 
 
 class ChangeRunRequest(RunCommandRequest):
-    """New parameters, another priority or new fields, for the tasks of a run that have not begun."""
+    """A request to change a run's parameters, priority or task fields. Only unstarted tasks are affected."""
 
     params: dict[str, Json] = Field(default={}, description="Other values for some parameters.")
     priority: int | None = Field(default=None, ge=0, le=9)
@@ -54,13 +51,13 @@ class ChangeRunRequest(RunCommandRequest):
 
 
 class AddTasksRequest(RunCommandRequest):
-    """Tasks for a run that goes on."""
+    """A request to add tasks to an unfinished run."""
 
     workflow: dict[str, Json] = Field(description="A definition with the new tasks, and the workflows that they run.")
 
 
 class SkipTaskRequest(RunCommandRequest):
-    """A task to pass over."""
+    """A request to skip a task."""
 
     task: TaskNameText
     succeeded: bool = Field(default=False, description="The run goes on as if the task had succeeded.")
@@ -68,7 +65,7 @@ class SkipTaskRequest(RunCommandRequest):
 
 
 class ApprovalRequest(RunCommandRequest):
-    """The answer to a task that waits for a person."""
+    """A request to approve or reject a task that is waiting for a person's decision."""
 
     task: TaskNameText
     rejected: bool = False
@@ -78,7 +75,10 @@ class ApprovalRequest(RunCommandRequest):
 
 
 class AuditEntryView(ResponseModel):
-    """An intervention in a run. `who`: the known caller, and the claimed name: `token (claims to be 'ada')`."""
+    """The record of a command on a run.
+
+    `who` holds the authenticated caller and the name that the caller gave, such as `token (claims to be 'ada')`.
+    """
 
     what: LongString
     at: UtcDatetime
@@ -90,11 +90,11 @@ class AuditEntryView(ResponseModel):
 
 
 MAX_BULK_RUNS = 10_000
-"""The most runs that one request cancels or retries."""
+"""The maximum number of runs that one request can cancel or retry."""
 
 
 class RunRequest(RequestModel):
-    """One run of a batch."""
+    """The parameters and options of one run in a submission."""
 
     key: KeyText | None = Field(default=None, description="Idempotency key: the same owner and key, the same run.")
     params: dict[str, Json] = Field(default_factory=dict, description="Values of the workflow's parameters.")
@@ -118,7 +118,7 @@ class RunRequest(RequestModel):
 
 
 class SubmitRequest(RunRequest):
-    """A workflow and what to run of it: one run, or a batch with `runs`."""
+    """A submission of a workflow, for either a single run or a batch of runs given in `runs`."""
 
     model_config = ConfigDict(
         json_schema_extra={
@@ -151,7 +151,7 @@ class SubmitRequest(RunRequest):
 
 
 class SubmittedRun(ResponseModel):
-    """An accepted run; `new` is false if the key was known."""
+    """An accepted run. `new` is false if a run with the same idempotency key already existed."""
 
     id: LongString
     key: LongString
@@ -160,13 +160,13 @@ class SubmittedRun(ResponseModel):
 
 
 class SubmitResponse(ResponseModel):
-    """The runs of a submission, in its order. All of them are committed."""
+    """The runs of a submission, in request order. All of them are committed."""
 
     runs: list[SubmittedRun] = Field(max_length=MAX_RESPONSE_ITEMS)
 
 
 class BulkRunsRequest(RequestModel):
-    """Runs that are to be cancelled, retried or looked up, all in one transaction."""
+    """The IDs of runs to cancel, retry or look up in one transaction."""
 
     runs: list[Annotated[str, Field(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]] = Field(
         min_length=1, max_length=MAX_BULK_RUNS, description="Whole ids; beginnings are for one run."
@@ -174,7 +174,7 @@ class BulkRunsRequest(RequestModel):
 
 
 class PollResultsRequest(BulkRunsRequest):
-    """Runs whose results are wanted, as soon as there are any."""
+    """A long-poll request for the results of runs. It returns as soon as any of them has finished."""
 
     wait: float = Field(
         default=0, ge=0, le=60, allow_inf_nan=False, description="Wait up to so many seconds for the first."
@@ -182,7 +182,7 @@ class PollResultsRequest(BulkRunsRequest):
 
 
 class BulkCancelRequest(BulkRunsRequest):
-    """Runs to cancel, and why."""
+    """A request to cancel several runs, with a reason."""
 
     reason: Annotated[str, SanitizeForStorage] = Field(
         default="", max_length=500, description="Why; their tasks show it."
@@ -190,7 +190,7 @@ class BulkCancelRequest(BulkRunsRequest):
 
 
 class BulkCommandResult(ResponseModel):
-    """The answer for one of many runs: the intent is committed, unless there is a problem."""
+    """The result of a bulk command for one run. The command was committed unless `problem` is set."""
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request had no effect on this run.")
@@ -198,7 +198,7 @@ class BulkCommandResult(ResponseModel):
 
 
 class RunResult(ResponseModel):
-    """The result of a run of one task, as a call is; of a larger run, that of its first task."""
+    """The result of a single-task run, such as a function call. For a larger run, it is that of the first task."""
 
     run: LongString
     state: LongString | None = Field(
@@ -211,7 +211,7 @@ class RunResult(ResponseModel):
 
 
 class RunView(ResponseModel):
-    """A run."""
+    """A summary of a run."""
 
     id: LongString
     workflow: LongString
@@ -238,19 +238,19 @@ class RunView(ResponseModel):
 
     @property
     def is_finished(self) -> bool:
-        """Whether the run has ended, and is not about to go on."""
+        """Whether the run has ended and is not about to be reopened."""
         return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.goes_on
 
 
 class RunCommandResponse(RunView):
-    """A run after an intervention; with `pending`, the run before it."""
+    """A run after a command was executed or, if `pending` is set, before it is executed."""
 
     pending: LongString = Field(default="", description="Why the stored intent is not carried out yet; empty if it is.")
     ticket: LongString = Field(default="", description="The intervention has this ticket among those of the run.")
 
 
 class RunDetailView(RunView):
-    """A run with its parameters and tasks. `seen` names this picture: send it back to wait for another one."""
+    """A run with its parameters and tasks. `seen` is a version tag that a client sends back to wait for a change."""
 
     params: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
     tags: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
@@ -267,9 +267,9 @@ class RunDetailView(RunView):
 
 
 class RunPage(ResponseModel):
-    """Runs, newest first. `next` is the `before` of the following page.
+    """A page of runs, newest first. Pass `next` as `before` to get the next page.
 
-    A search looks through some thousand runs for a page, so that one with few runs, or none, may have a `next`.
+    A search scans only a few thousand runs per page, so even a short or empty page can have a `next`.
     """
 
     runs: list[RunView] = Field(max_length=MAX_RESPONSE_ITEMS)

@@ -1,4 +1,4 @@
-"""Deployed workflows, their fires and their backfills as the gateway shows them."""
+"""REST models for deployed workflows, their schedule occurrences and their backfills."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from warrener.core.json_utils import Json
 from warrener.messages.base import KeyText, NameText
 
 MAX_UNCONFIRMED_RUNS = 1_000
-"""The most runs of a backfill that need no confirmation."""
+"""The maximum number of runs that a backfill may start without confirmation."""
 
 
 class ActorRequest(RequestModel):
-    """A wish that is kept with a person's name."""
+    """The base of requests that are recorded with the name of the user who made them."""
 
     by: Annotated[str, SanitizeForStorage] = Field(
         default="somebody", min_length=1, max_length=100, description="The person."
@@ -32,7 +32,7 @@ class ActorRequest(RequestModel):
 
 
 class DeployRequest(ActorRequest):
-    """A workflow that should be deployed under its name."""
+    """A request to deploy a workflow under its name."""
 
     workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
     owner: NameText | None = Field(default=None, description="The owner of its runs; default: as before, else `by`.")
@@ -41,20 +41,20 @@ class DeployRequest(ActorRequest):
 
 
 class PauseScheduleRequest(ActorRequest):
-    """The wish to pause a schedule."""
+    """A request to pause a schedule."""
 
     reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500, description="Why.")
 
 
 class TriggerRequest(ActorRequest):
-    """The wish for a run of a deployed workflow, now."""
+    """A request to start a run of a deployed workflow immediately."""
 
     key: KeyText | None = Field(default=None, description="Idempotency key: the same key, the same run.")
     params: dict[str, Json] = Field(default_factory=dict, description="They override those of the schedule.")
 
 
 class BackfillRequest(ActorRequest):
-    """The wish for runs of past logical times. Moments without an offset are wall times of the schedule's zone."""
+    """A request to run a workflow for past logical times. Times without a UTC offset use the schedule's time zone."""
 
     id: NameText | None = Field(default=None, description="The same id, the same backfill.")
     begins: ShortString = Field(alias="from", description="A date or a moment; included.")
@@ -71,14 +71,14 @@ class BackfillRequest(ActorRequest):
 
 
 class UpcomingOccurrenceView(ResponseModel):
-    """A fire of the future. It is due later than its logical time by its jitter."""
+    """A future occurrence of a schedule. `due_at` is its logical time plus jitter."""
 
     logical_time: UtcDatetime
     due_at: UtcDatetime
 
 
 class ScheduleView(ResponseModel):
-    """A deployed workflow."""
+    """A deployed workflow and the state of its schedule."""
 
     workflow: LongString
     project: LongString
@@ -98,14 +98,14 @@ class ScheduleView(ResponseModel):
 
 
 class DeployResponse(ScheduleView):
-    """A workflow after a deploy, or as it would be."""
+    """A workflow after it was deployed or, for a dry run, as it would be."""
 
     changes: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE, description="Empty: it keeps its version.")
     warnings: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
 class WorkflowVersionView(ResponseModel):
-    """A version of a deployed workflow; one without a digest has removed it."""
+    """A version of a deployed workflow. A version without a digest records the workflow's removal."""
 
     version: Int64
     digest: LongString | None
@@ -114,7 +114,7 @@ class WorkflowVersionView(ResponseModel):
 
 
 class BackfillView(ResponseModel):
-    """A backfill. Each of its `total` logical times is `started` in the end, `existing`, or `refused`."""
+    """A backfill. Each of its `total` logical times is eventually counted in `started`, `existing` or `refused`."""
 
     id: LongString
     workflow: LongString
@@ -136,7 +136,7 @@ class BackfillView(ResponseModel):
 
 
 class ScheduleDetailView(ScheduleView):
-    """A deployed workflow with its latest versions and backfills, and its unfinished runs."""
+    """A deployed workflow with its latest versions, its latest backfills and its unfinished runs."""
 
     definition: Json = None
     versions: list[WorkflowVersionView] = Field(default=[], max_length=MAX_PAGE_SIZE)
@@ -145,7 +145,7 @@ class ScheduleDetailView(ScheduleView):
 
 
 class OccurrenceView(ResponseModel):
-    """A fire: waiting, started, or skipped."""
+    """One scheduled time of a workflow, which is waiting, was started or was skipped."""
 
     logical_time: UtcDatetime
     offset_s: Int64 = Field(description="Of the schedule's zone at that time.")
@@ -161,7 +161,7 @@ class OccurrenceView(ResponseModel):
 
 
 class CompactedDayView(ResponseModel):
-    """The fires of an old day in UTC, counted."""
+    """The numbers of started and skipped occurrences on one UTC day whose history has been compacted."""
 
     day: UtcDatetime
     started: Int64
@@ -169,7 +169,7 @@ class CompactedDayView(ResponseModel):
 
 
 class OccurrencePage(ResponseModel):
-    """A part of the ledger, the latest logical time first."""
+    """A page of a schedule's history, latest logical time first."""
 
     fires: list[OccurrenceView] = Field(max_length=MAX_RESPONSE_ITEMS)
     folded: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)

@@ -1,4 +1,4 @@
-"""Tasks, with their attempts, logs and explanations."""
+"""REST models for tasks and their attempts, logs, dependencies and explanations."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from warrener.messages.usage import ProgressSnapshot, ResourceUsage
 
 
 class MapItemsView(ResponseModel):
-    """The items of a task with `for_each`. They become tasks bit by bit: `counts` has those that did, by state."""
+    """The items of a task with `for_each`.
+
+    The items become tasks gradually. `counts` gives the number of those created so far, by state.
+    """
 
     size: Int64
     counts: dict[LongString, Int64] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
@@ -50,7 +53,7 @@ class TaskView(ResponseModel):
 
 
 class TaskPage(ResponseModel):
-    """Some tasks of a run, by their numbers."""
+    """A page of a run's tasks, sorted by task number."""
 
     tasks: list[TaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
     next: Int64 | None = Field(default=None, description="Give it as `after` for the following page; null at the end.")
@@ -60,7 +63,7 @@ class TaskPage(ResponseModel):
 
 
 class TaskGroupView(ResponseModel):
-    """The tasks of a run that name one group, or the items of a map that have begun."""
+    """A summary of the tasks in one group of a run, or of the items of a map that have started."""
 
     name: LongString = Field(description="That of the group or of the map; empty for all tasks of the run.")
     counts: dict[LongString, Int64] = Field(
@@ -71,14 +74,14 @@ class TaskGroupView(ResponseModel):
 
 
 class TaskGroupPage(ResponseModel):
-    """The first groups of a run, and how many more it has."""
+    """The first task groups of a run. `left_out` is the number of further groups."""
 
     groups: list[TaskGroupView] = Field(max_length=MAX_RESPONSE_ITEMS)
     left_out: Int64 = 0
 
 
 class AttemptView(ResponseModel):
-    """An attempt that ended without ending its task."""
+    """An attempt that ended without finishing its task."""
 
     attempt: Int64
     ended: LongString
@@ -94,7 +97,7 @@ class AttemptView(ResponseModel):
 
 
 class StaleReportView(ResponseModel):
-    """A report that was late or strange; kept, and never applied."""
+    """A report that was recorded but not applied, because it was late or came from another worker."""
 
     attempt: Int64
     worker: LongString
@@ -103,7 +106,7 @@ class StaleReportView(ResponseModel):
 
 
 class TaskDetailView(TaskView):
-    """A task with its output, its needs and its history."""
+    """A task with its output, its dependencies and its earlier attempts."""
 
     run: LongString
     needs: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
@@ -124,9 +127,10 @@ class TaskDetailView(TaskView):
 
 
 class LogChunkView(ResponseModel):
-    """A piece of a stream, from an offset in characters.
+    """A chunk of one output stream, beginning at the character offset `start`.
 
-    `at` is the offset in both streams together: pieces of the two, sorted by it, stand as they were printed.
+    `at` is the offset in both streams combined. Sorting the chunks of both streams by it restores the order in which
+    they were printed.
     """
 
     start: Int64
@@ -135,7 +139,7 @@ class LogChunkView(ResponseModel):
 
 
 class LogPage(ResponseModel):
-    """Pieces of one stream of one attempt. Ask again from `next`; `open` tells whether more may come."""
+    """A page of one output stream of an attempt. Continue from `next`. `open` is true if more output may follow."""
 
     attempt: Int64
     stream: LongString
@@ -145,14 +149,14 @@ class LogPage(ResponseModel):
 
 
 class FullLogChunkView(ResponseModel):
-    """A piece of one stream."""
+    """A chunk of one output stream in a full log."""
 
     stream: LongString
     text: LongString
 
 
 class FullLogPageView(ResponseModel):
-    """Pieces of both streams in the order of printing. Ask again from `next` until it is null."""
+    """A page of a full log, with both streams in the order printed. Continue from `next` until it is null."""
 
     attempt: Int64
     pieces: list[FullLogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
@@ -160,7 +164,7 @@ class FullLogPageView(ResponseModel):
 
 
 class DependencyView(ResponseModel):
-    """A task of a run that needs another one."""
+    """A dependency between two tasks of a run: `task` depends on `needs`."""
 
     task: LongString
     needs: LongString
@@ -172,13 +176,13 @@ class DependencyView(ResponseModel):
 
 
 class DependencyPage(ResponseModel):
-    """Which tasks of a run need which."""
+    """The dependencies between the tasks of a run."""
 
     needs: list[DependencyView] = Field(max_length=MAX_RESPONSE_ITEMS)
 
 
 class TaskExplanationView(ResponseModel):
-    """A task, with one sentence that explains its waiting."""
+    """A task, with one sentence that explains what it is waiting for."""
 
     task: LongString
     state: TaskState
@@ -186,7 +190,7 @@ class TaskExplanationView(ResponseModel):
 
 
 class RunExplanationView(ResponseModel):
-    """A run and its first unfinished tasks, each with one sentence that explains its waiting."""
+    """A run and its first unfinished tasks, each with one sentence that explains what it is waiting for."""
 
     run: LongString
     state: LongString

@@ -94,7 +94,7 @@ def get_worker_control_queue(worker: str, instance_id: str) -> QueueDeclaration:
 
 
 def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:
-    """Return a subscriber's exclusive event queue. It is bounded, so a hung subscriber cannot fill the broker's disk."""
+    """Return a subscriber's exclusive event queue. It is bounded, so a hung subscriber cannot fill the disk."""
     return QueueDeclaration(
         f"events.{consumer}", [(EVENTS_EXCHANGE, topic) for topic in topics], exclusive=True, max_length=100_000
     )

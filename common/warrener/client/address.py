@@ -1,4 +1,4 @@
-"""The address of the gateway, and the owner of the runs that a client asks for."""
+"""Determines the gateway's address and the default owner of a client's runs."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from warrener.core.errors import InvalidRequestError
 from warrener.scheduling.alerts import redact_secrets
 
 UP_LOCK = "up.lock"
-"""The file beside the gateway's socket with the process id of a living `warrener up`."""
+"""The name of the file, next to the gateway's socket, that holds the process ID of a running `warrener up`."""
 
 
 @dataclass(frozen=True, slots=True)
 class GatewayAddress:
-    """The address of the gateway: a Unix socket, or a URL."""
+    """The address of the gateway, as a Unix socket or a URL, and the token for it."""
 
     display_name: str
     base_url: str
     socket: str | None
     token: str
     is_distributed: bool = False
-    """Whether the address or a broker is set: there is no `warrener up` then."""
+    """Whether a gateway address or a broker is configured, which means that `warrener up` is not in use."""
 
     @property
     def headers(self) -> dict[str, str]:
@@ -33,24 +33,29 @@ class GatewayAddress:
 
     @property
     def uses_tls(self) -> bool:
-        """Whether the gateway shows a certificate. Reading the authorities takes a good part of a command's time."""
+        """Whether the connection uses TLS. Loading CA certificates is slow, so clients skip it otherwise."""
         return self.base_url.startswith("https://")
 
     @property
     def up_pid(self) -> int | None:
-        """The process id of the living `warrener up` beside this socket; None without one."""
+        """The process ID of the running `warrener up` that owns this socket, or `None` if there is none."""
         if self.socket is None:
             return None
         try:
             pid = int(Path(self.socket).with_name(UP_LOCK).read_text())
             os.kill(pid, 0)
-        except (OSError, ValueError, OverflowError):  # it has ended, perhaps by a kill, which left its id
+        except (OSError, ValueError, OverflowError):  # The process has exited. If it was killed, it left its ID behind.
             return None
         return pid
 
 
 def resolve_gateway_address(gateway: str | None, token: str | None) -> GatewayAddress:
-    """Find the gateway: as given, otherwise by WARRENER_GATEWAY and WARRENER_TOKEN. Raises InvalidSettings."""
+    """Return the gateway's address from the arguments, or else from `WARRENER_GATEWAY` and `WARRENER_TOKEN`.
+
+    Raises:
+        InvalidSettingsError: If a setting is invalid.
+        InvalidRequestError: If the address is neither a Unix socket nor an HTTP or HTTPS URL.
+    """
     settings = Settings.read()
     url = gateway or settings.gateway_url
     is_distributed = bool(gateway or settings.gateway or settings.join or not settings.broker.startswith("memory:"))
@@ -66,14 +71,14 @@ def resolve_gateway_address(gateway: str | None, token: str | None) -> GatewayAd
 
 
 def _format_invalid_url(url: str) -> str:
-    """Quote an invalid URL, unless it may hold a password."""
+    """Quote an invalid URL for an error message, unless it may contain a password."""
     return "a text with @" if "@" in url else repr(url)
 
 
 def get_default_owner() -> str:
-    """Return the user's name as an owner: lower case, with `-` for what names cannot have."""
+    """Return the current user's login name as an owner name: lowercase, with `-` in place of invalid characters."""
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # this user id has no name, as in some containers
+    except (OSError, KeyError):  # The user ID has no name, as in some containers.
         return "local"
     return re.sub(r"[^a-z0-9-]+", "-", user.lower()).strip("-")[:64] or "local"

@@ -1,4 +1,6 @@
-"""The client of the gateway on asyncio; see `warrener.client.sync_client`.
+"""The asyncio client for the gateway. It behaves like the blocking client in `warrener.client.sync_client`.
+
+from warrener import AsyncClient
 
 async with AsyncClient() as client:
     run = await client.submit("plots.yaml", params={"day": "2026-11-21"})
@@ -50,7 +52,10 @@ if TYPE_CHECKING:
 
 
 class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
-    """A connection to the gateway, for programs on asyncio; the methods are those of `Client`."""
+    """An asyncio client for the gateway, with the same methods as `Client`.
+
+    Concurrent `submit` calls for the same workflow are combined into shared requests.
+    """
 
     def __init__(
         self,
@@ -60,9 +65,15 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         overload_timeout_s: float = responses.OVERLOAD_TIMEOUT_S,
         on_busy: Callable[[OverloadedError, float], None] | None = None,
     ) -> None:
-        """`patience_s`: how long a call goes on trying while the gateway takes no more; Overloaded is raised then.
+        """Create a client. It connects to the gateway on first use.
 
-        `on_busy` hears of each such answer, and for how many seconds the call waits now.
+        Args:
+            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is `WARRENER_GATEWAY`,
+                or else the Unix socket of `warrener up`.
+            token: The gateway's bearer token. The default is `WARRENER_TOKEN`.
+            overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
+                the method raises `OverloadedError`.
+            on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
         import httpx
 
@@ -89,11 +100,11 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         await self.close()
 
     async def close(self) -> None:
-        """Close the connections."""
+        """Close the client's connections. The runs of unfinished function calls continue."""
         await self.calls.close()
         await self._http.aclose()
 
-    # ── runs ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Runs
 
     async def submit(
         self,
@@ -109,11 +120,29 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         rescue: Mapping[str, Json] | None = None,
         **extra: Any,
     ) -> AsyncRun:
-        """Submit a workflow (built, a mapping, or the path of a YAML file); returns when its run is committed.
+        """Submit one run of a workflow, and return when the run is committed.
 
-        The same owner (default: the user's name) and key give the same run. While the gateway takes no more,
-        this waits and tries again. Runs of a workflow that are submitted at the same time share requests. `more`
-        are further fields of `RunRequest`, such as `task_class`. Raises InvalidWorkflow, GatewayUnavailable, Overloaded.
+        If the gateway is overloaded, this method waits and retries.
+
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            params: The values of the workflow's parameters.
+            key: An idempotency key. Submitting again with the same owner and key returns the same run.
+            owner: The owner of the run. The default is the current user's name.
+            priority: A priority from 0 to 9, where 9 starts first. It overrides the priority of every task.
+            logical_time: The point in time that the run is about, such as the day whose data it processes.
+            tags: Tags by which `list_runs` can find the run.
+            note: A free-text note for users.
+            rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
+            **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `not_before` and `expires`.
+
+        Returns:
+            A handle for the run.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or an argument is invalid.
+            GatewayUnavailableError: If the gateway is unreachable.
+            OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
         """
         run_request = requests.build_run_request(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **extra
@@ -128,15 +157,29 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         *,
         owner: str | None = None,
     ) -> list[AsyncRun]:
-        """Submit many runs of one workflow in one transaction: all are accepted, or none.
+        """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
 
-        Each is a `RunRequest`, or a mapping with any of its fields: `{"params": {"day": 1}, "key": "day-1"}`.
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
+            owner: The owner of the runs. The default is the current user's name.
+
+        Returns:
+            A handle for each run, in the order of `runs`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or one of the runs is invalid.
         """
         response = await self._send(requests.build_submission(workflow, owner=owner, runs=runs))
         return [AsyncRun(self, run) for run in responses.parse_view(SubmitResponse, response).runs]
 
     async def get_run(self, run: str) -> AsyncRun:
-        """Find a run by its id or the beginning of one; raises NotFound, Conflict."""
+        """Return a handle for an existing run, given its ID or a prefix of its ID.
+
+        Raises:
+            NotFoundError: If no run matches.
+            ConflictError: If several runs match the prefix.
+        """
         found = await self.get_status(run)
         return AsyncRun(self, SubmittedRun(id=found.id, key=found.key, new=False))
 
@@ -152,10 +195,20 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         before: str | None = None,
         limit: int = 50,
     ) -> RunPage:
-        """List runs, newest first; give `next` of the page as `before` for the following one.
+        """Return a page of runs, newest first.
 
-        A run is listed if it has all of `tags`, was given all of `params`, and its tasks have all of `outputs`. For one
-        page, only some thousand runs are searched: a page may be empty, so go on until `next` is None.
+        A search by tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be empty
+        although more matches follow, so continue until its `next` is `None`.
+
+        Args:
+            state: The run states to list. The default is all states.
+            owner: List only the runs of this owner.
+            workflow: List only the runs of the workflow with this name.
+            tags: List only runs that have all of these tags.
+            params: List only runs that were given all of these parameter values.
+            outputs: List only runs whose tasks' outputs contain all of these values.
+            before: The `next` value of the previous page.
+            limit: The maximum number of runs.
         """
         request = requests.build_list_runs(
             state=state, owner=owner, workflow=workflow, tags=tags, params=params, outputs=outputs,
@@ -166,49 +219,79 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
     async def get_status(
         self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None
     ) -> RunDetailView:
-        """Look at a run; with `wait_s`, wait that long for a picture other than `seen`.
+        """Return the current state of a run and its tasks.
 
-        `most` bounds the tasks of a large run; the failed and the running ones come first.
+        Args:
+            run: The ID of the run.
+            wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
+            etag: The `seen` value of an earlier response.
+            max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
         """
         return responses.parse_view(
             RunDetailView, await self._send(requests.build_get_run(run, wait_s=wait_s, etag=etag, max_tasks=max_tasks))
         )
 
     async def get_outputs(self, run: str) -> dict[str, Json]:
-        """Return the outputs of the tasks that succeeded, by name."""
+        """Return the outputs of a run's succeeded tasks, by task name."""
         outputs: dict[str, Json] = await self._send(HttpRequest("GET", requests.build_path("runs", run, "outputs")))
         return outputs
 
     async def get_rescue_file(self, run: str) -> dict[str, Json]:
-        """Return the rescue file of a run, for `submit(rescue=…)`; raises NotFound, Conflict."""
+        """Return a run's rescue file, which lists its completed work. Pass it to `submit` as `rescue`.
+
+        Raises:
+            NotFoundError: If there is no such run.
+            ConflictError: If a rescue file cannot be created for the run.
+        """
         found: dict[str, Json] = await self._send(HttpRequest("GET", requests.build_path("runs", run, "rescue")))
         return found
 
     async def cancel(self, run: str, *, reason: str = "") -> RunView:
-        """Ask for the end of a run, whose tasks show the reason; raises Conflict when it has ended."""
+        """Request the cancellation of a run. The `reason` is shown on its cancelled tasks.
+
+        Raises:
+            ConflictError: If the run has already finished.
+        """
         return responses.parse_view(RunView, await self._send(requests.build_cancel(run, reason)))
 
     async def retry(self, run: str) -> RunCommandResponse:
-        """Try the tasks again that did not succeed; raises Conflict unless the run has failed or was cancelled.
+        """Retry the tasks of a run that did not succeed.
 
-        Like every intervention, this waits a moment for the scheduler, and raises Conflict if that refuses. `pending`
-        of the answer tells if the intent is only stored so far. A later `wait` sees the new end in either case.
+        Like other run commands, this method waits briefly for the scheduler to execute the command. If the command is
+        only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
+        result of the run.
+
+        Raises:
+            ConflictError: If the run has neither failed nor been cancelled, or if the scheduler rejects the command.
         """
         return responses.parse_view(
             RunCommandResponse, await self._send(HttpRequest("POST", requests.build_path("runs", run, "retry")))
         )
 
     async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCommandResult]:
-        """Cancel up to 10,000 runs, by id or as submitted, in one go; each answer has a problem if there is one."""
+        """Cancel up to 10,000 runs in one request.
+
+        Args:
+            runs: The IDs of the runs, or the handles that `submit` returned.
+            reason: The reason to show on the cancelled tasks.
+
+        Returns:
+            One result per run. Its `problem` field is set if the run could not be cancelled.
+        """
         return [
             responses.parse_view(BulkCommandResult, item)
             for item in await self._send(requests.build_bulk_command("cancel", runs, reason))
         ]
 
     async def retry_many(self, runs: Sequence[str | HasRunId]) -> list[BulkCommandResult]:
-        """Retry up to 10,000 runs, by id or as submitted; each answer has a problem if there is one.
+        """Retry up to 10,000 runs in one request. Like `retry`, this method waits briefly for the schedulers.
 
-        Like `retry`, this waits a moment for the schedulers. A retry that is queued or still undecided has `pending`.
+        Args:
+            runs: The IDs of the runs, or the handles that `submit` returned.
+
+        Returns:
+            One result per run. Its `problem` field is set if the run could not be retried, and its `pending` field is
+            set if the retry is queued or has not been decided yet.
         """
         return [
             responses.parse_view(BulkCommandResult, item)
@@ -226,10 +309,16 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
-        """Run tasks of a run again, and all that follows them; without names, those that failed.
+        """Run some tasks of a run again, together with their downstream tasks.
 
-        `alone`: no tasks that follow. `cancel`: the present attempts of these tasks are cancelled first. `workflow`: a
-        mended definition; tasks that it changes run again, too. `fresh_items`: maps find their items anew.
+        Args:
+            run: The ID of the run.
+            tasks: The names of the tasks. The default is all failed tasks.
+            skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
+            cancel: Whether to cancel the current attempts of these tasks first.
+            fresh_items: Whether maps among these tasks determine their items again.
+            workflow: A corrected definition. The tasks that it changes are also run again.
+            reason: The reason to record in the run's audit log.
         """
         extra: dict[str, Json] = {
             "tasks": list(tasks),
@@ -253,9 +342,19 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         fields: Mapping[str, Json] | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
-        """Change the parameters or the priority of a run, or the fields of a task, for tasks that have not begun.
+        """Change a run's parameters or priority, or a task's fields. Only tasks that have not started are affected.
 
-        Raises InvalidWorkflow if they do not fit, and Conflict for a run that is over.
+        Args:
+            run: The ID of the run.
+            params: New values for some of the parameters.
+            priority: A new priority from 0 to 9.
+            task: The name of the task whose fields are changed.
+            fields: The task's new fields. A value of `None` removes a field.
+            reason: The reason to record in the run's audit log.
+
+        Raises:
+            InvalidWorkflowError: If the changes are invalid for this workflow.
+            ConflictError: If the run has finished.
         """
         extra = {
             "params": requests.as_dict("params", params),
@@ -268,7 +367,12 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         )
 
     async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunCommandResponse:
-        """Add the tasks of a definition to a run; they may need those that it has. Raises InvalidWorkflow, Conflict."""
+        """Add the tasks of a definition to a run. The new tasks may depend on the run's existing tasks.
+
+        Raises:
+            InvalidWorkflowError: If the new tasks are invalid.
+            ConflictError: If the run's state does not allow adding tasks.
+        """
         return responses.parse_view(
             RunCommandResponse,
             await self._send(requests.build_run_command("add", run, reason, workflow=dict(workflow))),
@@ -277,7 +381,15 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
     async def skip(
         self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
     ) -> RunCommandResponse:
-        """Pass over a task that waits or has failed; `succeeded`: as if it had succeeded with this output."""
+        """Skip a task that is waiting or has failed.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            succeeded: Whether the run continues as if the task had succeeded.
+            output: The task's output, if `succeeded` is true.
+            reason: The reason to record in the run's audit log.
+        """
         extra = {"task": task, "succeeded": succeeded, "output": output}
         return responses.parse_view(
             RunCommandResponse, await self._send(requests.build_run_command("skip", run, reason, **extra))
@@ -286,9 +398,17 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
     async def approve(
         self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
     ) -> RunCommandResponse:
-        """Approve a task that waits for a person, or reject it: then it has failed.
+        """Approve or reject a task that is waiting for a person's decision.
 
-        `answer`: values for the fields that the task asks for. Raises InvalidWorkflow if they do not fit.
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            answer: The values of the fields that the task requests.
+            rejected: Whether to reject the task, which makes it fail.
+            reason: The reason to record in the run's audit log.
+
+        Raises:
+            InvalidWorkflowError: If `answer` does not match the requested fields.
         """
         extra = {"task": task, "rejected": rejected, "answer": dict(answer or {})}
         return responses.parse_view(
@@ -296,41 +416,44 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         )
 
     async def pause(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Pause a run: nothing new begins, and what runs goes on."""
+        """Pause a run. No new tasks start, and running tasks continue."""
         return responses.parse_view(
             RunCommandResponse, await self._send(requests.build_run_command("pause", run, reason))
         )
 
     async def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Let a paused run go on."""
+        """Resume a paused run."""
         return responses.parse_view(
             RunCommandResponse, await self._send(requests.build_run_command("resume", run, reason))
         )
 
     async def list_run_ends(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
-        """Return which of up to 10,000 runs, by id or as submitted, are over; runs that left the store are missing."""
+        """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
+
+        Runs that are no longer in the database are omitted.
+        """
         return [responses.parse_view(RunCompletion, item) for item in await self._send(requests.build_list_ends(runs))]
 
     async def list_dependencies(self, run: str) -> list[DependencyView]:
-        """Return which tasks of a run need which."""
+        """Return the dependencies between the tasks of a run."""
         return responses.parse_view(
             DependencyPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "needs")))
         ).needs
 
     async def explain_run(self, run: str) -> RunExplanationView:
-        """Say what a run and its tasks wait for."""
+        """Return an explanation of what a run and its unfinished tasks are waiting for."""
         return responses.parse_view(
             RunExplanationView, await self._send(HttpRequest("GET", requests.build_path("runs", run, "why")))
         )
 
-    # ── tasks ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # Tasks
 
     async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
-        """Look at a task with its output and history, and at what one attempt was told to do."""
+        """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
         return responses.parse_view(TaskDetailView, await self._send(requests.build_get_task(run, task, attempt)))
 
     async def explain_task(self, run: str, task: str) -> TaskExplanationView:
-        """Say what a task waits for."""
+        """Return an explanation of what a task is waiting for."""
         return responses.parse_view(
             TaskExplanationView,
             await self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "why"))),
@@ -345,14 +468,25 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         attempt: int | None = None,
         start: int = 0,
     ) -> LogPage:
-        """Read a part of a task's log, from an offset; ask again from `next` while `open`."""
+        """Return a page of a task's log.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            stream: The output stream to read.
+            attempt: The number of the attempt. The default is the latest attempt.
+            start: The offset in characters at which to start.
+
+        Returns:
+            The page. While its `open` field is true, more output may follow at the offset `next`.
+        """
         request = requests.build_get_log_page(run, task, stream=stream, attempt=attempt, start=start)
         return responses.parse_view(LogPage, await self._send(request))
 
     async def get_logs(
         self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
     ) -> str:
-        """Return the log of a task so far, of one stream."""
+        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
         chunks: list[str] = []
         start = 0
         while True:
@@ -365,15 +499,23 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
     async def get_full_log_page(
         self, run: str, task: str, *, attempt: int | None = None, start: int = 0
     ) -> FullLogPageView:
-        """Read the whole log of a job, from its site; ask again from `next` until that is None.
+        """Return a page of a job's full log, which is read from the job's site.
 
-        Raises NotFound when the site keeps no more than the store, and Conflict when no worker answers there.
+        Pass the page's `next` as `start` to get the next page, until `next` is `None`.
+
+        Raises:
+            NotFoundError: If the site has no more of the log than the database has.
+            ConflictError: If no worker at the site responds.
         """
         request = requests.build_get_full_log_page(run, task, attempt=attempt, start=start)
         return responses.parse_view(FullLogPageView, await self._send(request))
 
     async def get_health(self) -> GatewayHealthView:
-        """Tell whether store and broker are there; raises GatewayUnavailable."""
+        """Return whether the gateway can reach the database and the broker.
+
+        Raises:
+            GatewayUnavailableError: If the gateway itself is unreachable.
+        """
         import httpx
 
         try:
@@ -383,7 +525,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         except (httpx.TransportError, ValueError) as error:
             raise responses.build_unavailable_error(self._address, error) from None
 
-    # ── asking ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # Sending requests
 
     async def _send(self, request: HttpRequest) -> Json:
         retrier = responses.RequestRetrier(request, self._overload_timeout_s)
@@ -417,10 +559,13 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
 
 
 class AsyncRun:
-    """A run that was accepted.
+    """A handle for a run that the gateway has accepted.
 
-    `new` tells whether this submission made the run; otherwise its key was known. `note` then says how the run differs
-    from the request.
+    Attributes:
+        id: The ID of the run.
+        key: The run's idempotency key.
+        new: Whether this submission created the run. It is false if a run with the same key already existed.
+        note: A description of how the existing run differs from this submission, or a warning.
     """
 
     def __init__(self, client: AsyncClient, run: SubmittedRun) -> None:
@@ -431,11 +576,11 @@ class AsyncRun:
         return f"AsyncRun({self.id!r}, key={self.key!r})"
 
     async def status(self) -> RunDetailView:
-        """Look at the run and its tasks."""
+        """Return the current state of the run and its tasks."""
         return await self._client.get_status(self.id)
 
     async def watch(self) -> AsyncIterator[RunDetailView]:
-        """Yield the run now and after each change; the last picture is its end."""
+        """Yield the run's current state, and then its state after each change, until it has finished."""
         detail = await self.status()
         yield detail
         while not detail.is_finished:
@@ -444,10 +589,17 @@ class AsyncRun:
                 yield newer
             detail = newer
 
-    async def wait(self, timeout: timedelta | float | None = None) -> RunDetailView:  # noqa: ASYNC109 - as Run.wait
-        """Wait for the end of the run, at most `timeout` (seconds); raises TimeoutError, and the run goes on.
+    # the same signature as Run.wait
+    async def wait(self, timeout: timedelta | float | None = None) -> RunDetailView:  # noqa: ASYNC109
+        """Wait until the run has finished, and return its final state.
 
-        This also waits for a gateway that is away meanwhile.
+        This method keeps waiting if the gateway is temporarily unavailable.
+
+        Args:
+            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
+
+        Raises:
+            TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
         deadline_s = responses.compute_deadline(timeout)
         etag = ""
@@ -468,7 +620,15 @@ class AsyncRun:
             etag = detail.seen
 
     async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109
-        """Wait for the end and return the outputs; raises TaskFailed when the run did not succeed."""
+        """Wait until the run has finished, and return the outputs of its tasks by name.
+
+        Args:
+            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
+
+        Raises:
+            TaskFailedError: If the run failed or was cancelled.
+            TimeoutError: If the run has not finished in time. The run is not cancelled.
+        """
         detail = await self.wait(timeout)
         failure = responses.build_run_error(detail)
         if failure is not None:
@@ -476,23 +636,27 @@ class AsyncRun:
         return await self.outputs()
 
     async def outputs(self) -> dict[str, Json]:
-        """Return the outputs of the tasks that succeeded, by name."""
+        """Return the outputs of the run's succeeded tasks, by task name."""
         return await self._client.get_outputs(self.id)
 
     async def logs(
         self, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
     ) -> str:
-        """Return the log of a task so far."""
+        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
         return await self._client.get_logs(self.id, task, stream=stream, attempt=attempt)
 
     async def cancel(self) -> RunView:
-        """Ask for the end of the run; raises Conflict when it has ended."""
+        """Request the cancellation of the run.
+
+        Raises:
+            ConflictError: If the run has already finished.
+        """
         return await self._client.cancel(self.id)
 
     async def retry(self) -> RunCommandResponse:
-        """Try the tasks again that did not succeed."""
+        """Retry the run's tasks that did not succeed."""
         return await self._client.retry(self.id)
 
     async def explain(self) -> RunExplanationView:
-        """Say what the run and its tasks wait for."""
+        """Return an explanation of what the run and its unfinished tasks are waiting for."""
         return await self._client.explain_run(self.id)

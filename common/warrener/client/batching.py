@@ -1,6 +1,7 @@
-"""Runs of one workflow that are submitted while a request is under way travel together in the next one.
+"""Combines concurrent submissions of the same workflow into batches.
 
-No run waits for others, and each caller gets the answer or the error of its own run.
+Runs that are submitted while a request is in flight are sent together in the next request. No run is delayed to fill a
+batch, and each caller receives the result or the error of its own run.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 
 _MAX_BATCH_CHARS = 256 * 1024
-"""The longest request, if it has several runs."""
+"""The maximum size of a request that contains several runs."""
 _RUN_PROBLEM_PREFIX = re.compile(r"runs\[(\d+)\](?:: |\.)")
-"""The beginning of a problem that belongs to one run of several."""
+"""The prefix of an error message that refers to one run of a batch."""
 
 
 @dataclass(slots=True, eq=False)
@@ -31,7 +32,7 @@ class _PendingRun:
 
 
 class SubmissionBatcher:
-    """The runs that a client on asyncio submits one by one."""
+    """Batches the runs that an `AsyncClient` submits individually."""
 
     def __init__(self, send_request: Callable[[HttpRequest], Awaitable[Json]]) -> None:
         self._send_request = send_request
@@ -41,9 +42,13 @@ class SubmissionBatcher:
     async def submit(
         self, definition: str, owner: str, run: RunRequest, *, on_abandoned: Callable[[str], None] | None = None
     ) -> SubmittedRun:
-        """Submit a run of a definition (JSON); returns when it is committed.
+        """Submit one run, and return when it is committed.
 
-        `unwanted` hears of the run if this was cancelled, and the run is accepted all the same.
+        Args:
+            definition: The workflow definition as JSON text.
+            owner: The owner of the run.
+            run: The run's parameters and options.
+            on_abandoned: Called with the run's ID if this call is cancelled but the run is accepted anyway.
         """
         pending = _PendingRun(requests.serialize_run(run), on_abandoned)
         queue = self._queues.get((definition, owner))
@@ -56,12 +61,13 @@ class SubmissionBatcher:
         try:
             return await pending.future
         except asyncio.CancelledError:
-            if on_abandoned and not pending.future.cancelled() and not pending.future.exception():  # it came just now
+            # The response arrived just before the cancellation.
+            if on_abandoned and not pending.future.cancelled() and not pending.future.exception():
                 on_abandoned(pending.future.result().id)
             raise
 
     async def close(self) -> None:
-        """Give up the runs without an answer."""
+        """Stop sending, and fail all submissions that have not received a response."""
         for task in self._send_tasks:
             task.cancel()
         await asyncio.gather(*self._send_tasks, return_exceptions=True)
@@ -76,13 +82,13 @@ class SubmissionBatcher:
                 await self._send(definition, owner, batch)
         finally:
             del self._queues[definition, owner]
-            _fail_batch((*batch, *queue), _build_closed_error())  # has no effect on an answered run
+            _fail_batch((*batch, *queue), _build_closed_error())  # This does not affect runs that have a result.
 
     async def _send(self, definition: str, owner: str, batch: Sequence[_PendingRun]) -> None:
-        """Submit some runs; a refused run does not keep the others out."""
+        """Submit a batch. If the gateway rejects individual runs, resubmit the others."""
         batch = [
             pending for pending in batch if not pending.future.done()
-        ]  # no caller waits for the other runs any more
+        ]  # Skip the runs that no caller is waiting for.
         if not batch:
             return
         try:
@@ -90,7 +96,7 @@ class SubmissionBatcher:
                 requests.build_raw_submission(definition, owner, [pending.run for pending in batch])
             )
             results = list(zip(batch, responses.parse_view(SubmitResponse, response).runs, strict=True))
-        except Exception as error:  # noqa: BLE001 - whoever asked hears of it
+        except Exception as error:  # noqa: BLE001 - the exception is passed on to the callers
             by_run = _split_problems_by_run(error, len(batch))
             if not by_run:
                 _fail_batch(batch, error)
@@ -132,13 +138,13 @@ def _build_closed_error() -> GatewayUnavailableError:
 
 
 def _split_problems_by_run(error: Exception, runs: int) -> dict[int, list[str]]:
-    """Return the problems of single runs by their place in the request; none if the whole request is at fault."""
+    """Return the problems of individual runs by batch index, or nothing if the whole request is invalid."""
     by_run: dict[int, list[str]] = {}
     if runs == 1:
         return by_run
     for problem in error.problems if isinstance(error, InvalidWorkflowError) else ():
         found = _RUN_PROBLEM_PREFIX.match(problem)
-        if found is None or int(found[1]) >= runs:  # a workflow may have a field `runs[7]`
+        if found is None or int(found[1]) >= runs:  # The problem may concern a workflow field named `runs[7]`.
             return {}
         by_run.setdefault(int(found[1]), []).append(problem[found.end() :])
     return by_run

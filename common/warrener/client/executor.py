@@ -1,7 +1,7 @@
-"""Calls for programs that wait: their futures are those of `concurrent.futures`.
+"""Function calls for the blocking client, which return `concurrent.futures` futures.
 
-An event loop in a thread of its own makes the calls of all threads, so they share requests as those on asyncio do. It
-is apart from any loop of the program, such as that of a notebook.
+An event loop in a background thread makes the calls of all threads, so they share requests in the same way as on
+`AsyncClient`. This loop is independent of any event loop in the application, such as that of a notebook.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 class FunctionCallThread:
-    """The thread that makes the calls of a `Client`."""
+    """The background thread that makes the function calls of a `Client`."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -36,13 +36,13 @@ class FunctionCallThread:
         self._thread.start()
 
     def call(self, function: RemoteFunction, args: Arguments) -> futures.Future[Json]:
-        with self._lock:  # after `close` nobody would answer
+        with self._lock:  # A call scheduled after `close` would never complete.
             if self._is_closed:
                 raise ClientClosedError
             return asyncio.run_coroutine_threadsafe(self._client.calls.call(function, args), self._loop)
 
     def map(self, function: RemoteFunction, argument_sets: Iterator[Arguments], in_flight: int) -> Iterator[Json]:
-        """Yield the result of each call in order. Calls that nobody waits for any more are cancelled."""
+        """Yield the result of each call in order. Pending calls are cancelled if the iteration stops early."""
         pending: deque[futures.Future[Json]] = deque()
         try:
             while True:
@@ -56,7 +56,7 @@ class FunctionCallThread:
                 future.cancel()
 
     def close(self) -> None:
-        """Give up the calls that have not ended; their runs go on."""
+        """Stop waiting for unfinished calls, and stop the thread. The calls' runs continue."""
         with self._lock:
             self._is_closed = True
         asyncio.run_coroutine_threadsafe(self._client.close(), self._loop).result()
@@ -66,7 +66,7 @@ class FunctionCallThread:
 
 
 class RemoteExecutor(futures.Executor):
-    """An executor whose functions run on users' own workers, as `Client.executor` makes it."""
+    """An executor that runs functions on users' own workers. Create one with `Client.create_executor`."""
 
     def __init__(self, thread: FunctionCallThread, *, once: bool, task: Mapping[str, Any] | None) -> None:
         self._thread = thread
@@ -76,9 +76,19 @@ class RemoteExecutor(futures.Executor):
         self._is_shut_down = False
 
     def submit(self, fn: Callable[..., T] | str, /, *args: Any, **kwargs: Any) -> futures.Future[T]:
-        """Call a function, given as the one that `@worker.function` registered, or by its name `app.function`.
+        """Call a function on a worker.
 
-        With a name alone, arguments go by name, too.
+        Args:
+            fn: A function that was registered with `@worker.function`, or its name as `app.function`.
+            *args: Positional arguments, which are allowed only if `fn` is the function itself.
+            **kwargs: Keyword arguments.
+
+        Returns:
+            A future for the function's return value.
+
+        Raises:
+            TypeError: If `fn` is not a registered function, or the arguments cannot be passed by name.
+            RuntimeError: If the executor has been shut down.
         """
         name, arguments = _bind_arguments(fn, args, kwargs)
         with self._lock:
@@ -89,8 +99,14 @@ class RemoteExecutor(futures.Executor):
         future.add_done_callback(self._pending.discard)
         return future
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002 - as Executor has it
-        """Take no more calls. With `cancel_futures` those that have not ended are cancelled, running ones too."""
+    # the signature of Executor.shutdown
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
+        """Stop accepting calls.
+
+        Args:
+            wait: Whether to wait until all pending calls have finished.
+            cancel_futures: Whether to cancel all unfinished calls, including those that are already running.
+        """
         with self._lock:
             self._is_shut_down = True
             pending = list(self._pending)
@@ -104,7 +120,7 @@ class RemoteExecutor(futures.Executor):
 def _bind_arguments(
     function: Callable[..., Any] | str, args: Sequence[Any], kwargs: Arguments
 ) -> tuple[str, Arguments]:
-    """Return the name of a function and its arguments by name; raises TypeError."""
+    """Return the function's registered name and its arguments as keywords, or raise `TypeError`."""
     if isinstance(function, str):
         if args:
             raise TypeError(

@@ -1,8 +1,8 @@
-"""Calls of functions of users' own workers: each is a run of one task, and its future has the function's result.
+"""Calls functions on users' own workers. Each call is a run with one task, and its future holds the result.
 
-Calls that are made at the same time share requests: one submits them (`together.py`), and one waits for the results of
-all, so thousands may be under way. A call goes on over a lost connection and a restart of the gateway: its key keeps it
-from being done twice.
+Concurrent calls share requests, so thousands can be in flight. They are submitted in batches (see `batching.py`), and
+one long poll waits for the results of many calls. A call survives a lost connection or a restart of the gateway, and
+its idempotency key prevents a duplicate run.
 """
 
 from __future__ import annotations
@@ -27,33 +27,37 @@ from warrener.core.run_states import RunState
 from warrener.workflow.builder import Workflow
 
 Arguments = Mapping[str, Json]
-"""The arguments of a call, by name."""
+"""The keyword arguments of a call."""
 _MAX_POLLS = 4
-"""How many requests wait for results at a time. The last of them is short: later calls wait for its end."""
+"""The maximum number of concurrent polls for results. The last one is short, because newer calls wait for it."""
 _SHORT_POLL_S = 0.1
 _RETRY_DELAY_S = 0.5
-"""The pause before the next try while the gateway is away."""
+"""The delay between retries while the gateway is unavailable."""
 _CLOSE_TIMEOUT_S = 5.0
-"""How long a client that is closed still tries to cancel runs."""
+"""How long a closing client keeps trying to cancel the runs of cancelled calls."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemoteFunction:
-    """A function of a user's own worker, as a workflow of one task with the parameter `args`."""
+    """A function on a user's own worker, wrapped in a single-task workflow with the parameter `args`."""
 
     name: str
     definition: str
 
     @classmethod
     def create(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteFunction:
-        """`task` holds further fields of the task, such as `retry` and `timeout`."""
+        """Build the workflow for a function. `task` holds additional task fields, such as `retry` and `timeout`."""
         workflow = Workflow(_derive_workflow_name(name), params={"args": {"type": "object"}})
         call = {"function": name, "args": workflow.params["args"]} | ({"once": once} if once else {})
         workflow.task(name.rpartition(".")[2].strip("_") or "call", call=call, **(task or {}))
         return cls(name, requests.serialize_definition(workflow))
 
     def zip_arguments(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:
-        """Return the arguments of each call of a `map`, until one of the iterables ends; raises TypeError."""
+        """Return an iterator over the arguments of each call in a `map`. It stops with the shortest iterable.
+
+        Raises:
+            TypeError: If there are no arguments, an argument is not an iterable of values, or `in_flight` is below 1.
+        """
         if not arguments or in_flight < 1:
             raise TypeError(f"map of {self.name} needs an argument to go over, and room for a call in flight")
         for name, values in arguments.items():
@@ -65,7 +69,12 @@ class RemoteFunction:
         return (dict(zip(arguments, values, strict=True)) for values in zip(*arguments.values(), strict=False))
 
     def get_output(self, result: RunResult) -> Json:
-        """Return what the function returned; raises TaskFailed with the cause and the message of its failure."""
+        """Return the function's return value from the result of its run.
+
+        Raises:
+            TaskFailedError: If the run failed or was cancelled. The error carries the cause and the message.
+            NotFoundError: If the run is no longer in the database.
+        """
         if result.state == RunState.SUCCEEDED:
             return result.output
         if result.state is None:
@@ -86,12 +95,12 @@ class RemoteFunction:
 
 
 def _derive_workflow_name(function: str) -> str:
-    """Return the name that lists of runs show for calls of a function: `images-thumbnail`."""
+    """Return the workflow name under which a function's calls are listed, such as `images-thumbnail`."""
     return re.sub(r"[^a-z0-9]+", "-", function.lower())[:64].strip("-") or "call"
 
 
 class FunctionCallManager:
-    """The calls of a client on asyncio."""
+    """Submits the function calls of an `AsyncClient`, and polls for their results."""
 
     def __init__(
         self,
@@ -101,20 +110,20 @@ class FunctionCallManager:
         owner: str,
         overload_timeout_s: float,
     ) -> None:
-        """`patience_s`: how long a call goes on trying to be accepted while the gateway is away."""
+        """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down."""
         self._send, self._batcher, self._owner, self._overload_timeout_s = send, batcher, owner, overload_timeout_s
         self._active_calls: set[asyncio.Task[Any]] = set()
         self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
-        """By run; of the calls that are accepted."""
+        """The future of each accepted call, by run ID."""
         self._unpolled: dict[str, None] = {}
-        """Those of these runs that no request asks for."""
+        """The runs of accepted calls that no poll currently covers."""
         self._poll_tasks: set[asyncio.Task[None]] = set()
         self._runs_to_cancel: list[str] = []
         self._cancel_task: asyncio.Task[None] | None = None
         self._has_connected = self._closed = False
 
     async def call(self, function: RemoteFunction, args: Arguments) -> Json:
-        """Return what the function returns. A call that is cancelled cancels its run."""
+        """Call a function and return its result. Cancelling this coroutine cancels the run."""
         task = asyncio.current_task()
         assert task is not None
         self._active_calls.add(task)
@@ -127,7 +136,7 @@ class FunctionCallManager:
     async def map(
         self, function: RemoteFunction, argument_sets: Iterator[Arguments], in_flight: int
     ) -> AsyncIterator[Json]:
-        """Yield the result of each call in order. Calls that nobody waits for any more are cancelled."""
+        """Yield the result of each call in order. Pending calls are cancelled if the iteration stops early."""
         pending: deque[asyncio.Task[Json]] = deque()
         try:
             while True:
@@ -142,7 +151,7 @@ class FunctionCallManager:
                 task.cancel()
 
     async def close(self) -> None:
-        """Give up the calls that have not ended; their runs go on. Cancelled ones are told to the gateway first."""
+        """Stop waiting for unfinished calls, whose runs continue. Pending cancellations are sent to the gateway."""
         self._closed = True
         await self._batcher.close()
         for run, future in self._result_futures.items():
@@ -158,7 +167,7 @@ class FunctionCallManager:
         await asyncio.gather(*self._poll_tasks, return_exceptions=True)
 
     async def _submit(self, function: RemoteFunction, request: RunRequest) -> SubmittedRun:
-        """Submit a run. Once the gateway has answered this client, a call waits while it is away."""
+        """Submit a run. If the gateway has responded to this client before, retry while it is unavailable."""
         deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
             try:
@@ -172,7 +181,7 @@ class FunctionCallManager:
                 self._has_connected = True
                 return run
 
-    # ── results ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # Results
 
     async def _wait_for_result(self, run: str) -> RunResult:
         if self._closed:
@@ -190,7 +199,7 @@ class FunctionCallManager:
             self._unpolled.pop(run, None)
 
     def _schedule_poll(self, runs: Collection[str]) -> None:
-        """Ask for the results of these runs, and of all others that come in the same moment."""
+        """Schedule a poll for these runs, together with all others added in the same event loop iteration."""
         self._unpolled.update(dict.fromkeys(runs))
         asyncio.get_running_loop().call_soon(self._start_polls)
 
@@ -205,7 +214,7 @@ class FunctionCallManager:
             poll_task.add_done_callback(lambda _: self._start_polls())
 
     async def _poll_results(self, runs: Sequence[str], wait_s: float) -> None:
-        """Wait for results of these runs, and hand them to their calls."""
+        """Poll once for the results of these runs, and resolve the futures of those that have finished."""
         try:
             results = [
                 responses.parse_view(RunResult, result)
@@ -214,7 +223,7 @@ class FunctionCallManager:
         except UnavailableError:
             await asyncio.sleep(_RETRY_DELAY_S)
             results = []
-        except Exception as error:  # noqa: BLE001 - whoever asked hears of it
+        except Exception as error:  # noqa: BLE001 - the exception is passed on to the callers
             for future in self._get_pending_futures(runs).values():
                 future.set_exception(error)
             return
@@ -224,12 +233,12 @@ class FunctionCallManager:
         self._unpolled.update(dict.fromkeys(self._get_pending_futures(runs)))
 
     def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[RunResult]]:
-        """Return the futures of those of these runs that somebody still waits for."""
+        """Return the futures of those runs that a caller is still waiting for."""
         return {
             run: future for run in runs if (future := self._result_futures.get(run)) is not None and not future.done()
         }
 
-    # ── calls that nobody wants any more ────────────────────────────────────────────────────────────────────────
+    # Cancelled calls
 
     def _cancel(self, run: str) -> None:
         self._runs_to_cancel.append(run)
@@ -252,16 +261,25 @@ def _build_closed_error(run: str) -> GatewayUnavailableError:
 
 
 class AsyncFunctionCallApi:
-    """The calls of `AsyncClient`."""
+    """The methods of `AsyncClient` that call functions on users' own workers."""
 
     calls: FunctionCallManager
 
     def call(
         self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
     ) -> asyncio.Task[Json]:
-        """Call `app.function` of a user's own worker: `await client.call("images.thumbnail", path="a.png")`.
+        """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
 
-        As `Client.call`, with a future of asyncio.
+        Args:
+            function: The name of the function, as `app.function`.
+            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
+            task: Additional task fields, such as `retry` and `timeout`.
+            **args: The function's arguments, which must be JSON values.
+
+        Returns:
+            A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
+            the cause and the message. Cancelling the future cancels the call, but a timeout of a blocking `result()`
+            does not.
         """
         return asyncio.create_task(self.calls.call(RemoteFunction.create(function, once=once, task=task), args))
 
@@ -275,6 +293,19 @@ class AsyncFunctionCallApi:
         task: Mapping[str, Any] | None = None,
         **args: Iterable[Json],
     ) -> AsyncIterator[Json]:
-        """Call a function for each value of its arguments; yield the results in this order, as `Client.map` does."""
+        """Call a function once for each set of argument values, and yield the results in order.
+
+        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
+
+        Args:
+            function: The name of the function, as `app.function`.
+            in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
+            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
+            task: Additional task fields, such as `retry` and `timeout`.
+            **args: One iterable of values per argument. The calls stop when the shortest iterable ends.
+
+        Raises:
+            TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
+        """
         remote_function = RemoteFunction.create(function, once=once, task=task)
         return self.calls.map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)

@@ -1,4 +1,4 @@
-"""Requests to the gateway, without I/O; the two clients share them."""
+"""Builds the HTTP requests that both clients send to the gateway. This module performs no network I/O."""
 
 from __future__ import annotations
 
@@ -30,40 +30,41 @@ if TYPE_CHECKING:
 TIMEOUT_S = 30.0
 LARGE_TIMEOUT_S = 600.0
 _LARGE_BODY_BYTES = 512 * 1024
-"""A workflow of this size takes the gateway some time to read."""
+"""Submissions of at least this size get `LARGE_TIMEOUT_S`, because the gateway takes a while to parse them."""
 LONG_POLL_S = 20.0
 DEFAULT_IN_FLIGHT = 1_000
-"""How many calls of a `map` are under way at a time, unless it is told otherwise."""
+"""The default number of concurrent calls in a `map`."""
 
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """A request. `safe`: a repetition has no further effect, so the request is repeated when its fate is unknown."""
+    """An HTTP request to the gateway.
+
+    Repeating an `idempotent` request has no further effect, so clients retry it when its outcome is unknown.
+    """
 
     method: str
     path: str
     query: Mapping[str, Any] = field(default_factory=dict)
     body: Json = None
-    """The body, sent as JSON; bytes are JSON already."""
+    """The body, which is sent as JSON. A `bytes` value is already encoded as JSON."""
     idempotent: bool = True
     timeout_s: float = TIMEOUT_S
 
     @property
     def body_kwargs(self) -> dict[str, Any]:
-        """Return the arguments of httpx for the body."""
+        """The keyword arguments that pass the body to httpx."""
         if isinstance(self.body, bytes):
             return {"content": self.body, "headers": {"Content-Type": "application/json"}}
         return {"json": self.body}
 
 
-# ── where the gateway is ────────────────────────────────────────────────────────────────────────────────────────
-
-
-# ── what is asked ───────────────────────────────────────────────────────────────────────────────────────────────
-
-
 def load_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> dict[str, Json]:
-    """Return the JSON of a workflow: from the builder, a mapping, or a YAML file. Raises InvalidWorkflow."""
+    """Return a workflow's definition as a dict, given a `Workflow`, a mapping or the path of a YAML file.
+
+    Raises:
+        InvalidWorkflowError: If the workflow is invalid or has an unsupported type.
+    """
     if isinstance(workflow, Mapping):
         return dict(workflow)
     if isinstance(workflow, (str, Path)):
@@ -82,7 +83,7 @@ def build_submission(
     owner: str | None,
     runs: Sequence[RunRequest | Mapping[str, Any]],
 ) -> HttpRequest:
-    """Ask for runs of a workflow; raises InvalidWorkflow."""
+    """Build the request that submits runs of a workflow. Invalid input raises `InvalidWorkflowError`."""
     return build_raw_submission(
         serialize_definition(workflow),
         owner or get_default_owner(),
@@ -91,14 +92,15 @@ def build_submission(
 
 
 def serialize_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> str:
-    """Return the JSON text of a workflow, like `load_definition`."""
+    """Load a workflow like `load_definition`, and return it as JSON text."""
     return _dump_json(load_definition(workflow), "the workflow")
 
 
 def serialize_run(run: RunRequest) -> str:
-    """Return the JSON of a run. One without a key gets one now, so that repeating the request is safe.
+    """Serialize a run request as JSON. A run without a key gets a random one, so that retries are safe.
 
-    Raises InvalidWorkflow for parameters that JSON cannot hold.
+    Raises:
+        InvalidWorkflowError: If the parameters cannot be represented as JSON.
     """
     fields: dict[str, Json] = {"key": run.key or secrets.token_hex(10)}
     if run.params:
@@ -117,7 +119,8 @@ def serialize_run(run: RunRequest) -> str:
         fields["rescue"] = run.rescue
     text = _dump_json(fields, "params")
     try:
-        from_json(_encode_body(f"[[{text}]]"))  # as deep as among several runs, where one would refuse the others
+        # Check at the nesting depth of a batch, where one bad run would fail the others.
+        from_json(_encode_body(f"[[{text}]]"))
     except ValueError as error:
         problems = format_problems(find_non_json(fields)) or [
             f"params: the gateway could not read this as JSON: {error}"
@@ -136,18 +139,18 @@ def _dump_json(value: Json, label: str) -> str:
 
 
 def _encode_body(text: str) -> bytes:
-    """Return JSON as it travels. Half a character becomes an escape, so that an error can name its place."""
+    """Encode JSON text as UTF-8. A lone surrogate is escaped, so that the gateway's error can name its location."""
     return text.encode(errors="backslashreplace")
 
 
 def encode_json_body(value: Json) -> bytes:
-    """Return the body of a request; raises InvalidWorkflow for values that JSON cannot hold."""
+    """Encode a request body, or raise `InvalidWorkflowError` if it cannot be represented as JSON."""
     return _encode_body(_dump_json(value, "the request"))
 
 
 def build_raw_submission(definition: str, owner: str, runs: Sequence[str]) -> HttpRequest:
-    """Ask for runs (as `written` has them) of a definition in JSON."""
-    # A single run goes without the list, so that its problems have no number.
+    """Build a submission from a definition in JSON text and runs that were serialized by `serialize_run`."""
+    # A single run is sent without the list, so that its error messages have no `runs[0]` prefix.
     runs_json = runs[0][1:-1] if len(runs) == 1 else f'"runs":[{",".join(runs)}]'
     body = _encode_body(f'{{"workflow":{definition},"owner":{json.dumps(owner)},{runs_json}}}')
     return HttpRequest(
@@ -156,12 +159,12 @@ def build_raw_submission(definition: str, owner: str, runs: Sequence[str]) -> Ht
 
 
 def build_cancel(run: str, reason: str) -> HttpRequest:
-    """Ask for a run to be cancelled."""
+    """Build the request that cancels a run."""
     return HttpRequest("POST", build_path("runs", run, "cancel"), {"reason": reason} if reason else {})
 
 
 class HasRunId(Protocol):
-    """A run as a submission returned it."""
+    """An object with a run ID, such as the `Run` that a submission returns."""
 
     id: str
 
@@ -169,25 +172,25 @@ class HasRunId(Protocol):
 def build_bulk_command(
     action: Literal["cancel", "retry"], runs: Sequence[str | HasRunId], reason: str = ""
 ) -> HttpRequest:
-    """Ask for many runs to be cancelled or retried."""
+    """Build the request that cancels or retries several runs."""
     return HttpRequest(
         "POST", build_path("runs", action), body={"runs": _get_run_ids(runs)} | ({"reason": reason} if reason else {})
     )
 
 
 def build_run_command(action: str, run: str, reason: str, **extra: Json) -> HttpRequest:
-    """Ask for a change of a run's course. It is no safe request: a repetition would change it once more."""
+    """Build the request for a run command. It is not idempotent, because a retry would apply the command again."""
     body = {"name": get_default_owner(), "reason": reason, **extra}
     return HttpRequest("POST", build_path("runs", run, action), body=body, idempotent=False)
 
 
 def build_list_ends(runs: Sequence[str | HasRunId]) -> HttpRequest:
-    """Ask which of many runs are over."""
+    """Build the request for the completion status of several runs."""
     return HttpRequest("POST", build_path("runs", "ends"), body={"runs": _get_run_ids(runs)})
 
 
 def build_poll_results(runs: Sequence[str], wait_s: float) -> HttpRequest:
-    """Ask for the results of those runs that are over, and wait that long for the first."""
+    """Build the request for the results of finished runs, which waits up to `wait_s` for the first result."""
     body = {"runs": _get_run_ids(runs), "wait": wait_s}
     return HttpRequest("POST", build_path("runs", "results"), body=body, timeout_s=TIMEOUT_S + wait_s)
 
@@ -197,7 +200,7 @@ def _get_run_ids(runs: Sequence[str | HasRunId]) -> list[Json]:
 
 
 def build_set_config(name: str, value: str | None) -> HttpRequest:
-    """Ask for a setting of all programs; None unsets it."""
+    """Build the request that sets an installation-wide setting, or unsets it if `value` is `None`."""
     path = build_path("configuration", name)
     return HttpRequest("DELETE", path) if value is None else HttpRequest("PUT", path, body={"value": value})
 
@@ -207,10 +210,10 @@ def as_dict(argument: str, value: Mapping[str, Json] | None) -> dict[str, Json]:
 
     Args:
         argument: The name of the argument, for the error message.
-        value: What the caller passed.
+        value: The value that the caller passed.
 
     Raises:
-        InvalidWorkflow: The value is neither a mapping nor None.
+        InvalidWorkflowError: If the value is neither a mapping nor `None`.
     """
     given: object = {} if value is None else value
     if not isinstance(given, Mapping):
@@ -220,12 +223,12 @@ def as_dict(argument: str, value: Mapping[str, Json] | None) -> dict[str, Json]:
 
 
 def build_run_request(params: Mapping[str, Json] | None, **fields: Any) -> RunRequest:
-    """Check the request for a run, by the further fields of `RunRequest`; raises InvalidWorkflow."""
+    """Build a `RunRequest` from parameters and other fields. Invalid values raise `InvalidWorkflowError`."""
     return validate_run_request({"params": as_dict("params", params), **fields})
 
 
 def validate_run_request(run: RunRequest | Mapping[str, Any]) -> RunRequest:
-    """Return the request for a run, which may be given as a mapping; raises InvalidWorkflow."""
+    """Convert a mapping to a `RunRequest` if necessary. Invalid values raise `InvalidWorkflowError`."""
     if isinstance(run, RunRequest):
         return run
     try:
@@ -238,9 +241,12 @@ def validate_run_request(run: RunRequest | Mapping[str, Any]) -> RunRequest:
 
 
 def build_path(*segments: object) -> str:
-    """Build a path from names that cannot lead elsewhere. Raises NotFound for an impossible name.
+    """Join names into a URL path, escaping them so that they cannot select a different resource.
 
-    Only the name of an item may have a slash, in its key: `convert[data/a.csv]`.
+    Only the name of a map item may contain a slash, in its key, as in `convert[data/a.csv]`.
+
+    Raises:
+        NotFoundError: If no object can have one of the names.
     """
     for previous, segment in pairwise(("", *map(str, segments))):
         if segment in ("", ".", "..") or (
@@ -252,7 +258,7 @@ def build_path(*segments: object) -> str:
 
 
 def build_get_run(run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None) -> HttpRequest:
-    """Ask for a run and its tasks, or for a bounded number of them."""
+    """Build the request for a run and its tasks, optionally limited to `max_tasks`."""
     query: dict[str, Any] = {"wait": wait_s, "seen": etag} if wait_s else {}
     if max_tasks is not None:
         query["most"] = max_tasks
@@ -267,7 +273,7 @@ def build_list_runs(
     outputs: Mapping[str, Json] | None = None,
     **fields: str | int | None,
 ) -> HttpRequest:
-    """Ask for a page of runs; `fields`: owner, workflow, before, limit."""
+    """Build the request for a page of runs. `fields` may contain `owner`, `workflow`, `before` and `limit`."""
     filters = {
         "state": _as_list(state),
         "tag": _as_list(tags),
@@ -283,7 +289,7 @@ def _format_pairs(values: Mapping[str, Json] | None) -> list[str]:
 
 
 def _as_list(values: Sequence[str]) -> list[str]:
-    """Return some words; a single one is a sequence of letters to Python."""
+    """Return the values as a list, treating a single string as one value instead of a sequence of characters."""
     return [values] if isinstance(values, str) else list(values)
 
 
@@ -297,7 +303,7 @@ def build_list_alerts(
     before: int | None,
     limit: int,
 ) -> HttpRequest:
-    """Ask for alerts."""
+    """Build the request for a filtered list of alerts."""
     query: dict[str, Any] = {"limit": limit, "open": open_only, "kind": _as_list(kind), "severity": _as_list(severity)}
     query |= {
         name: value for name, value in (("site", site), ("owner", owner), ("before", before)) if value is not None
@@ -306,18 +312,18 @@ def build_list_alerts(
 
 
 def build_list_tasks(run: str, *, state: Sequence[str], **fields: str | int | None) -> HttpRequest:
-    """Ask for a page of a run's tasks; `fields`: group, after, since, limit."""
+    """Build the request for a page of a run's tasks. `fields` may contain `group`, `after`, `since` and `limit`."""
     query = {name: value for name, value in fields.items() if value is not None}
     return HttpRequest("GET", build_path("runs", run, "tasks"), {"state": _as_list(state), **query})
 
 
 def build_get_task(run: str, name: str, attempt: int | None) -> HttpRequest:
-    """Ask for a task, and for what an attempt was told to do."""
+    """Build the request for a task and, if `attempt` is given, for the spec that was sent to that attempt."""
     return HttpRequest("GET", build_path("runs", run, "tasks", name), {} if attempt is None else {"attempt": attempt})
 
 
 def build_get_log_page(run: str, task: str, *, stream: str, attempt: int | None, start: int) -> HttpRequest:
-    """Ask for a part of a task's log."""
+    """Build the request for a page of a task's log."""
     query: dict[str, Any] = {"stream": stream, "start": start}
     if attempt is not None:
         query["attempt"] = attempt
@@ -325,18 +331,18 @@ def build_get_log_page(run: str, task: str, *, stream: str, attempt: int | None,
 
 
 def build_get_full_log_page(run: str, task: str, *, attempt: int | None, start: int) -> HttpRequest:
-    """Ask for a part of a job's whole log."""
+    """Build the request for a page of a job's full log."""
     query = {"start": start} if attempt is None else {"start": start, "attempt": attempt}
     return HttpRequest("GET", build_path("runs", run, "tasks", task, "logs", "whole"), query)
 
 
 def build_apply_file(path: str, file: Mapping[str, Json], after: int) -> HttpRequest:
-    """Ask for another file of admins, which follows a version."""
+    """Build the request that applies a configuration file as the successor of version `after`."""
     return HttpRequest("PUT", path, body={"file": dict(file), "after": after, "by": get_default_owner()})
 
 
 def build_drain(scope: str, name: str, reason: str, by: str | None, **moments: datetime | None) -> HttpRequest:
-    """Ask that workers get no more work, or that tasks are paused."""
+    """Build the request that drains workers or pauses tasks."""
     times = {field: moment.isoformat() for field, moment in moments.items() if moment is not None}
     return HttpRequest(
         "PUT", build_path("drains", scope, name), body={"by": by or get_default_owner(), "reason": reason, **times}
@@ -344,12 +350,12 @@ def build_drain(scope: str, name: str, reason: str, by: str | None, **moments: d
 
 
 def build_undrain(scope: str, name: str) -> HttpRequest:
-    """Ask for the end of a drain or a pause."""
+    """Build the request that ends a drain or a pause."""
     return HttpRequest("DELETE", build_path("drains", scope, name), idempotent=False)
 
 
 def build_set_limit(name: str, reason: str, by: str | None, **fields: Json) -> HttpRequest:
-    """Ask for a limit."""
+    """Build the request that sets a limit."""
     given = {field: value for field, value in fields.items() if value is not None}
     return HttpRequest(
         "PUT", build_path("limits", name), body={**given, "by": by or get_default_owner(), "reason": reason}
@@ -357,11 +363,11 @@ def build_set_limit(name: str, reason: str, by: str | None, **fields: Json) -> H
 
 
 def build_hold(name: str, seconds: float, weight: int, reason: str, hold_id: str | None) -> HttpRequest:
-    """Ask for a hold, or for more time for one."""
+    """Build the request that creates a hold on a limit, or renews the hold `hold_id`."""
     body = {"seconds": seconds, "weight": weight, "by": get_default_owner(), "reason": reason}
     return HttpRequest("PUT", build_path("limits", name, "holds", hold_id or secrets.token_hex(6)), body=body)
 
 
 def build_plan(workflow: Workflow | Mapping[str, Json] | Path | str, run: RunRequest, owner: str | None) -> HttpRequest:
-    """Ask how a run would go."""
+    """Build the request for the plan of a run, which does not submit the run."""
     return replace(build_submission(workflow, owner=owner, runs=[run]), path="/plans")

@@ -1,4 +1,4 @@
-"""The gateway's answers, and how long a client asks for them."""
+"""Parses the gateway's responses, converts errors to exceptions, and decides when a client retries a request."""
 
 from __future__ import annotations
 
@@ -36,29 +36,29 @@ if TYPE_CHECKING:
 V = TypeVar("V", bound=BaseModel)
 MAX_TRIES = 4
 FIRST_DELAY_S = 0.25
-"""How often a safe request is tried: again after 0.25, 0.5 and 1 s."""
+"""The delay before the first retry of an idempotent request. The retries follow after 0.25, 0.5 and 1 s."""
 OVERLOAD_TIMEOUT_S = 300.0
-"""How long a call goes on trying while the gateway takes no more requests."""
+"""How long a client keeps retrying a request by default while the gateway is overloaded."""
 _RETRY_AFTER_S = 2.0
 _STARTUP_TIMEOUT_S, _STARTUP_POLL_S = 15.0, 0.1
-"""How long a client waits for a gateway that is just starting, and how often it looks."""
+"""How long a client waits for a gateway that is starting, and how often it retries during that time."""
 _MAX_DELAY_S = 30.0
 _BACKOFF_FACTOR = 1.5
 _random = secrets.SystemRandom()
 
 
 class GatewayNotRunningError(GatewayUnavailableError):
-    """There is no gateway at all: a person should know at once."""
+    """No gateway is running. The request is not retried, so that the user gets the error immediately."""
 
 
 class GatewayStartingError(GatewayUnavailableError):
-    """A gateway is about to start. Nothing was sent, so any request may be repeated."""
+    """The gateway is still starting. Nothing was sent, so any request can be retried."""
 
 
 def build_unavailable_error(address: GatewayAddress, error: Exception) -> GatewayUnavailableError:
-    """Raise an error that says what to do when no gateway answers.
+    """Return an error that tells the user what to do when the gateway does not respond.
 
-    It hides the frames of the HTTP library below, which would not help.
+    Callers raise it `from None`, because the HTTP library's traceback would not help the user.
     """
     import httpx
 
@@ -80,17 +80,16 @@ def build_unavailable_error(address: GatewayAddress, error: Exception) -> Gatewa
 
 
 def get_retry_delays(request: HttpRequest) -> list[float]:
-    """Return how long to wait before each further try."""
+    """Return the delay in seconds before each retry. A request that is not idempotent has no retries."""
     return [FIRST_DELAY_S * 2**n for n in range(MAX_TRIES - 1)] if request.idempotent else []
 
 
 class RequestRetrier:
-    """The tries of one call.
+    """Decides whether and when to retry one request.
 
-    A safe request is repeated a few times, and any request while the gateway is busy.
-
-    An answer 429 means that the request had no effect, so any request is repeated then. The pauses grow, and differ
-    between clients, until the patience is over.
+    An idempotent request is retried a few times if the gateway is unavailable. Any request is retried after a 429
+    response, which means that it had no effect. Those retries use exponential backoff with jitter until
+    `overload_timeout_s` has passed.
     """
 
     def __init__(self, request: HttpRequest, overload_timeout_s: float) -> None:
@@ -100,7 +99,7 @@ class RequestRetrier:
         self._overload_count = 0
 
     def next_delay_s(self, error: GatewayUnavailableError | OverloadedError) -> float | None:
-        """Return how long to wait before the next try; None if there is none."""
+        """Return the seconds to wait before the next try, or `None` to give up."""
         if isinstance(error, OverloadedError):
             backoff_s = error.retry_after_s * _BACKOFF_FACTOR ** min(self._overload_count, 10)
             delay_s = max(error.retry_after_s, min(backoff_s, _MAX_DELAY_S)) * _random.uniform(1.0, 1.5)
@@ -114,14 +113,14 @@ class RequestRetrier:
 
 
 def compute_deadline(timeout: timedelta | float | None) -> float:
-    """Return the end of a time-out on the monotonic clock."""
+    """Return the time on the monotonic clock at which a timeout expires, or infinity if there is no timeout."""
     if timeout is None:
         return math.inf
     return time.monotonic() + (timeout.total_seconds() if isinstance(timeout, timedelta) else timeout)
 
 
 def build_run_error(run: RunDetailView) -> TaskFailedError | None:
-    """Return the error for a run that ended without success."""
+    """Return the exception that describes a finished run's failure, or `None` if the run succeeded."""
     if run.state == RunState.SUCCEEDED:
         return None
     failed_task = next((task for task in run.tasks if task.state is TaskState.FAILED), None)
@@ -138,7 +137,7 @@ def build_run_error(run: RunDetailView) -> TaskFailedError | None:
 
 
 def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:
-    """Return the JSON of an answer, or raise the error of its status, with the gateway's own sentences."""
+    """Return a response's JSON body, or raise the exception for its status code with the gateway's messages."""
     if response.is_success:
         try:
             return response.json()
@@ -165,7 +164,8 @@ def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:
 
 def _parse_retry_after_s(response: httpx.Response) -> float:
     header = response.headers.get("retry-after", "")
-    return float(header) if header.isdecimal() and len(header) <= 6 else _RETRY_AFTER_S  # noqa: PLR2004 - it may be a date
+    # the header may be a date
+    return float(header) if header.isdecimal() and len(header) <= 6 else _RETRY_AFTER_S  # noqa: PLR2004
 
 
 def _parse_problems(response: httpx.Response, address: GatewayAddress) -> list[str]:
@@ -178,7 +178,11 @@ def _parse_problems(response: httpx.Response, address: GatewayAddress) -> list[s
 
 
 def parse_view(view: type[V], value: Json) -> V:
-    """Read an answer as a view; raises GatewayUnavailable if another program answers there."""
+    """Validate a response body as the given model.
+
+    Raises:
+        GatewayUnavailableError: If the body does not match, which means that the server is not a gateway.
+    """
     try:
         return view.model_validate(value)
     except ValidationError as error:

@@ -1,8 +1,7 @@
-"""One cleaning of a site: find the folders, ask which runs are over, and remove those that may go.
+"""Removes the run directories, environments and cached input files that a site no longer needs.
 
-The folders at a site: those that runs left, and environments with their uses.
-
-The rule that cleans a site: the folder that was unneeded for the longest time goes first; needed folders stay.
+A cleanup scans the site, looks up which runs have finished, selects candidates by a `RetentionPolicy`, and removes
+them. The candidate that has been idle the longest is removed first. Anything that is still in use is never removed.
 """
 
 from __future__ import annotations
@@ -31,17 +30,17 @@ _ENVIRONMENT_PATTERN: Final = re.compile(r"([0-9a-f]{32})")
 _INPUT_PATTERN: Final = re.compile(r"([0-9a-f]{64}|\.[0-9a-f]{16}\.part)")
 
 DirectoryEntry = tuple[Path, str]
-"""A folder, and a name in it."""
+"""A directory, and the name of an entry in it."""
 
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentUsage:
-    """An environment, and its runs, each with the time of its last use."""
+    """An environment and the runs that use it, each with the time of its last use."""
 
     directory: Path
     uses: Mapping[RunId, float]
     markers: Mapping[str, float]
-    """All marks as they stand there, also unknown ones."""
+    """All usage markers found on disk, including those whose name is not a run ID."""
 
     @property
     def entries(self) -> list[DirectoryEntry]:
@@ -52,7 +51,7 @@ class EnvironmentUsage:
 
 
 def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
-    """Return the places with folders of runs."""
+    """Return the directory entries that belong to each run at a site."""
     found: dict[RunId, list[DirectoryEntry]] = {}
     directories = [(directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir)]
     directories += [(directory, _ATTEMPT_PATTERN) for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
@@ -63,13 +62,13 @@ def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
 
 
 def list_project_dirs(site: SiteLayout) -> list[Path]:
-    """Return the folders that hold the folders of runs: one for each project."""
+    """Return the directories that contain run directories, one per project."""
     named = sorted(name for _, name in _iter_matching_names(site.runs_dir, _PROJECT_PATTERN) if is_project_name(name))
     return [site.runs_dir, *(site.runs_dir / name for name in named if _is_readable_directory(site.runs_dir / name))]
 
 
 def _is_readable_directory(directory: Path) -> bool:
-    """Tell whether a name leads to a readable folder: other things beside runs may come from jobs."""
+    """Return whether a path is a readable directory. Jobs may have created other files next to the runs."""
     try:
         with open_directory(directory):
             return True
@@ -78,7 +77,7 @@ def _is_readable_directory(directory: Path) -> bool:
 
 
 def list_environments(site: SiteLayout) -> list[EnvironmentUsage]:
-    """Return the environments of a site."""
+    """Return the environments at a site, with their usage."""
     return [
         _load_environment_usage(site.environments_dir / name)
         for _, name in _iter_matching_names(site.environments_dir, _ENVIRONMENT_PATTERN)
@@ -86,7 +85,7 @@ def list_environments(site: SiteLayout) -> list[EnvironmentUsage]:
 
 
 def list_cached_inputs(site: SiteLayout) -> list[str]:
-    """Return the names of the files that are kept for other runs, and of those that did not arrive as a whole."""
+    """Return the names of the files in the input cache, including incomplete downloads."""
     return [name for _, name in _iter_matching_names(site.input_cache_dir, _INPUT_PATTERN)]
 
 
@@ -101,7 +100,7 @@ def _load_environment_usage(directory: Path) -> EnvironmentUsage:
 
 
 def _iter_matching_names(directory: Path, pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
-    """Yield the names of one kind in a folder; other names belong to somebody else."""
+    """Yield the first group and the full name of each entry that matches. Other entries are not Warrener's."""
     with suppress(FileNotFoundError), open_directory(directory) as dir_fd, os.scandir(dir_fd) as entries:
         for entry in entries:
             if match := pattern.fullmatch(entry.name):
@@ -109,42 +108,46 @@ def _iter_matching_names(directory: Path, pattern: re.Pattern[str]) -> Iterator[
 
 
 RETRIABLE_RETENTION_S: Final = 30 * 86_400.0
-"""How long the folders of a failed run go by age alone, however full the disk is: the run may be retried."""
+"""How long a failed run's directories are exempt from removal for size or free space, because it may be retried."""
 
 DEFAULT_RETENTION_S: Final = 30 * 86_400.0
-"""How long every folder stays, unless a setting or option says otherwise."""
+"""The minimum time for which every directory is kept, unless a setting or an option overrides it."""
 _MAX_FREE_TARGET_BYTES: Final = 10 * 10**9
 
 
 @dataclass(frozen=True, slots=True)
 class CleanupCandidate:
-    """The folders of a run at a site, an environment, or a file that was kept for other runs."""
+    """An item that a cleanup may remove: a run's directories, an environment, or a cached input file."""
 
     kind: Literal["run", "environment", "input"]
     name: str
     size_bytes: int
     idle_s: float | None
-    """How long it has been unneeded; None while it is needed."""
+    """The seconds since the item was last needed, or `None` if it is still needed."""
     retriable: bool = False
-    """Whether it belongs to a run that may be retried."""
+    """Whether the item belongs to a run that can be retried."""
 
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """The rule for folders. Each of the first three fields is a reason by itself; None is none."""
+    """The rules that select items for removal. Each of the first three is independent, and `None` disables it."""
 
     older_than_s: float | None = None
-    """Folders go that were unneeded for this long."""
+    """Remove items that have been idle for at least this long."""
     max_bytes: int | None = None
-    """Folders go until the rest has no more bytes than this."""
+    """Remove items until the remaining ones use no more than this many bytes."""
     free_bytes: int | None = None
-    """Folders go until this much of the disk is free."""
+    """Remove items until this many bytes are free on the disk."""
     min_age_s: float = 0.0
-    """Folders that were needed within this time stay, however full the disk is."""
+    """Never remove an item for size or free space if it was needed within this time."""
 
 
 def get_default_retention(retention_s: float | None, disk_bytes: int) -> RetentionPolicy:
-    """Return the default rule of a site: by age as the setting says, otherwise by age once its disk is nearly full."""
+    """Return a site's default policy.
+
+    If `retention_s` is set, items are removed at that age. Otherwise old items are removed only when the disk is nearly
+    full.
+    """
     if retention_s is not None:
         return RetentionPolicy(older_than_s=retention_s)
     return RetentionPolicy(free_bytes=min(disk_bytes // 10, _MAX_FREE_TARGET_BYTES), min_age_s=DEFAULT_RETENTION_S)
@@ -152,7 +155,7 @@ def get_default_retention(retention_s: float | None, disk_bytes: int) -> Retenti
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """A folder that should go, and the reason."""
+    """An item that was selected for removal, and the reason."""
 
     candidate: CleanupCandidate
     reason: Literal["age", "size", "free space"]
@@ -161,7 +164,7 @@ class Removal:
 def select_removals(
     found: Iterable[CleanupCandidate], retention: RetentionPolicy, free_bytes: int
 ) -> Sequence[Removal]:
-    """Choose the folders that go, in this order. `free_bytes` are the free bytes of the site's disk."""
+    """Return the items to remove, longest idle first. `free_bytes` is the current free space on the site's disk."""
     candidates = list(found)
     used_bytes = sum(candidate.size_bytes for candidate in candidates)
     removals: list[Removal] = []
@@ -188,13 +191,13 @@ def select_removals(
 _STATUS_BATCH_SIZE = 500
 REMOVAL_BATCH_SIZE = 50
 _UNKNOWN_RUN_RETENTION_S = 7 * 86_400.0
-"""How long folders stay that may belong to an unknown run: of another store, or with an unmarked use."""
+"""How long to keep an item whose run is unknown, because it belongs to another database or its use was not recorded."""
 _REMOVAL_MARKER_RETENTION_S = 90 * 86_400.0
-"""How long the site remembers that a run lost its folder."""
+"""How long a site keeps the marker that records the removal of a run's files."""
 
 
 class RunStatusLike(Protocol):
-    """The end of a run, as `warrener.messages.control.RunCompletion` has it. Hosts behind SSH cannot load that module."""
+    """The fields of `warrener.messages.control.RunCompletion`, for SSH hosts, which cannot import that module."""
 
     @property
     def over_s(self) -> float | None: ...
@@ -203,23 +206,23 @@ class RunStatusLike(Protocol):
 
 
 RunStatusLookup = Callable[[Collection[RunId]], Mapping[RunId, RunStatusLike]]
-"""Asks which of some runs are over; a run that is missing in the answer is unknown. Raises without an answer."""
+"""Looks up the completion status of runs. It omits unknown runs, and raises if the lookup fails."""
 
 
 class CleanupStoppedError(Exception):
-    """Raised by a `step` to end a cleaning; the next one finishes it."""
+    """Raised by the `on_file` callback to abort a cleanup. The next cleanup finishes the work."""
 
 
 @dataclass(slots=True)
 class CleanupResult:
-    """The result of a cleaning."""
+    """The items that a cleanup removed, and the errors that occurred."""
 
     removed: list[Removal] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
 
 
 class SiteCleaner:
-    """Cleans one site. Its methods wait for the disk, and call `step` before each file."""
+    """Cleans up one site. The methods block on disk I/O, and call `on_file` before each file."""
 
     def __init__(
         self, site: SiteLayout, get_statuses: RunStatusLookup, *, on_file: FileCallback = lambda: None
@@ -230,25 +233,27 @@ class SiteCleaner:
         self._stale_markers: list[DirectoryEntry] = []
         self._known_runs: set[RunId] = set()
         self._scanned_at_s = 0.0
-        """When the last look began, by the clock of the disk."""
+        """The start time of the last scan, according to the file system's clock."""
         self.has_only_unknown_runs = False
-        """Whether the site has runs and the store knows none of them: perhaps it is that of another deployment, so all
-        stays."""
+        """Whether the site has runs, but the database knows none of them.
+
+        The site may then belong to another installation, so nothing is removed.
+        """
 
     def get_free_bytes(self) -> int:
-        """Return the free bytes of the site's disk; raises OSError without a site."""
+        """Return the free bytes on the site's disk. Raise `OSError` if the site's directory is missing."""
         disk = os.statvfs(self._site.root)
         return disk.f_bavail * disk.f_frsize
 
     def get_disk_bytes(self) -> int:
-        """Return the size of the site's disk; raises OSError without a site."""
+        """Return the size of the site's disk in bytes. Raise `OSError` if the site's directory is missing."""
         disk = os.statvfs(self._site.root)
         return disk.f_blocks * disk.f_frsize
 
     def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
-        """Return the folders of the site.
+        """Return the site's cleanup candidates.
 
-        Those that must stay by this rule are measured only as far as their size counts.
+        Items that the policy cannot remove are measured only if their size matters to the policy.
         """
         self._scanned_at_s, min_age_s = get_filesystem_time_s(self._site.root), _get_min_age_s(retention)
         run_entries, environments = list_run_entries(self._site), list_environments(self._site)
@@ -265,7 +270,7 @@ class SiteCleaner:
         ]
 
     def remove(self, removals: Sequence[Removal]) -> CleanupResult:
-        """Remove these folders, unless they are needed again by now; also finish the work of earlier cleanings."""
+        """Remove these items unless they are needed again, and finish any removals that earlier cleanups left."""
         result = CleanupResult()
         self._empty_trash(result)
         rest = iter(removals)
@@ -290,7 +295,7 @@ class SiteCleaner:
         self._delete_stale_markers()
         return result
 
-    # ── looking ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # Scanning
 
     def _scan_run(
         self,
@@ -299,7 +304,7 @@ class SiteCleaner:
         statuses: Mapping[RunId, RunStatusLike],
         min_age_s: float | None,
     ) -> CleanupCandidate | None:
-        """Return the folders of a run. They are unneeded since the run's end, or since their last change."""
+        """Return the candidate for a run, which is idle since the run ended or its files last changed."""
         status = statuses.get(run)
         over_s = float("inf") if status is None else status.over_s
         if min_age_s is not None and (over_s is None or over_s < min_age_s):
@@ -316,7 +321,7 @@ class SiteCleaner:
     def _scan_environment(
         self, used: EnvironmentUsage, statuses: Mapping[RunId, RunStatusLike], min_age_s: float | None
     ) -> CleanupCandidate | None:
-        """Return an environment. It is unneeded since the end of its last run."""
+        """Return the candidate for an environment, which is idle since its last run ended."""
         since: dict[RunId, float | None] = {
             run: statuses[run].over_s if run in statuses else _apply_unknown_run_delay(self._scanned_at_s - at)
             for run, at in used.uses.items()
@@ -336,7 +341,7 @@ class SiteCleaner:
         )
 
     def _scan_input(self, name: str) -> CleanupCandidate:
-        """Return a kept file. It is unneeded since its last use."""
+        """Return the candidate for a cached input file, which is idle since its last use."""
         self._entries[name] = [(self._site.input_cache_dir, name)]
         usage = self._measure(self._entries[name])
         unneeded_s = None if self._is_in_use(name) else max(0.0, self._scanned_at_s - usage.changed_at_s)
@@ -354,10 +359,10 @@ class SiteCleaner:
             measure_disk_usage(directory, name, usage, self._on_file)
         return usage
 
-    # ── removing ────────────────────────────────────────────────────────────────────────────────────────────────
+    # Removal
 
     def _trash_if_unused(self, candidate: CleanupCandidate, statuses: Mapping[RunId, RunStatusLike]) -> bool:
-        """Set a folder aside, unless it is needed again; raises OSError if it cannot go."""
+        """Move an item to the trash unless it is needed again. Raise `OSError` if it cannot be moved."""
         if candidate.kind == "input":
             return not self._is_in_use(candidate.name) and self._trash_entries(candidate.name)
         if candidate.kind == "environment":
@@ -374,7 +379,7 @@ class SiteCleaner:
         return self._trash_entries(candidate.name)
 
     def _has_running_job(self, run: str) -> bool:
-        """Tell whether a job of a run still works here: a job without a copy may outlive its run."""
+        """Return whether one of a run's jobs is still running here. A job can outlive its run."""
         return any(
             is_running(directory / name)
             for directory, name in self._entries[run]
@@ -384,14 +389,14 @@ class SiteCleaner:
     def _is_still_needed(
         self, run: RunId, statuses: Mapping[RunId, RunStatusLike], candidate: CleanupCandidate
     ) -> bool:
-        """Tell whether a run goes on, ended only after the look, or is not known any more."""
+        """Return whether a run is unfinished, finished after the scan, or has left the database since the scan."""
         status = statuses.get(run)
         if status is None:
             return run in self._known_runs
         return status.over_s is None or status.over_s < (candidate.idle_s or 0.0)
 
     def _write_removal_markers(self, runs: Collection[RunId]) -> None:
-        """Leave a remark for runs that may be retried, so that a task without its files can say why."""
+        """Record the removal for runs that can be retried, so that a task can explain why its files are missing."""
         if runs:
             self._site.removed_runs_dir.mkdir(exist_ok=True)
             with open_directory(self._site.removed_runs_dir) as removed:
@@ -424,7 +429,7 @@ class SiteCleaner:
                 result.errors.append(message)
 
     def _delete_stale_markers(self) -> None:
-        """Drop outdated remarks."""
+        """Delete outdated environment usage markers and removal markers."""
         for directory, name in self._stale_markers:
             with suppress(OSError), open_directory(directory) as uses:
                 os.unlink(name, dir_fd=uses)
@@ -435,7 +440,7 @@ class SiteCleaner:
 
 
 def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -> dict[RunId, RunStatusLike]:
-    """Ask for the ends of any number of runs."""
+    """Look up the completion status of any number of runs, in batches."""
     rest = iter(sorted(runs))
     found: dict[RunId, RunStatusLike] = {}
     while batch := list(islice(rest, _STATUS_BATCH_SIZE)):
@@ -444,7 +449,7 @@ def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -
 
 
 def _get_min_age_s(retention: RetentionPolicy) -> float | None:
-    """Return how long the youngest removable folder is unneeded; None if the size of every folder counts."""
+    """Return the shortest idle time at which an item can be removed, or `None` if every item's size matters."""
     if retention.max_bytes is not None:
         return None
     ages = [retention.older_than_s, None if retention.free_bytes is None else retention.min_age_s]
@@ -452,5 +457,5 @@ def _get_min_age_s(retention: RetentionPolicy) -> float | None:
 
 
 def _apply_unknown_run_delay(unneeded_s: float) -> float | None:
-    """Return how long a folder of an unknown run is unneeded; None while that is not long enough."""
+    """Return the idle time of an item whose run is unknown, or `None` if it must still be kept."""
     return unneeded_s if unneeded_s >= _UNKNOWN_RUN_RETENTION_S else None

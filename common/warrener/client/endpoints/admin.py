@@ -1,6 +1,6 @@
-"""The methods of both clients that are about the deployment: its configuration, workers, alerts and parked messages.
+"""The client methods that administer an installation.
 
-The methods of both clients that are about the addresses of owners.
+They cover settings, targets, workers, limits, the scheduling policy, dead letters, alerts and owners' email addresses.
 """
 
 from __future__ import annotations
@@ -39,55 +39,79 @@ if TYPE_CHECKING:
 
 
 class MailboxApi(ABC):
-    """The questions of `Client` about mailboxes."""
+    """The methods of `Client` that manage owners' email addresses."""
 
     @abstractmethod
     def _send(self, request: HttpRequest) -> Json: ...
 
     def list_mailboxes(self, *, after: str = "") -> list[MailboxView]:
-        """List up to a thousand mailboxes by their owners, behind the owner `after`."""
+        """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
         return [
             parse_view(MailboxView, item) for item in self._send(HttpRequest("GET", "/mailboxes", {"after": after}))
         ]
 
     def set_mailbox(self, address: str, *, owner: str | None = None) -> MailboxView:
-        """Mail a code to the new address of an owner, as an admin. Raises Refused, also without an owner."""
+        """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
+
+        Raises:
+            InvalidRequestError: If the request is rejected, for example because `owner` is missing.
+        """
         return parse_view(MailboxView, self._send(_build_post("/mailboxes", address=address, owner=owner)))
 
     def confirm_mailbox(self, code: str) -> MailboxView:
-        """Let the address that got this code have the mails of its owner; raises NotFound."""
+        """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
+
+        Raises:
+            NotFoundError: If the code is unknown.
+        """
         return parse_view(MailboxView, self._send(_build_post("/mailboxes/confirm", code=code)))
 
     def remove_mailbox(self, owner: str) -> MailboxView:
-        """Forget the addresses of an owner, as an admin; raises NotFound."""
+        """Delete an owner's confirmed and pending email addresses. This is for administrators.
+
+        Raises:
+            NotFoundError: If the owner has no address.
+        """
         return parse_view(
             MailboxView, self._send(HttpRequest("DELETE", build_path("mailboxes", owner), idempotent=False))
         )
 
 
 class AsyncMailboxApi(ABC):
-    """The questions of `AsyncClient` about mailboxes."""
+    """The methods of `AsyncClient` that manage owners' email addresses."""
 
     @abstractmethod
     async def _send(self, request: HttpRequest) -> Json: ...
 
     async def list_mailboxes(self, *, after: str = "") -> list[MailboxView]:
-        """List up to a thousand mailboxes by their owners, behind the owner `after`."""
+        """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
         return [
             parse_view(MailboxView, item)
             for item in await self._send(HttpRequest("GET", "/mailboxes", {"after": after}))
         ]
 
     async def set_mailbox(self, address: str, *, owner: str | None = None) -> MailboxView:
-        """Mail a code to the new address of an owner, as an admin. Raises Refused, also without an owner."""
+        """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
+
+        Raises:
+            InvalidRequestError: If the request is rejected, for example because `owner` is missing.
+        """
         return parse_view(MailboxView, await self._send(_build_post("/mailboxes", address=address, owner=owner)))
 
     async def confirm_mailbox(self, code: str) -> MailboxView:
-        """Let the address that got this code have the mails of its owner; raises NotFound."""
+        """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
+
+        Raises:
+            NotFoundError: If the code is unknown.
+        """
         return parse_view(MailboxView, await self._send(_build_post("/mailboxes/confirm", code=code)))
 
     async def remove_mailbox(self, owner: str) -> MailboxView:
-        """Forget the addresses of an owner, as an admin; raises NotFound."""
+        """Delete an owner's confirmed and pending email addresses. This is for administrators.
+
+        Raises:
+            NotFoundError: If the owner has no address.
+        """
         return parse_view(
             MailboxView, await self._send(HttpRequest("DELETE", build_path("mailboxes", owner), idempotent=False))
         )
@@ -98,40 +122,62 @@ def _build_post(path: str, **body: Json) -> HttpRequest:
 
 
 class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
-    """The questions of `Client` about the deployment."""
+    """The methods of `Client` that administer the installation."""
 
     def list_config(self) -> list[ConfigValueView]:
-        """List what is configured for all programs while they run."""
+        """List the installation-wide settings that were configured at run time."""
         return [
             responses.parse_view(ConfigValueView, item) for item in self._send(HttpRequest("GET", "/configuration"))
         ]
 
     def set_config(self, name: str, value: str | None) -> ConfigValueView:
-        """Configure a setting for all programs; with None each program's own setting holds again."""
+        """Set a setting for all services. `None` unsets it, so that each service's local value applies again."""
         return responses.parse_view(ConfigValueView, self._send(requests.build_set_config(name, value)))
 
     def get_targets(self) -> TargetsView:
-        """Return the targets file that holds now."""
+        """Return the current version of the targets file."""
         return responses.parse_view(TargetsView, self._send(HttpRequest("GET", "/targets")))
 
     def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
-        """Let another targets file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
+        """Apply a new version of the targets file.
+
+        Args:
+            file: The content of the file.
+            after: The number of the current version, which the new one replaces.
+
+        Raises:
+            InvalidWorkflowError: If the file is invalid.
+            ConflictError: If `after` is not the current version.
+        """
         return responses.parse_view(TargetsView, self._send(requests.build_apply_file("/targets", file, after)))
 
     def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
-        """Let no more jobs go to a target; raises NotFound, with the nearest name."""
+        """Stop sending new jobs to a target.
+
+        Args:
+            name: The name of the target.
+            reason: The reason to record.
+            by: The user to record. The default is the current user.
+
+        Raises:
+            NotFoundError: If there is no such target. The message suggests the most similar name.
+        """
         return responses.parse_view(DrainView, self._send(requests.build_drain("target", name, reason, by)))
 
     def resume_target(self, name: str) -> DrainView:
-        """Let jobs go to a paused target again; raises NotFound."""
+        """Resume sending jobs to a paused target.
+
+        Raises:
+            NotFoundError: If no target with this name is paused.
+        """
         return responses.parse_view(DrainView, self._send(requests.build_undrain("target", name)))
 
     def list_members(self) -> list[MemberView]:
-        """List the members of the gossip pool, as far as the gateway has heard."""
+        """List the members of the gossip pool that the gateway knows about."""
         return [responses.parse_view(MemberView, item) for item in self._send(HttpRequest("GET", "/members"))]
 
     def list_workers(self) -> list[WorkerView]:
-        """List the workers that the gateway has heard."""
+        """List the workers from which the gateway has received heartbeats."""
         return [responses.parse_view(WorkerView, item) for item in self._send(HttpRequest("GET", "/workers"))]
 
     def drain(
@@ -144,22 +190,42 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         begins_at: datetime | None = None,
         ends_at: datetime | None = None,
     ) -> DrainView:
-        """Give a worker, or all workers of a host, no more work; raises NotFound, with the nearest name."""
+        """Stop sending new work to a worker, or to all workers on a host. Running attempts continue.
+
+        Args:
+            name: The name of the worker or the host.
+            host: Whether `name` is a host.
+            reason: The reason to record.
+            by: The user to record. The default is the current user.
+            begins_at: The time at which the drain begins. The default is now.
+            ends_at: The time at which the drain ends automatically, if any.
+
+        Raises:
+            NotFoundError: If there is no such worker or host. The message suggests the most similar name.
+        """
         request = requests.build_drain(
             "host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at
         )
         return responses.parse_view(DrainView, self._send(request))
 
     def undrain(self, name: str, *, host: bool = False) -> DrainView:
-        """Let a drained worker or host work again; raises NotFound."""
+        """End the drain of a worker or, if `host` is true, of a host.
+
+        Raises:
+            NotFoundError: If there is no such drain.
+        """
         return responses.parse_view(DrainView, self._send(requests.build_undrain("host" if host else "worker", name)))
 
     def list_limits(self) -> list[LimitView]:
-        """List the limits: how much work may go on at a time under one name."""
+        """List the named limits on the amount of work that may run concurrently."""
         return [responses.parse_view(LimitView, item) for item in self._send(HttpRequest("GET", "/limits"))]
 
     def get_limit(self, name: str) -> LimitDetailView:
-        """Return a limit with the tasks that have it, and the next ones; raises NotFound."""
+        """Return a limit with the tasks that hold it and the next tasks that are waiting for it.
+
+        Raises:
+            NotFoundError: If there is no such limit.
+        """
         return responses.parse_view(
             LimitDetailView, self._send(HttpRequest("GET", requests.build_path("limits", name)))
         )
@@ -174,13 +240,26 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         reason: str = "",
         by: str | None = None,
     ) -> LimitView:
-        """Let at most so much go on at a time under a name, or under each name that fits `writer:*`."""
+        """Create or replace a limit.
+
+        Args:
+            name: The name of the limit. A pattern such as `writer:*` sets a separate limit for each matching name.
+            maximum: The maximum number of units that may be in use at the same time.
+            rate: The maximum rate at which tasks may start, such as `100/1m`.
+            burst: The number of tasks that may start at once after an idle period.
+            reason: The reason to record.
+            by: The user to record. The default is the current user.
+        """
         return responses.parse_view(
             LimitView, self._send(requests.build_set_limit(name, reason, by, most=maximum, rate=rate, burst=burst))
         )
 
     def remove_limit(self, name: str) -> LimitView:
-        """Remove a limit; raises NotFound. Tasks that name it wait until there is one again."""
+        """Remove a limit. Tasks that use the limit wait until it is set again.
+
+        Raises:
+            NotFoundError: If there is no such limit.
+        """
         return responses.parse_view(
             LimitView, self._send(HttpRequest("DELETE", requests.build_path("limits", name), idempotent=False))
         )
@@ -188,28 +267,68 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
     def hold_limit(
         self, name: str, seconds: float, *, weight: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
-        """Take a part of a limit for a time, or renew a hold; it counts once it is `granted`. Raises Conflict."""
+        """Hold units of a limit for a period of time, or renew an existing hold.
+
+        Args:
+            name: The name of the limit.
+            seconds: How long the hold lasts, counted from now.
+            weight: The number of units to hold.
+            reason: The reason to record.
+            hold: The ID of the hold to renew. By default, a new hold is created.
+
+        Returns:
+            The hold. The caller may use the units only once its `granted` field is true.
+
+        Raises:
+            ConflictError: If the limit cannot accommodate the hold, or `hold` belongs to another limit.
+        """
         return responses.parse_view(HoldView, self._send(requests.build_hold(name, seconds, weight, reason, hold)))
 
     def release_limit(self, name: str, hold: str) -> HoldView:
-        """End a hold before its time; raises NotFound."""
+        """Release a hold on a limit before it expires.
+
+        Raises:
+            NotFoundError: If there is no such hold.
+        """
         request = HttpRequest("DELETE", requests.build_path("limits", name, "holds", hold), idempotent=False)
         return responses.parse_view(HoldView, self._send(request))
 
     def get_scheduling_policy(self) -> SchedulingPolicyView:
-        """Return the scheduling file that holds now, the use of shares, and all that is paused."""
+        """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
         return responses.parse_view(SchedulingPolicyView, self._send(HttpRequest("GET", "/scheduling")))
 
     def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
-        """Let another scheduling file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
+        """Apply a new version of the scheduling file.
+
+        Args:
+            file: The content of the file.
+            after: The number of the current version, which the new one replaces.
+
+        Raises:
+            InvalidWorkflowError: If the file is invalid.
+            ConflictError: If `after` is not the current version.
+        """
         return responses.parse_view(AdminFileView, self._send(requests.build_apply_file("/scheduling", file, after)))
 
     def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
-        """Pause a workflow, class, kind, owner, project, limit, site or worker; raises NotFound."""
+        """Stop starting new tasks in a scope.
+
+        Args:
+            scope: One of `workflow`, `class`, `kind`, `owner`, `project`, `limit`, `site` and `worker`.
+            name: The name of the workflow, class or other object to pause.
+            reason: The reason to record.
+
+        Raises:
+            NotFoundError: If there is no such object.
+        """
         return responses.parse_view(DrainView, self._send(requests.build_drain(scope, name, reason, None)))
 
     def resume_all(self, scope: str, name: str) -> DrainView:
-        """End a pause of `pause_all`; raises NotFound."""
+        """End a pause that `pause_all` started.
+
+        Raises:
+            NotFoundError: If there is no such pause.
+        """
         return responses.parse_view(DrainView, self._send(requests.build_undrain(scope, name)))
 
     def plan(
@@ -220,35 +339,39 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         owner: str | None = None,
         **extra: Any,
     ) -> PlanView:
-        """Tell how a run would go, and write nothing; `more`: as `submit` takes it. Raises InvalidWorkflow."""
+        """Predict how a run would execute, without submitting it. The arguments are the same as for `submit`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or the parameters are invalid.
+        """
         return responses.parse_view(
             PlanView, self._send(requests.build_plan(workflow, requests.build_run_request(params, **extra), owner))
         )
 
     def list_pools(self) -> list[PoolView]:
-        """List the pools of workers that elastic programs keep."""
+        """List the worker pools that autoscalers manage."""
         return [responses.parse_view(PoolView, item) for item in self._send(HttpRequest("GET", "/pools"))]
 
     def list_dead_letters(self, *, limit: int = 100) -> list[DeadLetterView]:
-        """List parked messages."""
+        """List up to `limit` dead letters, which are messages that could not be processed."""
         return [
             responses.parse_view(DeadLetterView, item)
             for item in self._send(HttpRequest("GET", "/parked", {"limit": limit}))
         ]
 
     def get_dead_letter(self, number: int) -> DeadLetterDetailView:
-        """Look at a parked message."""
+        """Return a dead letter with its headers and body."""
         return responses.parse_view(
             DeadLetterDetailView, self._send(HttpRequest("GET", requests.build_path("parked", number)))
         )
 
     def replay_dead_letter(self, number: int) -> DeadLetterView:
-        """Publish a parked message again."""
+        """Publish a dead letter to the broker again."""
         request = HttpRequest("POST", requests.build_path("parked", number, "replay"), idempotent=False)
         return responses.parse_view(DeadLetterView, self._send(request))
 
     def delete_dead_letter(self, number: int) -> DeadLetterView:
-        """Drop a parked message for good."""
+        """Delete a dead letter permanently."""
         request = HttpRequest("DELETE", requests.build_path("parked", number), idempotent=False)
         return responses.parse_view(DeadLetterView, self._send(request))
 
@@ -263,65 +386,101 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         before: int | None = None,
         limit: int = 50,
     ) -> list[AlertView]:
-        """List alerts, newest first; with `open_only`, those that are neither over nor acknowledged."""
+        """List alerts, newest first.
+
+        Args:
+            open_only: Whether to list only alerts that are neither resolved nor acknowledged.
+            kind: The kinds of alerts to list. The default is all kinds.
+            severity: The severities to list. The default is all severities.
+            site: List only the alerts for this site.
+            owner: List only the alerts for this owner.
+            before: List only alerts with a lower ID, to get the next page.
+            limit: The maximum number of alerts.
+        """
         request = requests.build_list_alerts(
             open_only=open_only, kind=kind, severity=severity, site=site, owner=owner, before=before, limit=limit
         )
         return [responses.parse_view(AlertView, item) for item in self._send(request)]
 
     def get_alert(self, number: int) -> AlertDetailView:
-        """Look at an alert."""
+        """Return an alert with its details."""
         return responses.parse_view(
             AlertDetailView, self._send(HttpRequest("GET", requests.build_path("alerts", number)))
         )
 
     def ack_alert(self, number: int, *, by: str, note: str = "") -> AlertView:
-        """Acknowledge an alert: a person takes care of it; raises Conflict if it was acknowledged before."""
+        """Acknowledge an alert, to record that the user `by` is handling it.
+
+        Raises:
+            ConflictError: If the alert was already acknowledged.
+        """
         body = {"by": by, "note": note}
         request = HttpRequest("POST", requests.build_path("alerts", number, "ack"), body=body, idempotent=False)
         return responses.parse_view(AlertView, self._send(request))
 
     def send_test_alert(self) -> AlertDetailView:
-        """Send a test alert; look at it with `alert` until its letters have ended."""
+        """Send a test alert. Poll `get_alert` until all of its notifications have finished to see the outcome."""
         return responses.parse_view(AlertDetailView, self._send(HttpRequest("POST", "/alerts/test", idempotent=False)))
 
 
 class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMailboxApi):
-    """The questions of `AsyncClient` about the deployment."""
+    """The methods of `AsyncClient` that administer the installation."""
 
     async def list_config(self) -> list[ConfigValueView]:
-        """List what is configured for all programs while they run."""
+        """List the installation-wide settings that were configured at run time."""
         return [
             responses.parse_view(ConfigValueView, item)
             for item in await self._send(HttpRequest("GET", "/configuration"))
         ]
 
     async def set_config(self, name: str, value: str | None) -> ConfigValueView:
-        """Configure a setting for all programs; with None each program's own setting holds again."""
+        """Set a setting for all services. `None` unsets it, so that each service's local value applies again."""
         return responses.parse_view(ConfigValueView, await self._send(requests.build_set_config(name, value)))
 
     async def get_targets(self) -> TargetsView:
-        """Return the targets file that holds now."""
+        """Return the current version of the targets file."""
         return responses.parse_view(TargetsView, await self._send(HttpRequest("GET", "/targets")))
 
     async def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
-        """Let another targets file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
+        """Apply a new version of the targets file.
+
+        Args:
+            file: The content of the file.
+            after: The number of the current version, which the new one replaces.
+
+        Raises:
+            InvalidWorkflowError: If the file is invalid.
+            ConflictError: If `after` is not the current version.
+        """
         return responses.parse_view(TargetsView, await self._send(requests.build_apply_file("/targets", file, after)))
 
     async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
-        """Let no more jobs go to a target; raises NotFound, with the nearest name."""
+        """Stop sending new jobs to a target.
+
+        Args:
+            name: The name of the target.
+            reason: The reason to record.
+            by: The user to record. The default is the current user.
+
+        Raises:
+            NotFoundError: If there is no such target. The message suggests the most similar name.
+        """
         return responses.parse_view(DrainView, await self._send(requests.build_drain("target", name, reason, by)))
 
     async def resume_target(self, name: str) -> DrainView:
-        """Let jobs go to a paused target again; raises NotFound."""
+        """Resume sending jobs to a paused target.
+
+        Raises:
+            NotFoundError: If no target with this name is paused.
+        """
         return responses.parse_view(DrainView, await self._send(requests.build_undrain("target", name)))
 
     async def list_members(self) -> list[MemberView]:
-        """List the members of the gossip pool, as far as the gateway has heard."""
+        """List the members of the gossip pool that the gateway knows about."""
         return [responses.parse_view(MemberView, item) for item in await self._send(HttpRequest("GET", "/members"))]
 
     async def list_workers(self) -> list[WorkerView]:
-        """List the workers that the gateway has heard."""
+        """List the workers from which the gateway has received heartbeats."""
         return [responses.parse_view(WorkerView, item) for item in await self._send(HttpRequest("GET", "/workers"))]
 
     async def drain(
@@ -334,24 +493,44 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
         begins_at: datetime | None = None,
         ends_at: datetime | None = None,
     ) -> DrainView:
-        """Give a worker, or all workers of a host, no more work; raises NotFound, with the nearest name."""
+        """Stop sending new work to a worker, or to all workers on a host. Running attempts continue.
+
+        Args:
+            name: The name of the worker or the host.
+            host: Whether `name` is a host.
+            reason: The reason to record.
+            by: The user to record. The default is the current user.
+            begins_at: The time at which the drain begins. The default is now.
+            ends_at: The time at which the drain ends automatically, if any.
+
+        Raises:
+            NotFoundError: If there is no such worker or host. The message suggests the most similar name.
+        """
         request = requests.build_drain(
             "host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at
         )
         return responses.parse_view(DrainView, await self._send(request))
 
     async def undrain(self, name: str, *, host: bool = False) -> DrainView:
-        """Let a drained worker or host work again; raises NotFound."""
+        """End the drain of a worker or, if `host` is true, of a host.
+
+        Raises:
+            NotFoundError: If there is no such drain.
+        """
         return responses.parse_view(
             DrainView, await self._send(requests.build_undrain("host" if host else "worker", name))
         )
 
     async def list_limits(self) -> list[LimitView]:
-        """List the limits: how much work may go on at a time under one name."""
+        """List the named limits on the amount of work that may run concurrently."""
         return [responses.parse_view(LimitView, item) for item in await self._send(HttpRequest("GET", "/limits"))]
 
     async def get_limit(self, name: str) -> LimitDetailView:
-        """Return a limit with the tasks that have it, and the next ones; raises NotFound."""
+        """Return a limit with the tasks that hold it and the next tasks that are waiting for it.
+
+        Raises:
+            NotFoundError: If there is no such limit.
+        """
         return responses.parse_view(
             LimitDetailView, await self._send(HttpRequest("GET", requests.build_path("limits", name)))
         )
@@ -366,14 +545,27 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
         reason: str = "",
         by: str | None = None,
     ) -> LimitView:
-        """Let at most so much go on at a time under a name, or under each name that fits `writer:*`."""
+        """Create or replace a limit.
+
+        Args:
+            name: The name of the limit. A pattern such as `writer:*` sets a separate limit for each matching name.
+            maximum: The maximum number of units that may be in use at the same time.
+            rate: The maximum rate at which tasks may start, such as `100/1m`.
+            burst: The number of tasks that may start at once after an idle period.
+            reason: The reason to record.
+            by: The user to record. The default is the current user.
+        """
         return responses.parse_view(
             LimitView,
             await self._send(requests.build_set_limit(name, reason, by, most=maximum, rate=rate, burst=burst)),
         )
 
     async def remove_limit(self, name: str) -> LimitView:
-        """Remove a limit; raises NotFound. Tasks that name it wait until there is one again."""
+        """Remove a limit. Tasks that use the limit wait until it is set again.
+
+        Raises:
+            NotFoundError: If there is no such limit.
+        """
         return responses.parse_view(
             LimitView, await self._send(HttpRequest("DELETE", requests.build_path("limits", name), idempotent=False))
         )
@@ -381,32 +573,72 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
     async def hold_limit(
         self, name: str, seconds: float, *, weight: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
-        """Take a part of a limit for a time, or renew a hold; it counts once it is `granted`. Raises Conflict."""
+        """Hold units of a limit for a period of time, or renew an existing hold.
+
+        Args:
+            name: The name of the limit.
+            seconds: How long the hold lasts, counted from now.
+            weight: The number of units to hold.
+            reason: The reason to record.
+            hold: The ID of the hold to renew. By default, a new hold is created.
+
+        Returns:
+            The hold. The caller may use the units only once its `granted` field is true.
+
+        Raises:
+            ConflictError: If the limit cannot accommodate the hold, or `hold` belongs to another limit.
+        """
         return responses.parse_view(
             HoldView, await self._send(requests.build_hold(name, seconds, weight, reason, hold))
         )
 
     async def release_limit(self, name: str, hold: str) -> HoldView:
-        """End a hold before its time; raises NotFound."""
+        """Release a hold on a limit before it expires.
+
+        Raises:
+            NotFoundError: If there is no such hold.
+        """
         request = HttpRequest("DELETE", requests.build_path("limits", name, "holds", hold), idempotent=False)
         return responses.parse_view(HoldView, await self._send(request))
 
     async def get_scheduling_policy(self) -> SchedulingPolicyView:
-        """Return the scheduling file that holds now, the use of shares, and all that is paused."""
+        """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
         return responses.parse_view(SchedulingPolicyView, await self._send(HttpRequest("GET", "/scheduling")))
 
     async def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
-        """Let another scheduling file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
+        """Apply a new version of the scheduling file.
+
+        Args:
+            file: The content of the file.
+            after: The number of the current version, which the new one replaces.
+
+        Raises:
+            InvalidWorkflowError: If the file is invalid.
+            ConflictError: If `after` is not the current version.
+        """
         return responses.parse_view(
             AdminFileView, await self._send(requests.build_apply_file("/scheduling", file, after))
         )
 
     async def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
-        """Pause a workflow, class, kind, owner, project, limit, site or worker; raises NotFound."""
+        """Stop starting new tasks in a scope.
+
+        Args:
+            scope: One of `workflow`, `class`, `kind`, `owner`, `project`, `limit`, `site` and `worker`.
+            name: The name of the workflow, class or other object to pause.
+            reason: The reason to record.
+
+        Raises:
+            NotFoundError: If there is no such object.
+        """
         return responses.parse_view(DrainView, await self._send(requests.build_drain(scope, name, reason, None)))
 
     async def resume_all(self, scope: str, name: str) -> DrainView:
-        """End a pause of `pause_all`; raises NotFound."""
+        """End a pause that `pause_all` started.
+
+        Raises:
+            NotFoundError: If there is no such pause.
+        """
         return responses.parse_view(DrainView, await self._send(requests.build_undrain(scope, name)))
 
     async def plan(
@@ -417,36 +649,40 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
         owner: str | None = None,
         **extra: Any,
     ) -> PlanView:
-        """Tell how a run would go, and write nothing; `more`: as `submit` takes it. Raises InvalidWorkflow."""
+        """Predict how a run would execute, without submitting it. The arguments are the same as for `submit`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or the parameters are invalid.
+        """
         return responses.parse_view(
             PlanView,
             await self._send(requests.build_plan(workflow, requests.build_run_request(params, **extra), owner)),
         )
 
     async def list_pools(self) -> list[PoolView]:
-        """List the pools of workers that elastic programs keep."""
+        """List the worker pools that autoscalers manage."""
         return [responses.parse_view(PoolView, item) for item in await self._send(HttpRequest("GET", "/pools"))]
 
     async def list_dead_letters(self, *, limit: int = 100) -> list[DeadLetterView]:
-        """List parked messages."""
+        """List up to `limit` dead letters, which are messages that could not be processed."""
         return [
             responses.parse_view(DeadLetterView, item)
             for item in await self._send(HttpRequest("GET", "/parked", {"limit": limit}))
         ]
 
     async def get_dead_letter(self, number: int) -> DeadLetterDetailView:
-        """Look at a parked message."""
+        """Return a dead letter with its headers and body."""
         return responses.parse_view(
             DeadLetterDetailView, await self._send(HttpRequest("GET", requests.build_path("parked", number)))
         )
 
     async def replay_dead_letter(self, number: int) -> DeadLetterView:
-        """Publish a parked message again."""
+        """Publish a dead letter to the broker again."""
         request = HttpRequest("POST", requests.build_path("parked", number, "replay"), idempotent=False)
         return responses.parse_view(DeadLetterView, await self._send(request))
 
     async def delete_dead_letter(self, number: int) -> DeadLetterView:
-        """Drop a parked message for good."""
+        """Delete a dead letter permanently."""
         request = HttpRequest("DELETE", requests.build_path("parked", number), idempotent=False)
         return responses.parse_view(DeadLetterView, await self._send(request))
 
@@ -461,26 +697,40 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
         before: int | None = None,
         limit: int = 50,
     ) -> list[AlertView]:
-        """List alerts, newest first; with `open_only`, those that are neither over nor acknowledged."""
+        """List alerts, newest first.
+
+        Args:
+            open_only: Whether to list only alerts that are neither resolved nor acknowledged.
+            kind: The kinds of alerts to list. The default is all kinds.
+            severity: The severities to list. The default is all severities.
+            site: List only the alerts for this site.
+            owner: List only the alerts for this owner.
+            before: List only alerts with a lower ID, to get the next page.
+            limit: The maximum number of alerts.
+        """
         request = requests.build_list_alerts(
             open_only=open_only, kind=kind, severity=severity, site=site, owner=owner, before=before, limit=limit
         )
         return [responses.parse_view(AlertView, item) for item in await self._send(request)]
 
     async def get_alert(self, number: int) -> AlertDetailView:
-        """Look at an alert."""
+        """Return an alert with its details."""
         return responses.parse_view(
             AlertDetailView, await self._send(HttpRequest("GET", requests.build_path("alerts", number)))
         )
 
     async def ack_alert(self, number: int, *, by: str, note: str = "") -> AlertView:
-        """Acknowledge an alert: a person takes care of it; raises Conflict if it was acknowledged before."""
+        """Acknowledge an alert, to record that the user `by` is handling it.
+
+        Raises:
+            ConflictError: If the alert was already acknowledged.
+        """
         body = {"by": by, "note": note}
         request = HttpRequest("POST", requests.build_path("alerts", number, "ack"), body=body, idempotent=False)
         return responses.parse_view(AlertView, await self._send(request))
 
     async def send_test_alert(self) -> AlertDetailView:
-        """Send a test alert; look at it with `alert` until its letters have ended."""
+        """Send a test alert. Poll `get_alert` until all of its notifications have finished to see the outcome."""
         return responses.parse_view(
             AlertDetailView, await self._send(HttpRequest("POST", "/alerts/test", idempotent=False))
         )

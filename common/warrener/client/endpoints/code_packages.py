@@ -1,4 +1,4 @@
-"""The methods of both clients that let code travel with a workflow."""
+"""The client methods that package a workflow's code and upload it to the gateway."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class CodePackageApi(ABC):
-    """The questions of `Client` about packs."""
+    """The methods of `Client` that upload code packages."""
 
     @abstractmethod
     def _send(self, request: HttpRequest) -> Json: ...
@@ -34,10 +34,16 @@ class CodePackageApi(ABC):
     def prepare(
         self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
     ) -> dict[str, Json]:
-        """Return a workflow with its code and the values of `env`, to be submitted or deployed; raises Refused.
+        """Upload a workflow's code, and return a definition that is ready for `submit` or `deploy`.
 
-        `code` is a folder or `git+URL@COMMIT`; the gateway keeps it from now on. With git, the path of a workflow is
-        one within the repository.
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file. If `code` is a Git URL, the
+                path is relative to the root of the repository.
+            code: A directory, or a commit given as `git+URL@COMMIT`. The gateway stores its files.
+            env: The name of the set of `values` to use.
+
+        Raises:
+            InvalidRequestError: If the code cannot be packaged, or the workflow is missing or invalid.
         """
         definition, package = _prepare_definition(workflow, code, env)
         if package is not None:
@@ -45,7 +51,7 @@ class CodePackageApi(ABC):
         return definition
 
     def upload_package(self, package: CodePackage) -> None:
-        """Let the gateway keep a pack; only the pieces that it lacks travel."""
+        """Upload a code package to the gateway. Only the chunks that the gateway does not have yet are sent."""
         offer, chunks = _build_offer(package)
         while missing := parse_view(OfferPackageResponse, self._send(offer)).missing:
             for digest in missing:
@@ -53,7 +59,7 @@ class CodePackageApi(ABC):
 
 
 class AsyncCodePackageApi(ABC):
-    """The questions of `AsyncClient` about packs."""
+    """The methods of `AsyncClient` that upload code packages."""
 
     @abstractmethod
     async def _send(self, request: HttpRequest) -> Json: ...
@@ -61,10 +67,16 @@ class AsyncCodePackageApi(ABC):
     async def prepare(
         self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
     ) -> dict[str, Json]:
-        """Return a workflow with its code and the values of `env`, to be submitted or deployed; raises Refused.
+        """Upload a workflow's code, and return a definition that is ready for `submit` or `deploy`.
 
-        `code` is a folder or `git+URL@COMMIT`; the gateway keeps it from now on. With git, the path of a workflow is
-        one within the repository.
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file. If `code` is a Git URL, the
+                path is relative to the root of the repository.
+            code: A directory, or a commit given as `git+URL@COMMIT`. The gateway stores its files.
+            env: The name of the set of `values` to use.
+
+        Raises:
+            InvalidRequestError: If the code cannot be packaged, or the workflow is missing or invalid.
         """
         definition, package = await asyncio.to_thread(_prepare_definition, workflow, code, env)
         if package is not None:
@@ -72,7 +84,7 @@ class AsyncCodePackageApi(ABC):
         return definition
 
     async def upload_package(self, package: CodePackage) -> None:
-        """Let the gateway keep a pack; only the pieces that it lacks travel."""
+        """Upload a code package to the gateway. Only the chunks that the gateway does not have yet are sent."""
         offer, chunks = _build_offer(package)
         while missing := parse_view(OfferPackageResponse, await self._send(offer)).missing:
             for digest in missing:
@@ -80,7 +92,10 @@ class AsyncCodePackageApi(ABC):
 
 
 class SubmitAttachments(NamedTuple):
-    """The code and the choice of values that go with a workflow. `checkout`: the folder of code from git."""
+    """The code package and the selected set of `values` that are submitted with a workflow.
+
+    `checkout` is the directory of the Git checkout, if the code comes from Git.
+    """
 
     package: CodePackage | None = None
     env: str | None = None
@@ -88,12 +103,12 @@ class SubmitAttachments(NamedTuple):
 
     @property
     def workflow_fields(self) -> dict[str, Json]:
-        """The fields that the workflow gets."""
+        """The fields to add to the workflow definition."""
         fields = {"code": None if self.package is None else self.package.code, "values_for": self.env}
         return {name: value for name, value in fields.items() if value is not None}
 
     def resolve_path(self, file: Path | str) -> Path:
-        """Return the file of a workflow; raises Refused if a repository lacks it."""
+        """Return the local path of a workflow file, or raise `InvalidRequestError` if it is not in the checkout."""
         if self.checkout is None:
             return Path(file)
         path = Path(os.path.realpath(self.checkout / file))
@@ -106,7 +121,11 @@ class SubmitAttachments(NamedTuple):
 
 @contextmanager
 def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[SubmitAttachments]:
-    """Pack a folder or a commit; the files of a commit are there while the context lasts. Raises Refused."""
+    """Build a code package from a directory or a Git commit. A checkout exists only while the context is open.
+
+    Raises:
+        InvalidRequestError: If the code cannot be checked out or packaged.
+    """
     if isinstance(code, str) and code.startswith(GIT_PREFIX):
         with checkout_git_source(code) as (directory, source):
             yield SubmitAttachments(build_package(directory, source), env, directory)

@@ -1,4 +1,4 @@
-"""The methods of both clients that are about deployed workflows, their schedules and their backfills."""
+"""The client methods for deployed workflows, their schedules and their backfills."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class ScheduleApi(ABC):
-    """The questions of `Client` about schedules."""
+    """The methods of `Client` for deployed workflows, schedules and backfills."""
 
     @abstractmethod
     def _send(self, request: HttpRequest) -> Json: ...
@@ -31,38 +31,66 @@ class ScheduleApi(ABC):
     def deploy(
         self, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **extra: Any
     ) -> DeployResponse:
-        """Keep a workflow under its name, and let its schedule fire. Raises InvalidWorkflow, and Conflict.
+        """Register a workflow under its name, and activate its schedule.
 
-        `more`: `owner`, `after` and `dry_run`, as `DeployRequest` has them.
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            project: The workflow's project, if it is not the default project.
+            **extra: Further fields of `DeployRequest`: `owner`, `after` and `dry_run`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow is invalid.
+            ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
         return parse_view(DeployResponse, self._send(_build_post(project, workflow=load_definition(workflow), **extra)))
 
     def undeploy(self, workflow: str, *, project: str | None = None) -> ScheduleView:
-        """End the schedule and the backfills of a workflow; its runs and its ledger stay. Raises NotFound."""
+        """Remove a deployed workflow, which ends its schedule and backfills. Its runs and its history are kept.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+        """
         return parse_view(ScheduleView, self._send(_build_post(project, workflow, "remove")))
 
     def list_schedules(
         self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE
     ) -> list[ScheduleView]:
-        """List deployed workflows by their names, behind the name `after`."""
+        """List deployed workflows, sorted by name and starting after the name `after`."""
         return [parse_view(ScheduleView, item) for item in self._send(_build_get(project, after=after, limit=limit))]
 
     def get_schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetailView:
-        """Return a deployed workflow with its next `count` fires; raises NotFound."""
+        """Return a deployed workflow with its next `count` scheduled times.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+        """
         return parse_view(ScheduleDetailView, self._send(_build_get(project, workflow, count=count)))
 
     def pause_schedule(self, workflow: str, *, project: str | None = None, reason: str = "") -> ScheduleView:
-        """Let a schedule start no runs; its backfills go on. Raises NotFound, and Conflict without a schedule."""
+        """Pause a workflow's schedule, so that it starts no more runs. Its backfills continue.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+            ConflictError: If the workflow has no schedule.
+        """
         return parse_view(ScheduleView, self._send(_build_post(project, workflow, "pause", reason=reason)))
 
     def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
-        """End a pause; `misfire` decides on the fires that it has missed. Raises NotFound."""
+        """Resume a paused schedule. Its `misfire` policy determines what happens to the times that it missed.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+        """
         return parse_view(ScheduleView, self._send(_build_post(project, workflow, "resume")))
 
     def control_schedules(
         self, label: str, action: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
     ) -> list[ScheduleView]:
-        """Pause or resume all schedules with a label, as one. Raises NotFound."""
+        """Pause or resume all schedules that have a label, in one operation.
+
+        Raises:
+            NotFoundError: If no schedule has this label.
+        """
         request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, action))
         return [parse_view(ScheduleView, item) for item in self._send(request)]
 
@@ -74,34 +102,72 @@ class ScheduleApi(ABC):
         project: str | None = None,
         key: str | None = None,
     ) -> SubmittedRun:
-        """Start a run of a deployed workflow now; raises NotFound, and what `submit` raises."""
+        """Start a run of a deployed workflow immediately.
+
+        Args:
+            workflow: The name of the deployed workflow.
+            params: Parameter values, which override those of the schedule.
+            project: The workflow's project, if it is not the default project.
+            key: An idempotency key. The same key always returns the same run.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed. This method can also raise the same errors as `submit`.
+        """
         request = _build_post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
         return parse_view(SubmittedRun, self._send(request))
 
     def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50
     ) -> OccurrencePage:
-        """Return the ledger of a schedule, the latest logical time first; raises NotFound."""
+        """Return a page of a schedule's history, latest logical time first.
+
+        Pass the page's `next` as `before` to get the next page.
+
+        Raises:
+            NotFoundError: If the workflow is unknown.
+        """
         request = _build_get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
         return parse_view(OccurrencePage, self._send(request))
 
     def create_backfill(
         self, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any
     ) -> BackfillView:
-        """Run past logical times; `more`: as `BackfillRequest` has it. Raises NotFound, InvalidWorkflow, Conflict."""
+        """Start a backfill, which runs a deployed workflow for past logical times.
+
+        Args:
+            workflow: The name of the deployed workflow.
+            start: The first date or time, which is included.
+            end: The last date, which is included, or the end time, which is not.
+            project: The workflow's project, if it is not the default project.
+            **extra: Further fields of `BackfillRequest`, such as `parallel` and `dry_run`.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+            InvalidWorkflowError: If the arguments are invalid.
+            ConflictError: If the backfill needs `confirmed`, its ID is taken, or too many backfills are unfinished.
+        """
         return parse_view(BackfillView, self._send(_build_backfill(project, workflow, start, end, extra)))
 
     def get_backfill(self, backfill: str) -> BackfillView:
-        """Return how far a backfill is; raises NotFound."""
+        """Return the progress of a backfill.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+        """
         return parse_view(BackfillView, self._send(HttpRequest("GET", build_path("backfills", backfill))))
 
     def control_backfill(self, backfill: str, action: Literal["pause", "resume", "cancel"]) -> BackfillView:
-        """Pause, resume or cancel a backfill; the runs that it has started go on. Raises NotFound, and Conflict."""
+        """Pause, resume or cancel a backfill. The runs that it has already started continue.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+            ConflictError: If the backfill has already ended.
+        """
         return parse_view(BackfillView, self._send(HttpRequest("POST", build_path("backfills", backfill, action))))
 
 
 class AsyncScheduleApi(ABC):
-    """The questions of `AsyncClient` about schedules."""
+    """The methods of `AsyncClient` for deployed workflows, schedules and backfills."""
 
     @abstractmethod
     async def _send(self, request: HttpRequest) -> Json: ...
@@ -109,42 +175,70 @@ class AsyncScheduleApi(ABC):
     async def deploy(
         self, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **extra: Any
     ) -> DeployResponse:
-        """Keep a workflow under its name, and let its schedule fire. Raises InvalidWorkflow, and Conflict.
+        """Register a workflow under its name, and activate its schedule.
 
-        `more`: `owner`, `after` and `dry_run`, as `DeployRequest` has them.
+        Args:
+            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            project: The workflow's project, if it is not the default project.
+            **extra: Further fields of `DeployRequest`: `owner`, `after` and `dry_run`.
+
+        Raises:
+            InvalidWorkflowError: If the workflow is invalid.
+            ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
         return parse_view(
             DeployResponse, await self._send(_build_post(project, workflow=load_definition(workflow), **extra))
         )
 
     async def undeploy(self, workflow: str, *, project: str | None = None) -> ScheduleView:
-        """End the schedule and the backfills of a workflow; its runs and its ledger stay. Raises NotFound."""
+        """Remove a deployed workflow, which ends its schedule and backfills. Its runs and its history are kept.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+        """
         return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "remove")))
 
     async def list_schedules(
         self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE
     ) -> list[ScheduleView]:
-        """List deployed workflows by their names, behind the name `after`."""
+        """List deployed workflows, sorted by name and starting after the name `after`."""
         return [
             parse_view(ScheduleView, item) for item in await self._send(_build_get(project, after=after, limit=limit))
         ]
 
     async def get_schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetailView:
-        """Return a deployed workflow with its next `count` fires; raises NotFound."""
+        """Return a deployed workflow with its next `count` scheduled times.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+        """
         return parse_view(ScheduleDetailView, await self._send(_build_get(project, workflow, count=count)))
 
     async def pause_schedule(self, workflow: str, *, project: str | None = None, reason: str = "") -> ScheduleView:
-        """Let a schedule start no runs; its backfills go on. Raises NotFound, and Conflict without a schedule."""
+        """Pause a workflow's schedule, so that it starts no more runs. Its backfills continue.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+            ConflictError: If the workflow has no schedule.
+        """
         return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "pause", reason=reason)))
 
     async def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
-        """End a pause; `misfire` decides on the fires that it has missed. Raises NotFound."""
+        """Resume a paused schedule. Its `misfire` policy determines what happens to the times that it missed.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+        """
         return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "resume")))
 
     async def control_schedules(
         self, label: str, action: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
     ) -> list[ScheduleView]:
-        """Pause or resume all schedules with a label, as one. Raises NotFound."""
+        """Pause or resume all schedules that have a label, in one operation.
+
+        Raises:
+            NotFoundError: If no schedule has this label.
+        """
         request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, action))
         return [parse_view(ScheduleView, item) for item in await self._send(request)]
 
@@ -156,29 +250,67 @@ class AsyncScheduleApi(ABC):
         project: str | None = None,
         key: str | None = None,
     ) -> SubmittedRun:
-        """Start a run of a deployed workflow now; raises NotFound, and what `submit` raises."""
+        """Start a run of a deployed workflow immediately.
+
+        Args:
+            workflow: The name of the deployed workflow.
+            params: Parameter values, which override those of the schedule.
+            project: The workflow's project, if it is not the default project.
+            key: An idempotency key. The same key always returns the same run.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed. This method can also raise the same errors as `submit`.
+        """
         request = _build_post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
         return parse_view(SubmittedRun, await self._send(request))
 
     async def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50
     ) -> OccurrencePage:
-        """Return the ledger of a schedule, the latest logical time first; raises NotFound."""
+        """Return a page of a schedule's history, latest logical time first.
+
+        Pass the page's `next` as `before` to get the next page.
+
+        Raises:
+            NotFoundError: If the workflow is unknown.
+        """
         request = _build_get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
         return parse_view(OccurrencePage, await self._send(request))
 
     async def create_backfill(
         self, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any
     ) -> BackfillView:
-        """Run past logical times; `more`: as `BackfillRequest` has it. Raises NotFound, InvalidWorkflow, Conflict."""
+        """Start a backfill, which runs a deployed workflow for past logical times.
+
+        Args:
+            workflow: The name of the deployed workflow.
+            start: The first date or time, which is included.
+            end: The last date, which is included, or the end time, which is not.
+            project: The workflow's project, if it is not the default project.
+            **extra: Further fields of `BackfillRequest`, such as `parallel` and `dry_run`.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed.
+            InvalidWorkflowError: If the arguments are invalid.
+            ConflictError: If the backfill needs `confirmed`, its ID is taken, or too many backfills are unfinished.
+        """
         return parse_view(BackfillView, await self._send(_build_backfill(project, workflow, start, end, extra)))
 
     async def get_backfill(self, backfill: str) -> BackfillView:
-        """Return how far a backfill is; raises NotFound."""
+        """Return the progress of a backfill.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+        """
         return parse_view(BackfillView, await self._send(HttpRequest("GET", build_path("backfills", backfill))))
 
     async def control_backfill(self, backfill: str, action: Literal["pause", "resume", "cancel"]) -> BackfillView:
-        """Pause, resume or cancel a backfill; the runs that it has started go on. Raises NotFound, and Conflict."""
+        """Pause, resume or cancel a backfill. The runs that it has already started continue.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+            ConflictError: If the backfill has already ended.
+        """
         return parse_view(
             BackfillView, await self._send(HttpRequest("POST", build_path("backfills", backfill, action)))
         )
@@ -197,7 +329,7 @@ def _build_post(project: str | None, /, *segments: str, **body: Json) -> HttpReq
 def _build_backfill(
     project: str | None, workflow: str, start: date | str, end: date | str, extra: Mapping[str, Json]
 ) -> HttpRequest:
-    """Ask for a backfill. It gets its id now, so that repeating the request is safe."""
+    """Build the request for a backfill. The client chooses its ID, so that retries are safe."""
     return _build_post(
         project, workflow, "backfills", **{"id": token_hex(6), "from": str(start), "to": str(end), **extra}
     )

@@ -1,4 +1,4 @@
-"""The methods of both clients that read a run of any size: pages of its tasks, and counts by group."""
+"""The client methods that read runs of any size, as pages of tasks or as counts by group."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener.core.json_utils import Json
 
 
 class TaskListApi(ABC):
-    """The questions of `Client` about the tasks of a large run."""
+    """The methods of `Client` that read the tasks of a large run."""
 
     @abstractmethod
     def _send(self, request: HttpRequest) -> Json: ...
@@ -27,23 +27,31 @@ class TaskListApi(ABC):
         since: str | None = None,
         limit: int = 100,
     ) -> TaskPage:
-        """List the tasks of a run, items of maps too; give `next` of the page as `after` for the following one.
+        """Return a page of a run's tasks, including map items.
 
-        `since`: `changed` of an earlier first page, for the tasks that have changed. Raises Conflict if all tasks have
-        to be read anew.
+        Args:
+            run: The ID of the run.
+            group: List only the tasks of this group, or the items of this map.
+            state: The task states to list. The default is all states.
+            after: The `next` value of the previous page.
+            since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
+            limit: The maximum number of tasks.
+
+        Raises:
+            ConflictError: If `since` is no longer valid, so that all tasks must be read again.
         """
         request = requests.build_list_tasks(run, group=group, state=state, after=after, since=since, limit=limit)
         return responses.parse_view(TaskPage, self._send(request))
 
     def list_groups(self, run: str) -> TaskGroupPage:
-        """Count the tasks of a run by group and state; the items of a map are a group with its name."""
+        """Count a run's tasks by group and state. The items of a map form a group with the map's name."""
         return responses.parse_view(
             TaskGroupPage, self._send(HttpRequest("GET", requests.build_path("runs", run, "groups")))
         )
 
 
 class AsyncTaskListApi(ABC):
-    """The questions of `AsyncClient` about the tasks of a large run."""
+    """The methods of `AsyncClient` that read the tasks of a large run."""
 
     @abstractmethod
     async def _send(self, request: HttpRequest) -> Json: ...
@@ -58,16 +66,24 @@ class AsyncTaskListApi(ABC):
         since: str | None = None,
         limit: int = 100,
     ) -> TaskPage:
-        """List the tasks of a run, items of maps too; give `next` of the page as `after` for the following one.
+        """Return a page of a run's tasks, including map items.
 
-        `since`: `changed` of an earlier first page, for the tasks that have changed. Raises Conflict if all tasks have
-        to be read anew.
+        Args:
+            run: The ID of the run.
+            group: List only the tasks of this group, or the items of this map.
+            state: The task states to list. The default is all states.
+            after: The `next` value of the previous page.
+            since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
+            limit: The maximum number of tasks.
+
+        Raises:
+            ConflictError: If `since` is no longer valid, so that all tasks must be read again.
         """
         request = requests.build_list_tasks(run, group=group, state=state, after=after, since=since, limit=limit)
         return responses.parse_view(TaskPage, await self._send(request))
 
     async def list_groups(self, run: str) -> TaskGroupPage:
-        """Count the tasks of a run by group and state; the items of a map are a group with its name."""
+        """Count a run's tasks by group and state. The items of a map form a group with the map's name."""
         return responses.parse_view(
             TaskGroupPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "groups")))
         )

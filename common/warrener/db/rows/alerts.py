@@ -19,7 +19,7 @@ from warrener.scheduling.alerts import Alert, Severity
 class AlertRow:
     """A stored alert.
 
-    After an alert processor has processed it, the row represents an incident. Rows with `alert.over`, which resolve an
+    After an alert processor has processed it, the row represents an incident. Rows with `alert.resolved`, which end an
     incident, exist only until they are processed.
     """
 
