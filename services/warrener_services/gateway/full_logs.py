@@ -1,4 +1,4 @@
-"""Whole logs from a site: the worker that keeps a log answers over the broker, a page at a time."""
+"""Fetch a job's complete log from its site, one page at a time, by sending requests to a worker over the broker."""
 
 from __future__ import annotations
 
@@ -25,7 +25,12 @@ _STORED_LOG_HINT = "the store has the first and the newest part of the log of {}
 async def fetch_full_log_page(
     gateway: GatewayContext, run: str, name: str, attempt: int | None, start: int
 ) -> FullLogPageView:
-    """Return a page; raises NotFound if no more of the log is kept, and Conflict if the site is away."""
+    """Fetch one page of the complete log of an attempt.
+
+    Raises:
+        NotFoundError: If the site keeps no more of the log than the database does.
+        ConflictError: If no job worker at the site responds.
+    """
     ref, worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
     chosen_worker = _choose_worker(gateway.worker_registry.list_workers(gateway.clock.now()), worker, site)
     page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
@@ -43,7 +48,7 @@ async def fetch_full_log_page(
 
 
 def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[AttemptRef, str | None, str]:
-    """Find the attempt, its worker and its site."""
+    """Return the attempt's reference, the worker that ran it, and its site."""
     row, task = find_task(tx, run, name)
     if task.kind != TaskKind.JOB:
         raise NotFoundError(f"{name} is no job, and logs of jobs alone are kept whole: {_STORED_LOG_HINT.format('it')}")
@@ -54,7 +59,7 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
 
 
 def _choose_worker(workers: Sequence[WorkerView], worker: str | None, site: str) -> WorkerName | None:
-    """Choose the worker that had the attempt, otherwise another one of its site: they share the files."""
+    """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
     live_workers = [item for item in workers if item.kind == TaskKind.JOB and item.state not in ("gone", "silent")]
     own = [item.name for item in live_workers if item.name == worker]
     others = [item.name for item in live_workers if item.site == site]
@@ -62,7 +67,7 @@ def _choose_worker(workers: Sequence[WorkerView], worker: str | None, site: str)
 
 
 async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: AttemptRef, start: int) -> FullLogPage | None:
-    """Ask one worker; None without an answer in time."""
+    """Request a page from a worker. Return `None` if no valid reply arrives in time."""
     request = FullLogRequest(
         to=worker, run=ref.run, n=ref.n, attempt=ref.attempt, worker=worker, start=start, token=new_token(gateway.rng)
     )

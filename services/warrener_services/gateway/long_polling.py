@@ -1,4 +1,4 @@
-"""Long polls: events wake the clients that wait for a change of a run; they also look now and then."""
+"""Support long polling for changes to runs. Broker events wake the waiting requests, with polling as a fallback."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 
 FALLBACK_POLL_S = 1.0
-"""How long a watcher relies on events before it looks by itself: events may be lost, or the broker away."""
+"""How long a watcher waits for an event before it polls the database. Events can be lost, or the broker be down."""
 
 
 class RunWatcherRegistry:
-    """The watchers of runs."""
+    """Tracks the requests that are waiting for changes to each run."""
 
     def __init__(self) -> None:
         self._watchers: dict[str, set[RunWatcher]] = defaultdict(set)
@@ -20,7 +20,7 @@ class RunWatcherRegistry:
 
     @contextmanager
     def watch(self, *runs: str) -> Iterator[RunWatcher]:
-        """Watch runs; from now on no change is missed."""
+        """Yield a watcher that is notified of every change to these runs for the duration of the context."""
         watcher = RunWatcher()
         for run in runs:
             self._watchers[run].add(watcher)
@@ -38,13 +38,13 @@ class RunWatcherRegistry:
                 watcher.notify(run)
 
     def close(self) -> None:
-        """End all waits, because the gateway stops."""
+        """Wake all watchers, because the gateway is shutting down."""
         self.closed = True
         self.notify(list(self._watchers))
 
 
 class RunWatcher:
-    """One client that waits for news of its runs."""
+    """One request that is waiting for changes to its runs."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -55,7 +55,10 @@ class RunWatcher:
         self._event.set()
 
     async def wait(self, timeout_s: float, *, debounce_s: float = 0) -> Collection[str]:
-        """Return the runs that have changed, with those of a moment later; none if it is time to look anyway."""
+        """Wait for a change, and return the changed runs, including any that change in the next `debounce_s` seconds.
+
+        An empty result means that the wait timed out and the caller should poll.
+        """
         try:
             async with asyncio.timeout(min(timeout_s, FALLBACK_POLL_S)):
                 await self._event.wait()

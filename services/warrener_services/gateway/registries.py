@@ -1,6 +1,6 @@
-"""The roll: the workers, by heartbeats and gossip. It is a hint for people, and no rule rests on it.
+"""In-memory lists of workers (from heartbeats and gossip) and of autoscaler pools (from status reports).
 
-The pools of workers, by the word of elastic programs. Hints for people.
+These lists are informational only. No scheduling decision depends on them.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ DESCRIBE_RETRY_AFTER = timedelta(seconds=30)
 _MAX_DESCRIBE_BATCH = 500
 _MAX_SCHEDULERS = 32
 _MAX_SEQ_LAG = 100
-"""How far a heartbeat may be behind the last one of the same life: it came late, and has no news."""
+"""How far a heartbeat's sequence number may lag behind the same instance's latest for it to be ignored as late."""
 
 
 class _HeartbeatRecord(NamedTuple):
-    """A heartbeat without its lists."""
+    """A heartbeat summary, with the worker's number of attempts and the time of arrival."""
 
     heartbeat: Heartbeat
     attempts: int
@@ -44,10 +44,10 @@ class _MemberRecord:
 
 
 class WorkerDirectory:
-    """The last heartbeat of every worker, its attributes, and the state of its member by gossip."""
+    """Tracks each worker's latest heartbeat, its host attributes, and the gossip status of its Serf member."""
 
     def __init__(self, get_max_workers: Callable[[], int] = lambda: 5_000) -> None:
-        """`most` tells how many workers, and how many members, are remembered now."""
+        """Create an empty directory. `get_max_workers` returns the current limit on workers, and on members."""
         self._get_max_workers = get_max_workers
         self._heartbeats: dict[str, _HeartbeatRecord] = {}
         self._undescribed: dict[str, None] = {}
@@ -74,11 +74,11 @@ class WorkerDirectory:
         self._update_undescribed([heartbeat.worker])
 
     def record_members(self, message: MembershipUpdate, now: datetime) -> None:
-        """Take in the news of gossip about members. A full picture replaces the list."""
+        """Apply a membership update from the gossip service. A full snapshot replaces the member list."""
         for seen in message.members:
             known = self._members.get(seen.name)
             since = known.since if known is not None and known.seen.status == seen.status else now
-            # A member that left has taken its tags away, so its workers are remembered here.
+            # A member that has left no longer has tags, so remember its workers here.
             workers = sorted(
                 name.removeprefix(tags.WORKER_TAG_PREFIX)
                 for name in seen.tags
@@ -95,20 +95,21 @@ class WorkerDirectory:
             del self._members[next(iter(self._members))]
 
     def record_demand(self, message: SchedulerDemand, now: datetime) -> None:
-        """Take in the word of a scheduler on its reservations, and on the speeds of hosts."""
+        """Store a scheduler's demand report, which includes its reservations and the measured speeds of hosts."""
         self._demands.pop(message.scheduler, None)
         self._demands[message.scheduler] = now, message
         if len(self._demands) > _MAX_SCHEDULERS:
             del self._demands[next(iter(self._demands))]
 
     def list_demands(self, now: datetime) -> list[tuple[datetime, SchedulerDemand]]:
-        """Return the last words of the schedulers, with their times."""
+        """Return the latest unexpired report of each scheduler, with its time of arrival."""
         return [entry for entry in list(self._demands.values()) if (now - entry[0]).total_seconds() < DEMAND_TTL_S]
 
     def list_places(self, task_queue: TaskQueue, now: datetime) -> list[PlacementNode]:
-        """Return the known workers of a lane as places without any task, also those that are away."""
+        """Return all known workers of a task queue, including unavailable ones, as placement nodes without tasks."""
         found = []
-        for heartbeat, _, _ in list(self._heartbeats.values()):  # a thread of the store may ask
+        # Iterate over a copy, because this method may be called from a database thread.
+        for heartbeat, _, _ in list(self._heartbeats.values()):
             if task_queue in get_kind_queues(heartbeat.task_kind, heartbeat.apps):
                 attributes, speed = self._attributes.get(heartbeat.worker), self._get_speed(heartbeat.worker, now)
                 capacity = get_worker_resources(attributes, is_remote=heartbeat.outlives)._replace(
@@ -127,20 +128,20 @@ class WorkerDirectory:
         return next((entry.speeds[worker] for _, entry in self.list_demands(now) if worker in entry.speeds), 1.0)
 
     def take_workers_to_describe(self, now: datetime) -> Sequence[str]:
-        """Return the workers whose attributes are unknown or outdated; each of them only once in a while."""
+        """Return the workers whose attributes are unknown or outdated, and were not requested recently."""
         self._update_undescribed(list(self._undescribed))
         wanted = [name for name in self._undescribed if self._can_request(name, now)][:_MAX_DESCRIBE_BATCH]
         self._requested_at.update(dict.fromkeys(wanted, now))
         return wanted
 
     def list_workers(self, now: datetime) -> Sequence[WorkerView]:
-        """Return every worker by kind and name, without those long gone."""
+        """Return all workers sorted by kind and name, except those that have been gone for a long time."""
         self._expire(now)
         views = [self._build_view(record, now) for record in self._heartbeats.values()]
         return sorted(views, key=lambda worker: (worker.kind, worker.name))
 
     def list_members(self, now: datetime) -> Sequence[MemberView]:
-        """Return the members by name; those that left or failed only for a while."""
+        """Return the members sorted by name. Members that have left or failed are listed only for a limited time."""
         retention = {"left": WORKER_EXPIRES_AFTER, "failed": FAILED_MEMBER_EXPIRES_AFTER}
         return [
             _build_member_view(member)
@@ -149,14 +150,14 @@ class WorkerDirectory:
         ]
 
     def _expire(self, now: datetime) -> None:
-        """Forget workers and members that are long gone. The dictionaries are in the order of the first news."""
+        """Remove the workers that have been silent for too long. `_heartbeats` is ordered by time of arrival."""
         while (oldest := next(iter(self._heartbeats), None)) and now - self._heartbeats[
             oldest
         ].at > WORKER_EXPIRES_AFTER:
             self._remove(oldest)
 
     def _ensure_capacity(self, now: datetime) -> bool:
-        """Tell whether one more worker may be remembered; the one with the longest silence makes room."""
+        """Return whether another worker can be added, evicting the longest-silent one if its heartbeat has expired."""
         if len(self._heartbeats) >= self._get_max_workers() and (oldest := next(iter(self._heartbeats))):
             if now - self._heartbeats[oldest].at <= HEARTBEAT_TTL:
                 return False
@@ -168,7 +169,7 @@ class WorkerDirectory:
             index.pop(worker, None)
 
     def _update_undescribed(self, workers: Sequence[str]) -> None:
-        """Remember which of these workers must be asked for their attributes."""
+        """Record which of these workers must be asked for their attributes."""
         for name in workers:
             if name in self._heartbeats and self._has_stale_attributes(name):
                 self._undescribed[name] = None
@@ -187,7 +188,7 @@ class WorkerDirectory:
         return requested_at is None or now - requested_at >= DESCRIBE_RETRY_AFTER
 
     def _get_tag(self, heartbeat: Heartbeat) -> tags.WorkerTag | None:
-        """Return a worker's tag, if it belongs to this life of the worker."""
+        """Return a worker's Serf tag if it belongs to the worker's current instance."""
         member = self._members.get(heartbeat.member or "")
         text = None if member is None else member.seen.tags.get(tags.get_worker_tag_key(heartbeat.worker))
         tag = None if text is None else tags.parse_worker_tag(text)
@@ -236,11 +237,11 @@ def _build_member_view(member: _MemberRecord) -> MemberView:
 POOL_SILENT_AFTER = timedelta(seconds=15)
 POOL_EXPIRES_AFTER = timedelta(hours=1)
 MAX_POOLS = 1_000
-"""How many pools are remembered: those with the latest reports."""
+"""The maximum number of pools to track. The pools with the most recent reports are kept."""
 
 
 class PoolRegistry:
-    """The last report on every pool, from the program that has its turn."""
+    """Tracks the latest status report for each pool from the autoscaler that leads it."""
 
     def __init__(self) -> None:
         self._reports: dict[str, tuple[AutoscalerStatus, datetime]] = {}
@@ -253,7 +254,7 @@ class PoolRegistry:
             del self._reports[next(iter(self._reports))]
 
     def list(self, now: datetime) -> Sequence[PoolView]:
-        """Return every pool by name, without those silent for long."""
+        """Return all pools sorted by name, except those that have been silent for a long time."""
         self._reports = {key: entry for key, entry in self._reports.items() if now - entry[1] < POOL_EXPIRES_AFTER}
         views = [_build_pool_view(report, at, now) for report, at in self._reports.values()]
         return sorted(views, key=lambda pool: (pool.name, pool.host))

@@ -1,4 +1,4 @@
-"""Unreadable input: pydantic's findings as sentences that name the field and what to do."""
+"""Convert pydantic validation errors in requests into messages that name the field and say how to fix it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener.core.validation import MAX_PROBLEMS, format_error_detail, format_p
 
 
 class MalformedRequestError(InvalidRequestError):
-    """A request with fields that break the contract."""
+    """A request has fields that do not match the API schema."""
 
     status = 422
 
@@ -22,12 +22,12 @@ class MalformedRequestError(InvalidRequestError):
 
     @staticmethod
     def from_validation_error(error: ValidationError, model: type[BaseModel]) -> MalformedRequestError:
-        """Return the problems of a body that should fit a model."""
+        """Build the error for a request body that failed validation against `model`."""
         return build_request_error(error.errors(include_url=False), "body", list(model.model_fields))
 
 
 class InvalidJsonError(MalformedRequestError):
-    """A body that is no JSON at all."""
+    """A request body is not valid JSON."""
 
     status = 400
 
@@ -35,7 +35,10 @@ class InvalidJsonError(MalformedRequestError):
 def build_request_error(
     errors: Sequence[Mapping[str, Any]], source: str, known: Sequence[str]
 ) -> MalformedRequestError:
-    """Make one refusal of pydantic's first findings in a `body` or `query`; `known` are the valid fields."""
+    """Build one error from the first few pydantic errors.
+
+    `source` is `body` or `query`. `known` lists the valid field names, which are used to suggest corrections.
+    """
     is_invalid_json = any(
         error["type"] == "json_invalid" or (error["type"] == "missing" and not error["loc"]) for error in errors
     )

@@ -1,6 +1,6 @@
-"""Explanations: one sentence that says why a task waits, and what would release it.
+"""Explain in a sentence why a task or run is waiting, and what would let it proceed.
 
-Pure: the gateway brings the rows and the workers it has heard.
+The caller supplies the database rows and the known workers, so this module does no I/O itself.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from warrener_services.gateway.queries.limits import describe_full_limit, descri
 from warrener_services.gateway.queries.workers import TARGET_PAUSED_NOTE
 
 
-def explain_task_state(  # noqa: PLR0911, PLR0917 - a sentence for each state
+def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
     task: TaskRow,
     run: RunRow,
     upstream: Sequence[TaskRow],
@@ -54,11 +54,20 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - a sentence for each state
     context: RunContext | None = None,
     explainer: PlacementExplainer | None = None,
 ) -> str:
-    """Explain why a task waits, and what would release it.
+    """Explain why a task is in its current state, and what would let it proceed.
 
-    `upstream` are the tasks that it needs, `attempts` its earlier attempts, `deaths` the number of workers' lives that
-    ended with it, `limits` all limits by name, and `says` the last words on its progress: a job that waits at its
-    target says there for what.
+    Args:
+        task: The task to explain.
+        run: The task's run.
+        upstream: The tasks that it depends on.
+        attempts: Its earlier attempts.
+        workers: All known workers.
+        now: The current time.
+        crash_count: The number of worker processes that died while running the task.
+        limits: All limits, by name.
+        progress: The task's latest progress report. A job that is queued at its target reports the reason there.
+        context: The state of the run's groups, maps, waits and circuit breakers.
+        explainer: Adds details about placement and queue position for a ready task.
     """
     context = context or RunContext()
     match task.state:
@@ -98,9 +107,14 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - a sentence for each state
 def explain_run_state(
     run: RunRow, open_tasks: int, now: datetime, *, resume_pending: bool = False, others: Sequence[RunRow] = ()
 ) -> str:
-    """Say why a run waits; `goes_on`: it has ended, but has an intent that lets it go on.
+    """Explain what a run is waiting for.
 
-    `others`: the first runs that hold or want the slots which it waits for.
+    Args:
+        run: The run to explain.
+        open_tasks: The number of its unfinished tasks.
+        now: The current time.
+        resume_pending: Whether the run has finished but has a pending command that will resume it.
+        others: The first runs that hold, or are queued for, the concurrency slots that this run needs.
     """
     if run.state == RunState.ACCEPTED:
         return _explain_blocked_run(run, others, now) if run.blocked else _explain_accepted_run(run, now)
@@ -159,10 +173,10 @@ _FINAL_STATE_TEXT: dict[str, str] = {
 }
 
 
-# ── ready ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# Ready tasks
 
 
-def _explain_ready(  # noqa: PLR0911, PLR0917 - as `why`
+def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     task: TaskRow,
     run: RunRow,
     upstream: Sequence[TaskRow],
@@ -210,7 +224,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - as `why`
 def _explain_no_worker_at_site(
     task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
 ) -> str:
-    """Explain a task whose lane has workers, but not at its site."""
+    """Explain a task whose task queue has workers, but none at the task's site."""
     site, alive = task.site or parse_site_name(run.site), [item for item in workers if item.state == "up"]
     prefix = f"It is ready, but no worker of {_describe_queue(task)} is alive at site {site}"
     if not task.site:
@@ -232,7 +246,7 @@ def _explain_limited(task: TaskRow, reason: str, now: datetime) -> str:
 
 
 def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
-    """Say how to go on if a site never comes back, with the tasks whose files are there."""
+    """Suggest how to rerun the upstream tasks whose files are at the run's site, in case the site is lost for good."""
     producers = [row.name for row in upstream if row.lane in SITE_BOUND_QUEUES and row.state is TaskState.SUCCEEDED]
     if not producers or any(row.site == parse_site_name(run.site) for row in upstream):
         return ""
@@ -244,7 +258,7 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
 
 
 def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
-    """Tell whether the site of a run is silent, and the task will fail if it stays silent."""
+    """Return whether the run's site has no live workers, and the task will fail if that does not change."""
     policy, site = parse_policy(task.policy), parse_site_name(run.site)
     has_live_worker = any(
         item.site == site and item.kind in SITE_BOUND_KINDS and item.state == "up" for item in workers
@@ -258,7 +272,7 @@ def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerVie
 
 
 def _explain_site_unavailable(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> str:
-    """Explain what `on_site_lost: fail` will do about a silent site."""
+    """Explain what `on_site_lost: fail` will do if the site stays unavailable."""
     if not _is_waiting_for_site(task, run, workers):
         return ""
     return f" If site {parse_site_name(run.site)} is silent for WARRENER_SITE_LOST_AFTER, the task fails."
@@ -289,7 +303,7 @@ def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
 
 
 def _explain_queue_position(task: TaskRow) -> str:
-    """Return the reasons for the turn of a ready task, in the order of their weight."""
+    """List the factors that determine a ready task's position in its queue, most important first."""
     factors = [f"priority {task.priority}"]
     if task.deadline_at != NEVER:
         factors.append("its deadline")
@@ -302,7 +316,8 @@ def _explain_queue_position(task: TaskRow) -> str:
 
 
 def _format_rough_duration(seconds: float) -> str:
-    return format_duration(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004 - two digits
+    # show two digits below 10 s
+    return format_duration(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004
 
 
 def _can_serve_queue(worker: WorkerView, task_queue: str) -> bool:
@@ -351,7 +366,7 @@ def _format_start_deadline(task: TaskRow, now: datetime) -> str:
     return f" (it expires at {format_time(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
-# ── in flight ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Dispatched and running tasks
 
 
 def _explain_dispatched(task: TaskRow, now: datetime) -> str:
@@ -421,7 +436,7 @@ def _explain_cancelling(task: TaskRow, now: datetime) -> str:
     return f"It is wanted gone and waits for {worker_name} to stop it{latest}."
 
 
-# ── final ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# Finished tasks
 
 
 def _explain_finished(task: TaskRow, now: datetime) -> str:

@@ -1,9 +1,7 @@
-"""The gateway's door: it admits requests, and limits their time and room.
+"""Authentication and overload protection for the gateway.
 
-listening_socket.py  the socket
-connections.py       how long a connection may keep the gateway waiting
-tokens.py            the tokens that it takes
-guard.py             the guard before every route; with room.py
-refusals.py          refusals in the log, a few of each sort
-unreadable.py        input that cannot be read, told in sentences
+* `connections` opens the listening socket, and limits how long connections may stay idle or slow.
+* `auth` checks bearer tokens and identifies callers.
+* `admission_control` limits the number and total size of concurrent requests, and logs rejections.
+* `request_guard` applies authentication, admission control and body limits before every route.
 """

@@ -1,13 +1,11 @@
-"""The room for requests.
+"""Limit the concurrent requests that the gateway accepts, and log rejected requests.
 
-Beyond it the gateway refuses at once: a refusal costs little, and keeps nothing.
+A request that exceeds a limit is rejected immediately, which is cheap and leaves no state behind. A 1 MB submission
+needs about 20 MB of memory while it is parsed and validated, so the size of each body is counted before the body is
+read.
 
-A submission of a megabyte takes some twenty while it is read and checked. So bodies are counted by their bytes, before
-they are read.
-
-Refusals in the log: the first of a sort at once, then a line now and then with their number.
-
-So a client that is refused again and again cannot fill a disk.
+The first rejection for each reason is logged immediately, and further ones only periodically with their count. A client
+that is rejected repeatedly therefore cannot fill the disk with log lines.
 """
 
 from __future__ import annotations
@@ -21,18 +19,18 @@ import structlog
 from warrener.core.errors import OverloadedError
 
 MAX_REQUESTS = 500
-"""The most requests, including those that wait for news of a run."""
+"""The maximum number of concurrent requests, including long polls."""
 MAX_SUBMISSIONS = 64
 MAX_TOTAL_BODY_BYTES = 8 * 1024 * 1024
 MAX_CONNECTIONS = 900
-"""A last resort, below the usual limit of 1,024 open files: further clients get a bare 503."""
+"""A last-resort limit, below the usual maximum of 1,024 open files. Further clients get a plain 503 response."""
 
 _RETRY_AFTER_S = 1.0
 _RETRY_LARGE_AFTER_S = 5.0
 
 
 class AdmissionController:
-    """The requests in the gateway's hands."""
+    """Counts the requests in progress and rejects those that exceed the limits."""
 
     def __init__(
         self,
@@ -47,7 +45,7 @@ class AdmissionController:
 
     @contextmanager
     def admit(self, *, submission: bool, size_bytes: int) -> Iterator[None]:
-        """Hold a request until its answer is sent; raises Overloaded when it is one too many."""
+        """Count a request for the duration of the context. Raise `OverloadedError` if it would exceed a limit."""
         demand = {"requests": 1, "submissions": int(submission), "bytes of bodies": size_bytes}
         for resource, maximum in self._limits.items():
             if demand[resource] and self._in_use[resource] + demand[resource] > maximum:
@@ -65,7 +63,7 @@ class AdmissionController:
 
     @contextmanager
     def admit_large(self) -> Iterator[None]:
-        """Hold the one submission above the usual limit of a body; raises Overloaded while there is another."""
+        """Admit a submission that exceeds the usual body limit. Raise `OverloadedError` if another is in progress."""
         if self._has_large_request:
             raise OverloadedError(
                 "the gateway reads one large workflow at a time, and has one in hand; nothing was done, try again in"
@@ -89,13 +87,13 @@ log = structlog.get_logger(__name__)
 
 
 class RejectionLogger:
-    """The requests that the gateway refused, by reason; the reasons are its own constant sentences."""
+    """Logs rejected requests, rate-limited per reason. Reasons must be constant strings that the gateway defines."""
 
     def __init__(self) -> None:
         self._last_logged: dict[str, tuple[float, int]] = {}
 
     def record(self, reason: str, client: str) -> None:
-        """Log that a client was refused, unless the same line was written a moment ago."""
+        """Log a rejection, or only count it if the same reason was logged recently."""
         now_s = time.monotonic()
         since_s, suppressed = self._last_logged.get(reason, (-_LOG_INTERVAL_S, 0))
         if now_s - since_s < _LOG_INTERVAL_S:

@@ -1,6 +1,6 @@
-"""The tokens that the gateway takes: one, or two while clients change over from the old one to the new one.
+"""Authenticate requests with bearer tokens, and describe callers and their roles.
 
-Callers: the senders of requests, and their rights.
+The gateway normally accepts one token. It can accept two while clients migrate from an old token to a new one.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ TOKEN_HINT = "make one with: openssl rand -hex 32"  # noqa: S105
 
 
 class TokenAuthenticator:
-    """The tokens of WARRENER_TOKEN, separated by commas.
+    """Checks requests against the comma-separated tokens in `WARRENER_TOKEN`.
 
-    Without a token, every client that can open the socket is let in.
+    If no token is configured, every client that can open the socket is accepted.
     """
 
     def __init__(self, setting: str) -> None:
-        """Raises InvalidSettings for a token that a stranger could guess."""
+        """Parse the setting. Raise `InvalidSettingsError` if a token is short enough to be guessed."""
         given = [token.strip() for token in setting.split(",")] if setting else []
         if any(len(token) < MIN_TOKEN_LENGTH for token in given):
             raise InvalidSettingsError(
@@ -36,7 +36,7 @@ class TokenAuthenticator:
         self._expected = [f"Bearer {token}".encode() for token in given]
 
     def is_authenticated(self, scope: Mapping[str, Any]) -> bool:
-        """Tell whether a request carries one of the tokens."""
+        """Return whether a request has a valid token, or no token is required."""
         if not self._expected:
             return True
         given = [value for name, value in scope["headers"] if name == b"authorization"]
@@ -44,18 +44,18 @@ class TokenAuthenticator:
 
 
 class Role(StrEnum):
-    """The rights of a caller."""
+    """A set of permissions that a caller can have."""
 
-    ADMIN = "admin"  # everything, for every owner
+    ADMIN = "admin"  # May do everything, on behalf of any owner.
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """A program that may send requests."""
+    """The identity of an authenticated client."""
 
     project: str
     roles: frozenset[Role]
 
 
 TOKEN_HOLDER = Caller(DEFAULT_PROJECT, frozenset({Role.ADMIN}))
-"""The holder of the gateway's token. This version knows no other caller."""
+"""Any client that has the gateway's token. This version has no other kind of caller."""

@@ -1,13 +1,12 @@
-"""Connections to the gateway, and how long each may keep it waiting.
+"""Open the gateway's listening socket, and protect it against idle and slow connections.
 
-A connection without a request costs the gateway a descriptor, and there are few of these. So the other side has a few
-seconds for the head of a request, and for each part of an answer. Connections that have not shown a token are few: the
-oldest of them are closed when others come. An honest client has sent its request by then. (The guard gives a body its
-time.)
+The gateway listens either on a Unix socket that only its owner may use, or on TCP with a token. TCP is restricted to
+the loopback interface unless the settings declare the network to be trusted.
 
-The gateway's socket: a Unix socket that only its owner may use, or TCP with a token.
-
-TCP means loopback, unless the settings say that the network is trusted.
+Every open connection uses a file descriptor, and descriptors are limited. A client therefore has only a few seconds to
+send the headers of a request, and to read each part of a response. The number of connections that have not presented a
+token is limited too: when new ones arrive, the oldest are closed. A legitimate client has sent its request by then.
+Timeouts for request bodies are enforced by `request_guard`.
 """
 
 from __future__ import annotations
@@ -32,19 +31,19 @@ from warrener_services.gateway.middleware.auth import TokenAuthenticator
 IO_TIMEOUT_S = 10.0
 MAX_HEAD_BYTES = 64 * 1024
 MAX_UNAUTHENTICATED = 50
-"""The most connections without a token, besides those that have just come."""
+"""The maximum number of unauthenticated connections, not counting those that have only just been opened."""
 MAX_UNAUTHENTICATED_BURST = 500
-"""The most connections without a token in all: an honest client may open a hundred at once."""
+"""The maximum number of all unauthenticated connections. A legitimate client may open a hundred at the same time."""
 _GRACE_S = 2.0
 MAX_PER_ADDRESS = 100
-"""Beyond this number an address loses its idle connections. On a Unix socket there are no addresses."""
+"""Above this number of connections, an IP address loses its idle ones. This does not apply to Unix sockets."""
 _MIN_READ_BYTES = 64 * 1024
-"""The least that a client must read of a long answer within the patience."""
+"""The minimum amount of a long response that a client must read within each `IO_TIMEOUT_S`."""
 _SWEEP_INTERVAL_S = 1.0
 
 
 class ConnectionTracker:
-    """The open connections of a gateway."""
+    """Tracks the gateway's open connections, and closes those that exceed a limit or timeout."""
 
     def __init__(self, tokens: TokenAuthenticator) -> None:
         self.tokens = tokens
@@ -54,23 +53,23 @@ class ConnectionTracker:
         self._by_address: dict[str, dict[TrackedHttpProtocol, None]] = defaultdict(dict)
 
     def create_protocol(self, **kwargs: Any) -> TrackedHttpProtocol:
-        """Make a connection, as uvicorn asks for one."""
+        """Create the protocol object for a new connection. This is the protocol factory for uvicorn."""
         return TrackedHttpProtocol(self, **kwargs)
 
     def add(self, connection: TrackedHttpProtocol) -> None:
-        """Take a connection in; if there are too many, close one that has waited for longer."""
+        """Register a new connection, closing older ones if there are too many."""
         self._open[connection] = self._unauthenticated[connection] = None
         self._evict_unauthenticated()
         if connection.client is not None:
             same_address = self._by_address[connection.client[0]]
             same_address[connection] = None
-            cutoff_s = time.monotonic() - _GRACE_S  # a request is on its way on connections that have just come
+            cutoff_s = time.monotonic() - _GRACE_S  # Connections that were just opened are about to send a request.
             idle = next((other for other in same_address if other.idle and other.opened_s < cutoff_s), None)
             if len(same_address) > MAX_PER_ADDRESS and idle is not None:
                 idle.abort("too many connections of one address")
 
     def _evict_unauthenticated(self) -> None:
-        """Close the oldest connections without a token while there are too many."""
+        """Close the oldest unauthenticated connections while there are too many."""
         cutoff_s = time.monotonic() - _GRACE_S
         while len(self._unauthenticated) > MAX_UNAUTHENTICATED:
             oldest = next(iter(self._unauthenticated))
@@ -79,7 +78,7 @@ class ConnectionTracker:
             oldest.abort("too many connections without a token")
 
     def mark_authenticated(self, connection: TrackedHttpProtocol) -> None:
-        """Note that a connection carried a request with a token."""
+        """Record that a connection has sent a request with a valid token."""
         self._unauthenticated.pop(connection, None)
 
     def remove(self, connection: TrackedHttpProtocol) -> None:
@@ -92,7 +91,7 @@ class ConnectionTracker:
                 del self._by_address[connection.client[0]]
 
     async def enforce_timeouts(self) -> None:
-        """Close connections that keep the gateway waiting for too long, until cancelled."""
+        """Periodically close connections that have timed out, until cancelled."""
         while True:
             await asyncio.sleep(_SWEEP_INTERVAL_S)
             self._evict_unauthenticated()
@@ -103,7 +102,7 @@ class ConnectionTracker:
 
 
 class TrackedHttpProtocol(HttpToolsProtocol):
-    """One connection: uvicorn's, with an eye on the time."""
+    """uvicorn's HTTP protocol for one connection, extended to track how long the client takes to send and read."""
 
     def __init__(self, tracker: ConnectionTracker, **kwargs: Any) -> None:
         super().__init__(**kwargs)
@@ -111,20 +110,22 @@ class TrackedHttpProtocol(HttpToolsProtocol):
         self.opened_s = time.monotonic()
         self._is_unauthenticated = True
         self._incomplete_since_s: float | None = None
-        """Since when a part of a request is missing: its head, or the rest of a refused body. No other code waits for
-        these."""
+        """When the gateway started waiting for request headers or for the rest of a rejected body.
+
+        No other code applies a timeout to these.
+        """
         self._head_bytes = 0
         self._in_body = False
         self._unread: tuple[float, int] | None = None
-        """Since when a client has read almost none of an answer, and how much was left of it then."""
+        """When the client last made progress in reading the response, and how many bytes were unsent then."""
 
     def __hash__(self) -> int:
         return id(self)
 
     @property
     def idle(self) -> bool:
-        """Whether no request is under way."""
-        cycle = cast("RequestResponseCycle | None", self.cycle)  # None before the first request
+        """Whether no request is in progress."""
+        cycle = cast("RequestResponseCycle | None", self.cycle)  # This is `None` before the first request.
         return cycle is None or cycle.response_complete
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -161,7 +162,7 @@ class TrackedHttpProtocol(HttpToolsProtocol):
         self._incomplete_since_s, self._in_body = None, False
 
     def get_timeout_reason(self, now_s: float) -> str:
-        """Say for what part this connection has kept the gateway waiting for too long; None if it has not."""
+        """Return the reason why this connection has timed out, or an empty string if it has not."""
         if self._incomplete_since_s is not None and now_s - self._incomplete_since_s > IO_TIMEOUT_S:
             return "no whole request came in time"
         buffered_bytes = self.transport.get_write_buffer_size()
@@ -174,7 +175,7 @@ class TrackedHttpProtocol(HttpToolsProtocol):
         return ""
 
     def abort(self, reason: str) -> None:
-        """Close the connection at once, whatever is under way."""
+        """Close the connection immediately, even if a request is in progress."""
         self._tracker.rejections.record(reason, self.client[0] if self.client else "the socket")
         self._tracker.remove(self)
         self.transport.abort()
@@ -185,7 +186,7 @@ _SETTING = "WARRENER_LISTEN"
 
 @contextmanager
 def open_listen_socket(url: str, *, token: str, trust_network: bool = False) -> Iterator[socket.socket]:
-    """Lend a listening socket; raises InvalidSettings with what to do instead."""
+    """Yield a listening socket. Raise `InvalidSettingsError`, with advice, if the address is unusable or unsafe."""
     if url.startswith("unix:"):
         path = Path(url.removeprefix("unix:").replace("//", "/"))
         with open_unix_socket(path, setting=_SETTING, listener="gateway") as sock:

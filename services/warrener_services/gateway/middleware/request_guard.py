@@ -1,8 +1,10 @@
-"""The guard before every route: the token, the room that there is, the limit of a body, headers that browsers heed.
+"""The middleware in front of all routes: authentication, admission control, body limits and security headers.
 
-The guard denies by default. Exactly `GET /health` and the open routes are exempt, which check a proof of their own. A
-prefix or an ending would exempt other routes too. Bodies of strangers have a room of their own, which they enter only
-when they are whole. Until then they are bounded by their size, and by the number of connections without a token.
+Access is denied by default. The only exceptions are `GET /health` and the public routes, which verify their own
+credentials. They are matched exactly, because matching a prefix or suffix could exempt other routes too.
+
+Unauthenticated requests have a separate admission budget, which they use only once their body has fully arrived. Until
+then, they are bounded by the body size limit and by the limit on unauthenticated connections.
 """
 
 from __future__ import annotations
@@ -29,10 +31,10 @@ AsgiApp = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 MAX_BODY_BYTES = 1024 * 1024
 MAX_SUBMISSION_BYTES = 65 * 1024 * 1024
-"""The largest submission: the largest workflow, and the runs of it."""
+"""The maximum size of a submission, which allows for the largest workflow plus its runs."""
 BODY_TIMEOUT_S = 10.0
 MIN_BODY_BYTES_PER_S = 64 * 1024
-"""How fast a body must come: it has the patience, and a second more for so many bytes. So slow senders gain nothing."""
+"""The minimum upload rate. Each time this many bytes arrive, the body's timeout is extended by one second."""
 _SECURITY_HEADERS = [
     (b"x-content-type-options", b"nosniff"),
     (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
@@ -40,18 +42,21 @@ _SECURITY_HEADERS = [
     (b"cache-control", b"no-store"),
 ]
 _CLOSE_HEADER = (b"connection", b"close")
-"""This header would take the answer from a client that still sends. So an admitted client may send the rest of its
-body, which is not kept."""
+"""With this header, a client that is still sending could lose the response.
+
+An authenticated client is therefore allowed to finish sending a rejected body, which is discarded.
+"""
 _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
-_NO_TOKEN = "this gateway wants its token: set WARRENER_TOKEN to the one it was started with"  # noqa: S105 - a sentence
+# this is a message, not a token
+_NO_TOKEN = "this gateway wants its token: set WARRENER_TOKEN to the one it was started with"  # noqa: S105
 _DEFINITION_PATHS = ("/rerun", "/change")
 _NEW_RUN_HINT = "let a new run do the rest: `warrener rescue RUN > DONE`, then `warrener submit FILE --rescue DONE`"
 _NO_JSON = "the body is no JSON by its head: send it with Content-Type: application/json"
 
 
 class _RequestRejectedError(Exception):
-    """The end of a request that is refused."""
+    """Rejects a request with an HTTP status, a constant reason for the log, and a message for the client."""
 
     def __init__(self, status: int, reason: str, message: str) -> None:
         super().__init__(message)
@@ -59,7 +64,7 @@ class _RequestRejectedError(Exception):
 
 
 class RequestGuardMiddleware:
-    """Admits requests that carry the token. Without a token, the permissions of the socket decide."""
+    """Admits requests with a valid token. If no token is configured, the socket's permissions control access."""
 
     def __init__(
         self,
@@ -117,7 +122,7 @@ class RequestGuardMiddleware:
         return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
 
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
-        """Read a whole body, chunked or not, while there is room for it."""
+        """Apply admission control, then read the whole body, whether or not it is chunked."""
         size_bytes, submission, max_bytes = _get_declared_size(scope), _is_submission(scope), _get_max_body_bytes(scope)
         if size_bytes > max_bytes:
             raise _build_too_large_error(scope, max_bytes)
@@ -147,7 +152,7 @@ class RequestGuardMiddleware:
 
 
 async def _receive_chunk(receive: Receive, extra_s: float) -> AsgiMessage:
-    """Return the next part of a body; raises _Refusal if it is late, or never comes."""
+    """Return the next chunk of a body. Raise `_RequestRejectedError` on a timeout or a disconnection."""
     try:
         async with asyncio.timeout(BODY_TIMEOUT_S + extra_s):
             event = await receive()
@@ -163,7 +168,7 @@ async def _receive_chunk(receive: Receive, extra_s: float) -> AsgiMessage:
 
 
 def _get_client_address(scope: Scope) -> str:
-    """Return the address of a client; on a Unix socket there is none."""
+    """Return the client's IP address, or a placeholder for a Unix socket."""
     return scope["client"][0] if scope.get("client") else "the socket"
 
 
@@ -185,7 +190,7 @@ def _build_too_large_error(scope: Scope, max_bytes: int) -> _RequestRejectedErro
 
 
 def _get_declared_size(scope: Scope) -> int:
-    """Return the size that the body announces; a body without one counts as the usual limit."""
+    """Return the declared size of the body. A body of unknown size counts as `MAX_BODY_BYTES`."""
     headers = dict(scope["headers"])
     length = headers.get(b"content-length", b"0")
     if b"transfer-encoding" in headers or not length.isdigit():
@@ -200,7 +205,7 @@ def _is_json(scope: Scope) -> bool:
 
 
 def _replay_body(body: bytes, receive: Receive) -> Receive:
-    """Hand out a body that was read, and then all further messages (a disconnection)."""
+    """Return a `receive` function that returns the buffered body, and then further events such as a disconnection."""
     pending: list[AsgiMessage] = [{"type": "http.request", "body": body, "more_body": False}]
 
     async def replay() -> AsgiMessage:

@@ -1,1 +1,1 @@
-"""The provenance of a run: its facts, without secrets, as an RO-Crate or as PROV-JSON."""
+"""Export the provenance of a run as an RO-Crate or as PROV-JSON, with secrets removed."""

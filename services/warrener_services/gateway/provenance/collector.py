@@ -1,6 +1,6 @@
-"""The facts of a run and of those within it, read within bounds. Outputs and logs are not among them.
+"""Collect the provenance of a run and its child runs, up to fixed limits. Outputs and logs are not included.
 
-Provenance is made to be published, so texts lose tokens, and values that look like secrets.
+Provenance is meant to be published, so tokens and values that look like secrets are redacted from all text.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ _DECLARATION_KEYS = ("tasks", "finally", "workflows", "params")
 
 
 class SecretRedactor:
-    """Hides values with telling names, and remembers them: a parameter turns up again in commands and errors."""
+    """Redacts values whose names suggest a secret.
+
+    The redactor also remembers those values, because a parameter can appear again in commands and error messages.
+    """
 
     def __init__(self) -> None:
         self._values: list[str] = []
@@ -49,14 +52,15 @@ class SecretRedactor:
         return redact_secrets(_URL_QUERY_PATTERN.sub(rf"\1{_REDACTED}", DEFER_TOKEN.sub(_REDACTED, text)))
 
     def redact_value(self, value: Json, name: str = "") -> Json:
-        """Hide in two passes, because a secret may turn up before its name."""
+        """Redact a JSON value in two passes, because a secret can appear before the field that identifies it."""
         return _map_leaves(_map_leaves(value, name, self._redact_by_name), name, self._redact_by_content)
 
     def _redact_by_name(self, value: Json, name: str) -> Json:
         if not _SECRET_NAME_PATTERN.search(name) or is_secret_reference(text := str(value)) or text.startswith("{{"):
             return value
         if len(text) >= _MIN_SECRET_CHARS and len(self._values) < _MAX_SECRETS and text not in self._values:
-            insort(self._values, text, key=lambda item: -len(item))  # a secret may be a part of another
+            # Longest first, because one secret may contain another.
+            insort(self._values, text, key=lambda item: -len(item))
         return _REDACTED
 
     def _redact_by_content(self, value: Json, _name: str) -> Json:
@@ -64,7 +68,11 @@ class SecretRedactor:
 
 
 def _map_leaves(value: Json, name: str, transform: Callable[[Json, str], Json], parent_name: str = "") -> Json:
-    """Change each plain value, by its name. A telling name holds for all within it, unless it names a declaration."""
+    """Apply `transform` to each scalar and its field name.
+
+    A name that suggests a secret also applies to all values nested under it, unless it is the name of a declaration
+    such as a task or a parameter.
+    """
     name = name[-_NAME_SUFFIX_CHARS:]
     if isinstance(value, dict):
         is_secret = parent_name not in _DECLARATION_KEYS and _SECRET_NAME_PATTERN.search(name)
@@ -72,7 +80,7 @@ def _map_leaves(value: Json, name: str, transform: Callable[[Json, str], Json], 
             key: _map_leaves(item, name if is_secret or key == "default" else key, transform, name)
             for key, item in value.items()
         }
-    if isinstance(value, list):  # an option names the word behind it
+    if isinstance(value, list):  # A command-line option serves as the name of the argument after it.
         options = (item if isinstance(item, str) and item.startswith("-") else name for item in ["", *value])
         return [_map_leaves(item, option, transform) for item, option in zip(value, options, strict=False)]
     return transform(value, name)
@@ -85,9 +93,9 @@ _BATCH_SIZE = 50
 
 
 class Activity(NamedTuple):
-    """A run or an attempt. `error` is empty unless it ended badly.
+    """A run or an attempt. `error` is empty unless it failed or was cancelled.
 
-    A task that needed no worker, such as a switch or a hit of the cache, has the attempt 0.
+    A task that did not need a worker, such as a switch or a cache hit, is recorded as attempt 0.
     """
 
     id: str
@@ -102,12 +110,15 @@ class Activity(NamedTuple):
 
 
 def get_producer_id(version: DatasetVersionRow) -> str:
-    """Return the id of the activity that made a version."""
+    """Return the ID of the activity that produced a data set version."""
     return f"{version.run}/{version.task}/{version.attempt}"
 
 
 class RunProvenance:
-    """Reads the facts; raises Conflict if no task has begun. `left_out` names each bound that was reached."""
+    """The provenance of a run, which is read from the database on construction.
+
+    `omitted` describes each limit that was reached. The constructor raises `ConflictError` if no task has started.
+    """
 
     def __init__(self, tx: Transaction, run: RunRow) -> None:
         self._tx, self._redactor, self._remaining = tx, SecretRedactor(), dict(RECORD_LIMITS)
@@ -116,9 +127,9 @@ class RunProvenance:
         self.definition = self._load_definition()
         self.attempts: list[Activity] = []
         self.step_specs: dict[str, str] = {}
-        """The program of each step. The items of a map share a step, and inner tasks are named `outer/inner`."""
+        """The task spec of each step. All items of a map share one step, and a child run's tasks are `outer/inner`."""
         self.environments: dict[str, str] = {}
-        """The sections that asked for environments, by the digests of these."""
+        """The task specs that defined environments, keyed by the environment's digest."""
         self._runs = [*self._apply_limit("runs", [(run, "")])]
         for item, prefix in self._runs:
             self._read_run(item, prefix)
@@ -132,7 +143,7 @@ class RunProvenance:
 
     @property
     def omission_note(self) -> str:
-        """A sentence about the facts that are left out; empty if there are none."""
+        """A sentence that lists what was omitted, or an empty string if nothing was."""
         return f"Incomplete: it leaves out {', '.join(sorted(self.omitted))}." if self.omitted else ""
 
     def _apply_limit(self, category: str, found: Sequence[T]) -> Sequence[T]:
@@ -156,10 +167,10 @@ class RunProvenance:
         listed = self._apply_limit("tasks", tasks.list_page(run.id, TaskFilter(limit=self._remaining["tasks"] + 1))[0])
         names: dict[int | None, str] = {row.n: row.name for row in listed}
         built: dict[str, str] = {}
-        for start in range(0, len(listed), _BATCH_SIZE):  # sections and outputs may be long
+        for start in range(0, len(listed), _BATCH_SIZE):  # Load in batches, because specs and outputs can be large.
             for _, row in sorted(tasks.load([item.ref for item in listed[start : start + _BATCH_SIZE]]).items()):
                 step, spec = prefix + names.get(row.parent, row.name), json.loads(row.section)
-                spec = spec.get("template", {}) if row.templated else spec  # the rest has tokens
+                spec = spec.get("template", {}) if row.templated else spec  # The other fields contain tokens.
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
                     built[row.name] = str(output.get("digest"))
@@ -209,7 +220,7 @@ class RunProvenance:
         return _truncate(self._redactor.redact_text(": ".join(str(part) for part in parts if part)))
 
     def _read_versions(self) -> None:
-        """Read the versions. Reads are known only of the outermost run."""
+        """Load the data set versions that were produced and consumed. Reads are recorded only for the root run."""
         rows, root, runs = self._tx.events, self.run, {item.id for item, _ in self._runs}
         while root.parent and (parent := self._tx.runs.load([root.parent]).get(root.parent)):
             root = parent
@@ -221,7 +232,7 @@ class RunProvenance:
         ]
         pairs = ((item.offset, read.offset) for item in self.produced for read in reads if read.since < item.offset)
         self.derivations = self._apply_limit("derivations", [*islice(pairs, RECORD_LIMITS["derivations"] + 1)])
-        """The offset of a version, and that of one from which it was made."""
+        """Pairs of the offset of a version and the offset of a version from which it was derived."""
 
     def _redact_version(self, row: DatasetVersionRow) -> DatasetVersionRow:
         return row._replace(
@@ -230,7 +241,7 @@ class RunProvenance:
 
 
 def _get_environment_digest(spec: Json) -> str | None:
-    """Return the digest of a job's environment, or the name of its task while that is a template."""
+    """Return the digest of a job's environment or, if that is still a template, the name of the task that builds it."""
     environment = spec.get("environment")
     if isinstance(environment, str):
         return min(compile_template(environment).references.tasks, default=None)

@@ -1,4 +1,4 @@
-"""A run as PROV-JSON (https://www.w3.org/submissions/prov-json/)."""
+"""Export the provenance of a run as PROV-JSON (https://www.w3.org/submissions/prov-json/)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PROV_FIELDS = ("label", "startTime", "endTime", "location", "value")
 
 
 def build_prov_json(facts: RunProvenance) -> dict[str, Json]:
-    """Return the document."""
+    """Build the PROV-JSON document for a run."""
     prov, row = _ProvDocument(), facts.run
     run = prov.add_activity(
         facts.run_activity,
@@ -69,7 +69,7 @@ class _ProvDocument:
         self.records: dict[str, dict[str, Json]] = defaultdict(dict)
 
     def add(self, record_type: str, name: str, subtype: str = "", **fields: Json) -> str:
-        """Add an element, without its empty fields; return its id."""
+        """Add a record, omitting its empty fields, and return its ID."""
         key = f"warrener:{quote(name)}"
         record = {
             f"{'prov' if field in _PROV_FIELDS else 'warrener'}:{field}": item for field, item in fields.items() if item

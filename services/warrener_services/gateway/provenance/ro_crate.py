@@ -1,4 +1,4 @@
-"""A run as the metadata of a Provenance Run Crate (https://w3id.org/ro/wfrun/provenance/0.6)."""
+"""Export a run as the metadata of a Provenance Run Crate (https://w3id.org/ro/wfrun/provenance/0.6)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _TYPES = {bool: "Boolean", int: "Integer", float: "Float"}
 
 
 def build_ro_crate(facts: RunProvenance, now: datetime) -> dict[str, Json]:
-    """Return `ro-crate-metadata.json`. The only other file of the crate is the `text` of its workflow."""
+    """Build `ro-crate-metadata.json`. The crate's only other file is the workflow, embedded in its `text` property."""
     crate = _CrateBuilder(facts)
     crate.add("ro-crate-metadata.json", "CreativeWork", about={"@id": "./"}, conformsTo={"@id": _RO_CRATE})
     profiles = [
@@ -57,14 +57,14 @@ class _CrateBuilder:
             self._sources[produced].append({"@id": f"#version/{read}"})
 
     def add(self, key: str, entity_type: Json, /, **fields: Json) -> Json:
-        """Add an entity, without its empty fields; return a reference to it."""
+        """Add an entity, omitting its empty fields, and return a reference to it."""
         key = f"#{quote(key[1:])}" if key.startswith("#") else key
         given = {name: item for name, item in fields.items() if item not in (None, [], "") or name == "value"}
         self.entities[key] = {"@id": key, "@type": entity_type, **given}
         return {"@id": key}
 
     def add_actions(self) -> list[Json]:
-        """Add the run with all that it names; return its actions."""
+        """Add the run and every entity that it refers to, and return references to its actions."""
         facts, add = self._facts, self.add
         source = {"url": _WORKFLOW_FILE, "version": facts.run.digest}
         tools = {
@@ -150,7 +150,7 @@ class _CrateBuilder:
         )
 
     def _add_version(self, row: DatasetVersionRow) -> Json:
-        """Add a version. It is no data entity, as Warrener has its facts and not its files."""
+        """Add a data set version. It is not a data entity, because Warrener has only its metadata and not its files."""
         return self.add(
             f"#version/{row.offset}",
             "CreativeWork",

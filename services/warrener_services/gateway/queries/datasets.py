@@ -1,4 +1,4 @@
-"""Data sets for people: their versions, the workflows around them, and which version was made from which."""
+"""Views of data sets: their versions, their lineage, and the workflows that produce and consume them."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ _MAX_LISTED_RUNS = 20
 
 
 def build_version_view(row: DatasetVersionRow, **extra: Json) -> PartitionView:
-    """Return a version for clients."""
+    """Build the API view of a data set version."""
     return PartitionView(
         **{**row._asdict(), "dataset": get_version_path(row), "checks": json.loads(row.checks), **extra}
     )
 
 
 def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
-    """Return a data set for clients."""
+    """Build the API view of a data set."""
     is_stale = row.fresh_s is not None and (row.due_at is None or row.due_at <= now)
     return DatasetView(**row._asdict(), dataset=get_display_name(row.topic), is_stale=is_stale)
 
 
 def get_version(rows: EventQueries, project: str, path: str, version: int | None) -> DatasetVersionRow:
-    """Return a version of a partition, by default the newest; raises NotFound."""
+    """Return a version of a partition, by default the latest. Raise `NotFoundError` if it does not exist."""
     name, partition = split_data_path(project, path)
     for row in rows.versions.find(
         1, backwards=True, topic=name, partition=partition, **({} if version is None else {"version": version})
@@ -49,7 +49,7 @@ def get_version(rows: EventQueries, project: str, path: str, version: int | None
 def build_dataset_detail(
     rows: EventQueries, project: str, path: str, versions: Sequence[DatasetVersionRow], now: datetime
 ) -> DatasetDetailView:
-    """Return a data set with some versions; raises NotFound if nothing has ever named it."""
+    """Build the detail view of a data set with the given versions. Raise `NotFoundError` if nothing refers to it."""
     name, partition = split_data_path(project, path)
     row, links = rows.datasets.get_one(name), rows.links.find(MAX_PAGE_SIZE, topic=name)
     if row is None and not links:
@@ -87,7 +87,7 @@ def build_dataset_detail(
 def get_lineage(
     rows: EventQueries, start: DatasetVersionRow, direction: LineageDirection
 ) -> tuple[list[PartitionView], bool]:
-    """Return a version and those before or behind it, the nearest first; and whether there are more."""
+    """Return a version and its upstream or downstream versions, nearest first, and whether the list was truncated."""
     found, sources = [start], {start.offset: list[int]()}
     for version in found:
         for other in (_list_upstream_versions if direction == "upstream" else _list_downstream_versions)(rows, version):

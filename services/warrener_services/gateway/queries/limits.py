@@ -1,4 +1,4 @@
-"""Limits as the gateway shows them: their bounds, who has them, and who waits."""
+"""Views of named limits: their maximums, the tasks that hold them, and the tasks that are waiting for them."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_l
 from warrener.scheduling.scheduling_key import parse_scheduling_key
 
 _MAX_LISTED_TASKS = 20
-"""How many tasks are named that have a limit or wait for it."""
+"""The maximum number of holding or waiting tasks that are listed for a limit."""
 
 
 def list_limit_views(tx: Transaction) -> list[LimitView]:
-    """Read every limit that was set or is named by a task, by name."""
+    """Return every limit that has been set or is used by a task, sorted by name."""
     rows = {limit.name: limit for limit in tx.limits.list_all()}
     bounds = {name: limit.most for name, limit in rows.items()}
     demand = tx.limits.count_limited_tasks()
@@ -45,14 +45,14 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
 
 
 def get_limits_for_tasks(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str, LimitView]:
-    """Read the limits by name, if any of these tasks waits for one."""
+    """Return all limits by name, or an empty dictionary if none of these tasks could be waiting for a limit."""
     if not any(task.limits and task.state is TaskState.READY for task in tasks):
         return {}
     return {view.name: view for view in list_limit_views(tx)}
 
 
 def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
-    """Add the tasks that have a limit, and the first ones that wait for it."""
+    """Extend a limit's view with the tasks that hold it and the first tasks that are waiting for it."""
     uses = {
         item.line: use
         for item in tx.limits.count_limited_tasks()
@@ -76,7 +76,7 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
 
 
 def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
-    """Read the holds of a limit. One is granted once the schedulers have given back so much of their portions."""
+    """Return the holds on a limit. A hold is granted once the schedulers have released enough of their allocations."""
     free = get_limit_maximum(name, load_limit_maximums(tx.limits)) or 0
     free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
@@ -87,7 +87,7 @@ def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
 
 
 def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
-    """Name the rates of a task; empty without any."""
+    """Describe the rate limits that apply to a task. Return an empty string if there are none."""
     known = (views[use.name] for use in parse_limit_uses(task.limits) if use.name in views)
     return " and ".join(
         f"its limit {item.name} lets tasks start at a rate of {item.rate}" for item in known if item.rate
@@ -95,10 +95,10 @@ def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
 
 
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
-    """Say which limit of a task has no room, and why; None if all have."""
+    """Describe the first of a task's limits that has no capacity for it. Return `None` if all have capacity."""
     for name, weight, keep in parse_limit_uses(task.limits):
         if keep != KEEP_FOR_ATTEMPT and keep[0] in parse_scheduling_key(task.profile).flags:
-            continue  # it has this one already
+            continue  # The task already holds this limit.
         view = views.get(name)
         if view is None or view.most is None:
             return f"there is no limit {name} any more: `warrener limits set {name} 5`"

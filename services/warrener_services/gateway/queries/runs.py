@@ -1,7 +1,4 @@
-"""Runs and tasks, found by ids and names, as views.
-
-Results of runs of one task, for clients that wait for many of them at a time.
-"""
+"""Look up runs and tasks by ID or name, and build the views of runs, tasks, results and dead letters."""
 
 from __future__ import annotations
 
@@ -41,17 +38,22 @@ log = structlog.get_logger(__name__)
 MIN_ID_PREFIX = 4
 _MAX_BODY_PREVIEW_BYTES = 64 * 1024
 _MAX_INLINE_OUTPUT_CHARS = 4 * 1024 * 1024
-"""How long the outputs of a map's items are together, in characters, if they are shown with it."""
+"""The maximum total length of a map's item outputs for them to be included in the map's detail view."""
 _MAX_RUN_OUTPUT_CHARS = 32 * 1024 * 1024
-"""How long the outputs of a run are together, in characters, in one answer."""
+"""The maximum total length of a run's outputs in one response."""
 _MAX_SUGGESTION_CANDIDATES = 1_000
-"""How many tasks are looked through for a name that somebody may have meant."""
+"""The maximum number of tasks that are searched for a suggestion when a task name is not found."""
 _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
 _SECRET_HEADERS = frozenset({"signature"})
 
 
 def find_run(tx: Transaction, prefix: str) -> RunRow:
-    """Return the run of an id or of a unique beginning of one; raises NotFound or Conflict."""
+    """Return the run with this ID or unique ID prefix.
+
+    Raises:
+        NotFoundError: If no run matches.
+        ConflictError: If the prefix is too short or ambiguous.
+    """
     prefix = prefix.lower()
     if not _RUN_ID_PREFIX.fullmatch(prefix):
         raise NotFoundError(f"{prefix[:40]!r} is no id of a run; `warrener runs` lists them")
@@ -69,7 +71,12 @@ def find_run(tx: Transaction, prefix: str) -> RunRow:
 
 
 def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]:
-    """Find a task by run and name; return the run and the task. Raises NotFound or Conflict."""
+    """Return a run and its task with this name.
+
+    Raises:
+        NotFoundError: If the run or the task does not exist.
+        ConflictError: If the run ID prefix is too short or ambiguous.
+    """
     run = find_run(tx, prefix)
     if not run.tasks:
         raise NotFoundError(f"run {run.id} is {run.state} and has no tasks yet: no scheduler has taken it up")
@@ -82,14 +89,14 @@ def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]
 
 
 def find_task_with_upstream(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow, Sequence[TaskRow]]:
-    """Find a task with its run and the tasks that it needs, which may be all others. Raises NotFound or Conflict."""
+    """Return the same as `find_task`, plus the task's dependencies, which can include all other tasks of the run."""
     run, task = find_task(tx, prefix, name)
     needs = tx.tasks.load([TaskRef(run.id, need) for need, _ in tx.tasks.list_needs(task.ref)])
     return run, task, sorted(needs.values(), key=attrgetter("n"))
 
 
 def build_views(rows: Iterable[R], view: Callable[[R], V]) -> list[V]:
-    """Return the views of all readable rows: a damaged row must not hide the others."""
+    """Build a view of each row, skipping invalid rows so that one corrupt row does not hide the others."""
     found: list[V] = []
     for row in rows:
         try:
@@ -100,24 +107,24 @@ def build_views(rows: Iterable[R], view: Callable[[R], V]) -> list[V]:
 
 
 def _parse_stored_json(text: str | None) -> Json:
-    """Read a value of the store; if it is damaged, return its text."""
+    """Parse JSON from the database. If it is corrupt, return the start of its text under the key `damaged`."""
     if text is None:
         return None
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):  # lists nested without end
+    except (ValueError, RecursionError):  # `RecursionError` is raised for extremely deep nesting.
         return {"damaged": text[:1_000]}
 
 
 def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
-    """Tell whether a run has ended, but has an intent that lets it go on: clients must wait for its next end."""
+    """Return whether a finished run has a pending command that will resume it, so clients must keep waiting."""
     return run.state in FINAL_RUN_STATES and any(
         item.what in REOPENING_ACTIONS for item in tx.commands.list_by_run(run.id)
     )
 
 
 def build_run_view(run: RunRow, *, resume_pending: bool = False) -> RunView:
-    """Show a run as lists have it."""
+    """Build the summary view of a run that is used in lists."""
     fields = {name: getattr(run, name) for name in _RUN_FIELDS}
     return RunView(
         task_count=run.tasks, goes_on=resume_pending, **{**fields, "site": parse_site_name(run.site) or None}
@@ -125,19 +132,24 @@ def build_run_view(run: RunRow, *, resume_pending: bool = False) -> RunView:
 
 
 def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None) -> RunDetailView:
-    """Show a run with its tasks, or with a bounded number of them; `seen` changes with each news of it."""
+    """Build the detail view of a run with all of its tasks, or with at most `max_tasks` of them.
+
+    The view's `seen` field is a digest that changes whenever the run does.
+    """
     maps = tx.maps.get_progress(run.id)
     item_count = sum(sum(counts.values()) for _, counts in maps.values())
     if max_tasks is None or run.tasks - item_count <= max_tasks:
         rows = tx.tasks.list_by_run(run.id, collapse_maps=True)
     else:
         rows = tx.tasks.list_for_display(run.id, max_tasks)
-        if len(rows) < max_tasks:  # these are all: the run counts replaced items, too
+        # These are all of the tasks. `run.tasks` is higher because it also counts replaced items.
+        if len(rows) < max_tasks:
             rows = sorted(rows, key=attrgetter("n"))
     is_complete = len(rows) == run.tasks
     counts = dict(Counter(row.state.value for row in rows)) if is_complete else tx.tasks.count_by_state(run.id)
     truncated = len(rows) == max_tasks
-    top_level_count = sum(row.parent not in maps for row in rows)  # the reader of a map is none of its items
+    # The task that reads a map's items is not itself an item.
+    top_level_count = sum(row.parent not in maps for row in rows)
     annotations = tx.runs.list_annotations(run.id)
     detail = RunDetailView(
         **build_run_view(run, resume_pending=is_resume_pending(tx, run)).model_dump(),
@@ -149,7 +161,7 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
         interventions=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
         left_out=sum(counts.values()) - item_count - top_level_count if truncated else 0,
     )
-    # Due times move with every lease, which is no news.
+    # Exclude due times, because they change with every lease renewal.
     content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
     return detail.model_copy(update={"seen": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
 
@@ -164,7 +176,7 @@ def _build_audit_entry_view(entry: AuditEntry) -> AuditEntryView:
 def build_task_views(
     tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, tuple[int, dict[str, int]]]
 ) -> list[TaskView]:
-    """Show tasks as runs have them; the running ones say how far they are."""
+    """Build the summary views of tasks, including the progress of those that are running."""
     usage_by_attempt = {
         AttemptRef(item.run, item.n, item.attempt): item
         for item in tx.tasks.list_usage([row.ref for row in rows if row.state in LEASED_STATES])
@@ -173,7 +185,7 @@ def build_task_views(
 
 
 def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int, ProgressSnapshot]:
-    """Return what running tasks of a run said last on their progress, by their numbers."""
+    """Return the latest progress report with a message for each running task of a run, keyed by task number."""
     attempts = {row.attempt_ref for row in rows if row.state in LEASED_STATES}
     return {
         item.n: progress
@@ -187,7 +199,7 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int
 def build_task_view(
     row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usage: UsageRow | None = None
 ) -> TaskView:
-    """Show a task as runs have it; `items`: how many it has, and how many are in each state."""
+    """Build the summary view of a task. For a map, `items` is its size and its number of items in each state."""
     return TaskView(
         **{name: getattr(row, name) for name in _TASK_FIELDS},
         items=None if items is None else MapItemsView(size=items[0], counts=items[1]),
@@ -196,7 +208,7 @@ def build_task_view(
 
 
 def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
-    """Show a task in full, with the attempts behind it, and the reports that were not applied."""
+    """Build the detail view of a task, including its earlier attempts and its stale reports."""
     attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
     items = tx.maps.get_progress(row.run, row.n).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
@@ -229,7 +241,7 @@ def get_task_output(row: TaskRow) -> object:
 
 
 def check_output_size(tx: Transaction, run: RunRow) -> None:
-    """Raise Conflict if the outputs of a run are too long for one answer."""
+    """Raise `ConflictError` if a run's outputs are too large for one response."""
     length = tx.tasks.get_output_length(run.id)
     if length > _MAX_RUN_OUTPUT_CHARS:
         message = (
@@ -240,13 +252,13 @@ def check_output_size(tx: Transaction, run: RunRow) -> None:
 
 
 def _get_item_outputs_length(tx: Transaction, row: TaskRow) -> int:
-    """Return how long the outputs of a map's items are together, in characters."""
+    """Return the total length of the outputs of a map's items, in characters."""
     (map_row,) = tx.maps.load([row.ref]).values()
     return tx.tasks.get_output_length(row.run, range(map_row.first, map_row.first + map_row.made))
 
 
 def list_item_outputs(tx: Transaction, row: TaskRow) -> list[object]:
-    """Return the outputs of a map's items in their order, null where there is none."""
+    """Return the outputs of a map's items in order, with `None` for each item that has not succeeded."""
     (map_row,) = tx.maps.load([row.ref]).values()
     return [
         _parse_stored_json(output) if state is TaskState.SUCCEEDED else None
@@ -255,14 +267,14 @@ def list_item_outputs(tx: Transaction, row: TaskRow) -> list[object]:
 
 
 def build_dead_letter_view(message: DeadLetterRow) -> DeadLetterView:
-    """Show a parked message as lists have it."""
+    """Build the summary view of a dead letter."""
     return DeadLetterView(
         size_bytes=len(message.body), **{name: getattr(message, name) for name in _DEAD_LETTER_FIELDS}
     )
 
 
 def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
-    """Show a parked message; proofs that would let a reader speak for others are left out."""
+    """Build the detail view of a dead letter, hiding signatures with which a reader could impersonate the sender."""
     headers = {name: "(not shown)" if name in _SECRET_HEADERS else value for name, value in message.headers.items()}
     body = message.body[:_MAX_BODY_PREVIEW_BYTES].decode(errors="replace")
     return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
@@ -282,11 +294,11 @@ _DEAD_LETTER_FIELDS = _get_shared_fields(DeadLetterView, DeadLetterRow)
 
 _RESULT_BATCH_SIZE = 64
 _MAX_RESULT_CHARS = 1024 * 1024
-"""How long the outputs of one answer may be together, without those of its last `_AT_ONCE` runs."""
+"""The maximum total length of the outputs in one response. The last batch of runs may exceed it."""
 
 
 def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[RunResult]:
-    """Yield the results of those runs that are over or unknown, as many as one answer carries."""
+    """Yield the results of the runs that are finished or unknown, up to the size limit of one response."""
     known = tx.runs.get_finished_flags(runs)
     yield from (RunResult(run=run) for run in runs if run not in known)
     finished = [run for run, is_finished in known.items() if is_finished]
@@ -301,7 +313,7 @@ def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[RunResu
 
 
 def _build_run_result(run: RunRow, task: TaskRow | None) -> RunResult:
-    if task is None:  # the run ended before it had any
+    if task is None:  # The run ended before it had any tasks.
         return RunResult(run=run.id, state=run.state)
     return RunResult(
         run=run.id, state=run.state, output=get_task_output(task), cause=task.cause, message=task.message,

@@ -1,7 +1,4 @@
-"""Pages of a run's tasks, and its groups, as views.
-
-The sections of attempts: what each of them was told to do.
-"""
+"""Build pages of a run's tasks and task groups, and reconstruct the task spec that an attempt was given."""
 
 from __future__ import annotations
 
@@ -27,13 +24,18 @@ from warrener.workflow.templates.filters import EvaluationBudget
 from warrener_services.gateway.queries.runs import build_task_views, build_views
 
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
-"""A change number as readers get it: with a digest of its era."""
+"""The format of a change cursor: a change number, and a digest of the era in which that number is valid."""
 
 
 def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str | None) -> TaskPage:
-    """Show a page of tasks; raises Refused, and Conflict if the changes since then cannot be told.
+    """Build a page of a run's tasks, optionally limited to those that changed after the cursor `since`.
 
-    Only a first page has `changed`: with that of a later one, a reader would miss changes on the pages before it.
+    Only the first page has a `changed` cursor. With a cursor from a later page, a client would miss changes to the
+    earlier pages.
+
+    Raises:
+        InvalidRequestError: If the cursor is malformed.
+        ConflictError: If the changes since the cursor are no longer known.
     """
     number, era = (None, None) if since is None else _parse_change_cursor(since)
     changed = None
@@ -60,7 +62,7 @@ def _parse_change_cursor(since: str) -> tuple[int, str]:
 
 
 def build_group_page(tx: Transaction, run: RunId) -> TaskGroupPage:
-    """Show the first groups of a run."""
+    """Build the first page of a run's task groups."""
     groups = list(tx.tasks.count_by_group(run).items())
     return TaskGroupPage(
         groups=build_views(groups[:MAX_PAGE_SIZE], lambda entry: _build_group_view(*entry)),
@@ -81,7 +83,11 @@ def _build_group_view(name: str, counts: Sequence[TaskStateCount]) -> TaskGroupV
 
 
 def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
-    """Return the section of an attempt; raises NotFound if there was none."""
+    """Reconstruct the task spec that an attempt was given.
+
+    Raises:
+        NotFoundError: If the attempt does not exist, or its spec can no longer be reconstructed.
+    """
     if attempt > task.attempt:
         detail = f"has had {task.attempt}" if task.attempt else "has had none yet"
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
@@ -101,6 +107,6 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
             spec = resolve_spec(
                 spec, ends, attempt=attempt, param_overrides=retry.get_param_overrides(failed), eval_budget=budget
             )
-        except TaskFailedError as error:  # the outputs are others by now
+        except TaskFailedError as error:  # The upstream outputs have changed since then.
             raise NotFoundError(f"what attempt {attempt} was told is not known any more: {error}") from error
     return apply_memory_growth(spec, retry, failed)

@@ -1,4 +1,4 @@
-"""The states of workers: by their own words, and by the drains and penalties in the store."""
+"""Combine the states that workers report with the drains and quarantines stored in the database."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _DRAIN_NOTES = {
 
 
 def apply_host_restrictions(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
-    """Return the workers with the states by drains and penalties, and a note with the reason."""
+    """Return the workers with their states adjusted for drains and quarantines, each with a note giving the reason."""
     drains: dict[tuple[str, str], DrainRow] = {
         (drain.what, drain.name): drain for drain in tx.host_restrictions.list_drains()
     }
@@ -34,17 +34,17 @@ def apply_host_restrictions(workers: Sequence[WorkerView], tx: Transaction, now:
 
 
 def build_drain_view(drain: DrainRow) -> DrainView:
-    """Show a drain."""
+    """Build the API view of a drain or pause."""
     return DrainView(**asdict(drain))
 
 
 def list_open_drains(tx: Transaction, now: datetime) -> list[DrainRow]:
-    """Read the drains and pauses that hold, or are still to come."""
+    """Return the drains and pauses that are active or scheduled."""
     return [item for item in tx.host_restrictions.list_drains() if item.is_active(now) or item.is_planned(now)]
 
 
 def list_drain_scopes(worker: WorkerView) -> list[tuple[str, str]]:
-    """Return the names by which a worker can be drained."""
+    """Return the (scope, name) pairs under which a worker can be drained."""
     return list_worker_drain_keys(
         worker.name, worker.host, worker.site, get_kind_queues(TaskKind(worker.kind), worker.apps)
     )

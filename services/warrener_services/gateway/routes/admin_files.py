@@ -1,4 +1,4 @@
-"""New versions of the files that admins apply."""
+"""Helpers for the routes that store new versions of the targets file and the scheduling policy."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from warrener.db.rows.configuration import ConfigFileQueries, ConfigFileRow
 
 
 def add_file_version(versions: ConfigFileQueries, name: str, request: ApplyFileRequest, now: datetime) -> ConfigFileRow:
-    """Let a checked file hold; raises Conflict if it does not follow the newest version."""
+    """Store a validated file as the next version. Raise `ConflictError` if it is not based on the latest version."""
     row, newest = ConfigFileRow(request.after + 1, dump_json(request.file), request.by, now), versions.get_latest()
     if newest is not None and (newest.version, newest.text) == (row.version, row.text):
-        return newest  # the answer to the same request was lost
+        return newest  # This is a retry of a request whose response was lost.
     if (0 if newest is None else newest.version) != request.after:
         raise ConflictError(
             f"somebody else has applied another {name} file meanwhile; look at it, and apply yours again"
@@ -26,7 +26,7 @@ def add_file_version(versions: ConfigFileQueries, name: str, request: ApplyFileR
 
 
 def get_file_view_fields(row: ConfigFileRow | None) -> dict[str, Any]:
-    """Return a version as the fields of its view."""
+    """Return the fields of the API view for a file version, or for version 0 if there is none."""
     if row is None:
         return {"version": 0}
     return {"version": row.version, "file": json.loads(row.text), "by": row.by, "at": row.at}

@@ -1,4 +1,4 @@
-"""Alerts: list them, look at one, acknowledge it, send a test."""
+"""Routes to list, inspect and acknowledge alerts, and to send a test alert."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ AlertIdParam = Annotated[int, Path(ge=1, le=2**62, description="The number of an
 
 
 class ListAlertsRequest(RequestModel):
-    """The alerts to list."""
+    """The filters for listing alerts."""
 
     open: bool = Field(default=False, description="Only those that are neither over nor acknowledged.")
     kind: list[AlertKind] = Field(default=[], description="Only of one of these kinds.")
@@ -38,7 +38,7 @@ class ListAlertsRequest(RequestModel):
 
 @router.get("", summary="List alerts, newest first")
 async def list_alerts(asked: Annotated[ListAlertsRequest, Query()], gateway: GatewayDep) -> list[AlertView]:
-    """List alerts, also those that are over or acknowledged."""
+    """List alerts, newest first. Resolved and acknowledged alerts are included unless `open` is set."""
     filters = AlertFilter(
         open=asked.open, kinds=tuple(asked.kind), severities=tuple(asked.severity), site=asked.site, owner=asked.owner,
         before=asked.before, limit=asked.limit,
@@ -48,7 +48,11 @@ async def list_alerts(asked: Annotated[ListAlertsRequest, Query()], gateway: Gat
 
 @router.post("/test", operation_id="test_alert", status_code=202, summary="Send a test alert through the whole way")
 async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
-    """Answer once the test is committed. Look at it until each of its letters has ended: `outcome` says how it went."""
+    """Create a test alert, which is delivered in the same way as a real one.
+
+    The response is sent once the alert is committed. Poll the alert until all of its notifications have finished. The
+    `outcome` of each notification shows whether it was delivered.
+    """
     name, now = new_token(gateway.rng), gateway.clock.now()
     alert = Alert(
         AlertKind.TEST, name, "This is a test of the alerts, asked for by `warrener alerts test`.",
@@ -65,7 +69,7 @@ async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
 
 @router.get("/{number}", operation_id="alert", summary="Look at an alert")
 async def get_alert(number: AlertIdParam, gateway: GatewayDep) -> AlertDetailView:
-    """Return the alert with the end of its log; a test also with the outcomes of its letters."""
+    """Return an alert with its log excerpt. A test alert also includes the outcomes of its notifications."""
 
     def read(tx: Transaction) -> AlertDetailView:
         row = _get_alert_row(tx, number)
@@ -77,7 +81,7 @@ async def get_alert(number: AlertIdParam, gateway: GatewayDep) -> AlertDetailVie
 
 @router.post("/{number}/ack", operation_id="ack_alert", summary="Acknowledge an alert, with a note")
 async def ack_alert(number: AlertIdParam, asked: AckAlertRequest, gateway: GatewayDep) -> AlertView:
-    """Note that a person takes care of the alert. It stays until it is over."""
+    """Record that someone is handling the alert. Acknowledging an alert does not resolve it."""
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> AlertView:
@@ -100,7 +104,7 @@ def _get_alert_row(tx: Transaction, number: int) -> AlertRow:
 
 
 def build_alert_view(row: AlertRow) -> AlertView:
-    """Show an alert as lists have it."""
+    """Build the summary view of an alert."""
     return AlertView(**_get_view_fields(row))
 
 

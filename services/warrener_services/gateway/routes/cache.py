@@ -1,4 +1,4 @@
-"""The cache of results."""
+"""Routes to inspect and invalidate the result cache."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ _BATCH_SIZE = 200
 
 @router.get("/cache", summary="Return the accounting of the cache")
 async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStatsView:
-    """Count each question once. A follower that comes to lead counts as executed."""
+    """Return the statistics of a project's result cache.
+
+    Each lookup is counted once. A task that waits for an identical task, but then has to compute the result itself,
+    counts as executed.
+    """
 
     def read(tx: Transaction) -> CacheStatsView:
         stats = tx.events.cache_stats.get_one(project) or CacheStatsRow(project)
@@ -38,7 +42,7 @@ async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStat
 async def list_cache_entries(
     project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[CacheEntryView]:
-    """List them behind the key `after`."""
+    """List one page of a project's cache entries, ordered by key and starting after the key `after`."""
     rows = await gateway.read(lambda tx: tx.events.results.find(_BATCH_SIZE, after=after, project=project))
     return [CacheEntryView(**row._asdict(), is_done=row.output is not None) for row in rows]
 
@@ -47,7 +51,11 @@ async def list_cache_entries(
 async def invalidate_cache(
     asked: InvalidateCacheRequest, project: ProjectDep, gateway: GatewayDep
 ) -> AffectedCountResponse:
-    """Drop them. A result that is being computed is dropped at its end, and a follower computes it anew."""
+    """Remove the matching results from the cache, and return their number.
+
+    A result that is still being computed is discarded when its task finishes, and a task that was waiting for it
+    computes it again.
+    """
     now, count = gateway.clock.now(), 0
 
     def matches(row: CacheEntryRow) -> bool:

@@ -1,4 +1,4 @@
-"""The circuits of targets, frameworks and hosts."""
+"""Routes for the circuit breakers of targets, external systems and hosts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ router = APIRouter(tags=["circuits"])
 
 @router.get("/circuits", summary="List circuits")
 async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
-    """List those that are open, or have had faults; all others are closed."""
+    """List the circuit breakers that are open or have recorded failures. All others are closed."""
     rows = await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
     return [CircuitView(**row._asdict(), try_at=row.next_try_at) for row in rows]
 
@@ -31,7 +31,11 @@ async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
 async def control_circuit(
     name: str, what: Literal["open", "close"], asked: CircuitActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
-    """Answer once schedulers heed it. A circuit that a person has opened gets no probes."""
+    """Open or close a circuit breaker.
+
+    When a circuit is opened, the response is delayed until the schedulers have seen the change. A circuit that was
+    opened manually is not probed for recovery.
+    """
     if not re.fullmatch(CIRCUIT_NAME_PATTERN, name):
         raise InvalidRequestError(
             f"'{format_name(name)}' is no circuit; write target:NAME, framework:NAME or host:NAME"

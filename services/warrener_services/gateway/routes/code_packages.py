@@ -1,4 +1,4 @@
-"""Packs come and go in pieces, so that no request is large and no transaction long."""
+"""Routes to upload and download code packages. Packages are split into chunks to keep requests and transactions short."""
 
 from __future__ import annotations
 
@@ -29,7 +29,11 @@ PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 of the 
 async def upload_package(
     pack: PackageDigestParam, asked: OfferPackageRequest, gateway: GatewayDep
 ) -> OfferPackageResponse:
-    """Send each piece that is `missing`, and offer the pack again. Once none is missing, workflows may name it."""
+    """Start or complete the upload of a code package.
+
+    Upload each chunk that the response lists as `missing`, then repeat this request. Once no chunk is missing,
+    workflows can refer to the package.
+    """
 
     def offer(tx: Transaction) -> bool:
         tx.packages.register(pack, new_token(gateway.rng), gateway.clock.now())
@@ -49,7 +53,10 @@ async def upload_package(
 
 @router.post("/{pack}/pieces", summary="Send a piece of a pack")
 async def upload_chunk(pack: PackageDigestParam, asked: UploadChunkRequest, gateway: GatewayDep) -> None:
-    """Answer once the piece is committed; the same piece again changes nothing."""
+    """Upload one chunk of a code package.
+
+    The response is sent once the chunk is committed. Uploading the same chunk again has no effect.
+    """
 
     def add(tx: Transaction) -> None:
         tx.packages.register(pack, new_token(gateway.rng), gateway.clock.now())
@@ -67,7 +74,10 @@ async def download_chunk(
     signature: Annotated[Token, Query()],
     gateway: GatewayDep,
 ) -> Response:
-    """Return its bytes. The signed address of an order stands in for the token."""
+    """Download one chunk of a code package.
+
+    Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
+    """
     row = (
         await gateway.read(lambda tx: tx.packages.get_complete(pack))
         if until_s > gateway.clock.now().timestamp()

@@ -1,4 +1,4 @@
-"""The configuration of all programs while they run."""
+"""Routes for the live configuration, which changes settings of all services while they are running."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SettingNameParam = Annotated[str, Path(description="The name of a setting, such 
 
 @router.get("", operation_id="configuration", summary="List the configured settings")
 async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
-    """List the configured settings. For any other setting, each program's own value holds."""
+    """List the settings in the live configuration. For any other setting, each service uses its local value."""
     return [
         _build_config_view(row)
         for row in await gateway.read(lambda tx: tx.configuration.list_all())
@@ -33,7 +33,7 @@ async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
 
 @router.put("/{name}", summary="Configure a setting for all programs")
 async def set_config(name: SettingNameParam, asked: SetConfigRequest, gateway: GatewayDep) -> ConfigValueView:
-    """Set a value. Programs with an agent hear of it within seconds."""
+    """Set a value in the live configuration. Services that have a Serf agent receive it within seconds."""
     _validate_setting(name, asked.value)
     now = gateway.clock.now()
     version = await gateway.write(lambda tx: tx.configuration.set(name, asked.value, now))
@@ -43,7 +43,10 @@ async def set_config(name: SettingNameParam, asked: SetConfigRequest, gateway: G
 
 @router.delete("/{name}", operation_id="unconfigure", summary="Let each program's own setting hold again")
 async def unset_config(name: SettingNameParam, gateway: GatewayDep) -> ConfigValueView:
-    """Unset a setting. The answer has the version of this change, and an empty value."""
+    """Remove a setting from the live configuration, so that each service uses its local value again.
+
+    The response contains the version number of this change and an empty value.
+    """
     _validate_setting(name, None)
     now = gateway.clock.now()
     version = await gateway.write(lambda tx: tx.configuration.set(name, None, now))

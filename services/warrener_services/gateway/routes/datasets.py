@@ -1,4 +1,4 @@
-"""Data sets and their versions."""
+"""Routes for data sets and their versions."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ router = APIRouter(tags=["data"])
 
 @router.post("/announcements", summary="Announce versions of data sets")
 async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
-    """Answer once they are committed."""
+    """Record new versions of data sets. The response is sent once they are committed."""
     announcements = [versions.Announcement(by=asked.by, **dict(item)) for item in asked.announcements]
     return [
         *map(
@@ -47,7 +47,10 @@ async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway
 
 @router.post("/retractions", summary="Retract a version")
 async def retract(asked: RetractionRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
-    """Let it start no run and meet no wait any more. The runs that have taken it go on, and leave the cache."""
+    """Retract a data set version, so that it no longer starts runs or satisfies waiting tasks.
+
+    Runs that have already consumed the version continue, but their results are removed from the cache.
+    """
 
     def write(journal: EventJournal) -> DatasetVersionRow:
         version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
@@ -58,7 +61,10 @@ async def retract(asked: RetractionRequest, project: ProjectDep, gateway: Gatewa
 
 @router.post("/checks", summary="Add the results of checks to a version")
 async def check_dataset(asked: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
-    """Block it while one has failed; otherwise it is checked."""
+    """Record the results of quality checks for a data set version.
+
+    The version is blocked as long as any of its checks has failed. Otherwise, it is marked as checked.
+    """
 
     def write(journal: EventJournal) -> DatasetVersionRow:
         version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
@@ -75,7 +81,7 @@ async def check_dataset(asked: DatasetChecksRequest, project: ProjectDep, gatewa
 async def list_datasets(
     project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[DatasetView]:
-    """List them by their names, behind the name `after`."""
+    """List one page of a project's data sets, ordered by name and starting after the name `after`."""
     rows = await gateway.read(
         lambda tx: tx.events.datasets.find(MAX_PAGE_SIZE, after=format_topic("data", project, after), project=project)
     )
@@ -93,7 +99,10 @@ async def get_dataset(
     before: SequenceNumber | None = None,
     limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 20,
 ) -> DatasetDetailView:
-    """Show its newest versions before an offset, and the workflows that a version would start."""
+    """Return a data set or partition with its latest versions, and the workflows that a new version would start.
+
+    Use `before` to get the versions before an offset, and `lineage` to include upstream or downstream versions.
+    """
 
     def read(tx: Transaction) -> DatasetDetailView:
         rows, (name, partition) = tx.events, split_data_path(project, path)

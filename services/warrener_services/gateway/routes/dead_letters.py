@@ -1,9 +1,8 @@
-"""Parked messages: look at them, publish them again, drop them.
+"""Routes to inspect, replay and delete dead letters, which are messages that could not be processed.
 
-The replay of parked messages: each goes to the exchange of its kind.
-
-Any program that may write to the broker can park a message with a false origin. So only messages that a scheduler took
-from its own queues are replayed, and never to an address in a header.
+Any client that may publish to the broker can create a dead letter with a forged origin. Only messages that a scheduler
+received from its own queues can therefore be replayed. A replayed message is routed according to its kind, and never to
+an address from its headers.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _CONTROL_ROUTING_KEYS = {"heartbeat": "heartbeat", "members": "member", "wake": 
 
 
 def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message:
-    """Return the message to publish; raises Conflict for one that must not be published."""
+    """Build the message that replays a dead letter. Raise `ConflictError` if it must not be replayed."""
     if dead_letter.exchange == DEAD_LETTER_EXCHANGE:
         raise ConflictError(
             f"message {dead_letter.id} was parked by another program, so its origin is not proved; it is not"
@@ -61,22 +60,22 @@ DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The number 
 async def list_dead_letters(
     gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
 ) -> list[DeadLetterView]:
-    """List parked messages."""
+    """List dead letters, newest first. A dead letter is a message that could not be processed."""
     return build_views(await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit)), build_dead_letter_view)
 
 
 @router.get("/{number}", operation_id="parked_message", summary="Look at a parked message")
 async def get_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterDetailView:
-    """Return the message with its body as text, up to 64 KiB, and its headers without signatures."""
+    """Return a dead letter, with up to 64 KiB of its body as text, and with signatures hidden in its headers."""
     return build_dead_letter_detail(await _load_dead_letter(gateway, number))
 
 
 @router.post("/{number}/replay", operation_id="replay", summary="Publish a parked message again")
 async def replay_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
-    """Publish the message by its kind, and forget it once the broker has it.
+    """Publish a dead letter again, and delete it once the broker has accepted it.
 
-    Receivers know duplicates. Only messages that a scheduler parked itself are published again, because the origin of
-    others is unproved.
+    The message is routed according to its kind, and its receivers detect duplicates. Only messages that a scheduler
+    itself dead-lettered can be replayed, because the origin of other messages cannot be verified.
     """
     dead_letter = await _load_dead_letter(gateway, number)
     await gateway.broker.publish(build_replay_message(dead_letter, new_token(gateway.rng)))
@@ -86,7 +85,7 @@ async def replay_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> 
 
 @router.delete("/{number}", summary="Drop a parked message for good")
 async def delete_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
-    """Forget the message; there is no way back."""
+    """Delete a dead letter permanently."""
     message = await _load_dead_letter(gateway, number)
     await _remove_dead_letter(gateway, message, "was dropped")
     return build_dead_letter_view(message)

@@ -1,4 +1,4 @@
-"""The arguments that routes share: the caller, the gateway, and the parts of the path."""
+"""FastAPI dependencies and path parameters that several routes share."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, Caller
 
 
 async def _get_gateway(request: Request) -> GatewayContext:
-    # FastAPI would call a plain function in a thread, for each request.
+    # This function is async because FastAPI would run a synchronous one in a thread for every request.
     gateway: GatewayContext = request.app.state.gateway
     return gateway
 
 
 async def get_caller(request: Request) -> Caller:
-    """Return the sender of a request that the guard let in."""
+    """Return the caller of a request that the middleware has authenticated."""
     del request
     return TOKEN_HOLDER
 

@@ -1,4 +1,4 @@
-"""Drains: workers, hosts and targets that a person wants to get no more work; and pauses of tasks."""
+"""Routes to drain workers, hosts and targets so that they get no new work, and to pause groups of tasks."""
 
 from __future__ import annotations
 
@@ -30,15 +30,16 @@ DrainNameParam = Annotated[str, Path(max_length=200, description="Its name.")]
 
 @router.get("", summary="List drained workers, hosts and targets")
 async def list_drains(gateway: GatewayDep) -> list[DrainView]:
-    """List the workers, hosts and targets that get no more work, by the word of a person."""
+    """List the drains and pauses that are active or scheduled."""
     return build_views(await gateway.read(lambda tx: list_open_drains(tx, gateway.clock.now())), build_drain_view)
 
 
 @router.put("/{what}/{name}", summary="Drain workers, or pause tasks")
 async def drain(what: DrainScope, name: DrainNameParam, asked: DrainRequest, gateway: GatewayDep) -> DrainView:
-    """Answer once the drain is committed: no more work goes there, and running attempts go on to their end.
+    """Stop dispatching new work to the given workers, or stop dispatching the given group of tasks.
 
-    The drain outlasts restarts. Schedulers tell the workers within about a second.
+    Running attempts continue until they finish. The response is sent once the drain is committed, and the drain
+    persists across restarts. The schedulers notify the workers within about a second.
     """
     known = await _list_drainable_names(gateway, what, name)
     if name not in known:
@@ -58,7 +59,7 @@ async def drain(what: DrainScope, name: DrainNameParam, asked: DrainRequest, gat
 
 @router.delete("/{what}/{name}", summary="Let a worker, a host or a target work again")
 async def undrain(what: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
-    """Answer once the end of the drain is committed; work comes within about a second."""
+    """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
     known = {(row.what, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
     row = known.get((what, name))
     if row is None and what not in ("worker", "host", "target"):
@@ -70,7 +71,7 @@ async def undrain(what: DrainScope, name: DrainNameParam, gateway: GatewayDep) -
 
 
 async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name: str) -> list[str]:
-    """Return the names that can be drained or paused. Workflows, owners and projects may be still to come."""
+    """Return the names that can be drained or paused. Workflows, owners and projects do not have to exist yet."""
     files = await gateway.get_admin_files()
     if scope in WORKER_DRAIN_SCOPES:
         registered = {
@@ -94,7 +95,7 @@ async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name
 
 
 def _suggest_drain(scope: DrainScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
-    """Name a drain that may have been meant: the host of that name, or one with a similar name."""
+    """Suggest a drain that the user may have meant: the same name in another scope, or a similar name."""
     if scope == "target":
         return "; `warrener targets list` shows the others"
     other = "host" if scope == "worker" else "worker"

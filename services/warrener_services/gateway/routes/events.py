@@ -1,4 +1,8 @@
-"""Events from outside, and their consumers. The routes of `public_router` need no token: they bring their own proof."""
+"""Routes for external events and for their consumers (sources and triggers).
+
+The routes of `public_router` do not require the bearer token, because each request has its own signature or callback
+token.
+"""
 
 from __future__ import annotations
 
@@ -45,12 +49,15 @@ _DECLARE_TIMEOUT_S = 5.0
 
 @public_router.post("/hooks/{source}", status_code=202, summary="Take a webhook", openapi_extra={"security": []})
 async def receive_webhook(source: NameText, request: Request, gateway: GatewayDep) -> StoredEventsResponse:
-    """Store the body as an event. `Webhook-Signature` or `X-Warrener-Signature` proves the secret of the source."""
+    """Store the request body as an event of the source.
+
+    The request must be signed with the source's secret, in the `Webhook-Signature` or `X-Warrener-Signature` header.
+    """
     return await ingestion.receive_webhook(gateway, source, await request.body(), request.headers)
 
 
 async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
-    """Refuse a stranger before the fields of the body are checked, which can take long."""
+    """Reject an unknown token before the body is validated, because validation can be slow."""
     await callbacks.check_token(gateway, token)
     return token
 
@@ -61,7 +68,10 @@ async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
 async def receive_callback(
     token: Annotated[str, Depends(_validate_callback_token)], asked: CallbackRequest, gateway: GatewayDep
 ) -> CallbackResponse:
-    """Keep the first answer for a token. It may come before the program of the task has left."""
+    """Complete a deferred task with an output or an error.
+
+    Only the first callback for a token is applied. It may arrive before the task's own process has exited.
+    """
     return await callbacks.handle_callback(gateway, token, asked)
 
 
@@ -69,7 +79,7 @@ async def receive_callback(
 async def ingest(
     source: NameText, request: Request, gateway: GatewayDep, idempotency_key: Annotated[str | None, Header()] = None
 ) -> StoredEventsResponse:
-    """Store the body as it is; answer once it is committed."""
+    """Store the request body, unchanged, as an event of the source. The response is sent once it is committed."""
     return await ingestion.store_events(
         gateway, source, [ingestion.RawEvent(await request.body(), idempotency_key, request.headers)]
     )
@@ -77,7 +87,7 @@ async def ingest(
 
 @router.post("/sources/{source}/batches", status_code=202, summary="Store many events")
 async def ingest_many(source: NameText, asked: EventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
-    """Store all or none."""
+    """Store a batch of events atomically: either all of them are stored, or none."""
     return await ingestion.store_events(
         gateway,
         source,
@@ -87,7 +97,10 @@ async def ingest_many(source: NameText, asked: EventBatchRequest, gateway: Gatew
 
 @router.post("/signals", status_code=202, summary="Signal the tasks that await an event")
 async def signal(asked: SignalRequest, project: ProjectDep, gateway: GatewayDep) -> StoredEventsResponse:
-    """Answer once it is committed. A repetition is another event; a source tells doubles apart."""
+    """Publish a named event to the tasks that are waiting for it. The response is sent once it is committed.
+
+    Repeating the request creates another event. If you need deduplication, send the event through a source instead.
+    """
     event = callbacks.validate_output_json(asked.event, "event")
     offset = await gateway.write_journal(
         lambda journal: consumer_actions.publish_event(journal, project, asked.name, asked.key or "", event)
@@ -97,7 +110,10 @@ async def signal(asked: SignalRequest, project: ProjectDep, gateway: GatewayDep)
 
 @router.post("/sources", summary="Apply a file of sources")
 async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> ApplySourcesResponse:
-    """Answer once they are committed and, unless the broker is away, have their queues."""
+    """Create or update the event sources that a file defines.
+
+    The response is sent once the sources are committed and, unless the broker is unavailable, their queues exist.
+    """
     problems: list[Problem] = []
     rules = await asyncio.to_thread(parse_sources, asked.file)
     for name in (name for name, rule in rules.items() if "secret" in rule):
@@ -119,7 +135,7 @@ async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> Appl
 
 @router.post("/sources/{source}/remove", summary="Remove a source")
 async def remove_source(source: NameText, gateway: GatewayDep) -> AffectedCountResponse:
-    """Take no more of its events. Its queue stays in the broker."""
+    """Remove a source, so that its events are no longer accepted. Its queue is not deleted from the broker."""
     await gateway.write_journal(lambda journal: kept.remove_source(journal, source))
     gateway.streams.changed.set()
     return AffectedCountResponse(number=1)
@@ -129,7 +145,7 @@ async def remove_source(source: NameText, gateway: GatewayDep) -> AffectedCountR
 async def list_consumers(
     sort: ConsumerType, project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[ConsumerView]:
-    """List the triggers of a project, or the sources of all, behind the name `after`."""
+    """List the triggers of a project or the sources of all projects, starting after the name `after`."""
 
     def read(tx: Transaction) -> list[ConsumerView]:
         filters = {"sort": sort, "project": project} if sort == "trigger" else {"sort": sort}
@@ -152,7 +168,10 @@ async def list_deliveries(
     before: SequenceNumber | None = None,
     limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 50,
 ) -> list[DeliveryView]:
-    """Return the latest first. They are kept for 30 days, and dead letters until they are replayed or discarded."""
+    """List the deliveries of a trigger or source, newest first. Each records how one event was handled.
+
+    Deliveries are kept for 30 days. Dead letters are kept until they are replayed or discarded.
+    """
     return await gateway.read(
         lambda tx: kept.list_deliveries(
             tx.events, kept.build_consumer_name(sort, project, name), outcome, before, limit
@@ -170,7 +189,10 @@ async def control_consumer(
     project: ProjectDep,
     gateway: GatewayDep,
 ) -> AffectedCountResponse:
-    """Pause or resume it, with its offset kept; or replay its dead letters by its present rule, or discard them."""
+    """Pause or resume a trigger or source, or replay or discard its dead letters.
+
+    A paused consumer keeps its offset. Replayed dead letters are processed with the consumer's current rule.
+    """
     return AffectedCountResponse(
         number=await gateway.write_journal(
             lambda journal: kept.control_consumer(journal, kept.build_consumer_name(sort, project, name), what, asked)
