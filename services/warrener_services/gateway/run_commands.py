@@ -1,7 +1,8 @@
-"""The gateway stores the intent of a person, and waits a moment for what its scheduler makes of it.
+"""Store a user's command for a run, and wait briefly for the run's scheduler to process it.
 
-Only the scheduler can tell whether the tasks of a run allow an intent. Each intent has a ticket in its detail, which
-its intervention keeps: so two people who want the same at the same moment get each their own answer.
+Only the scheduler can decide whether the state of the run's tasks allows a command. Each command has a unique ticket in
+its detail, which is copied to its audit entry. Two users who send the same command at the same time therefore each get
+their own result.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from warrener_services.gateway.queries.runs import build_run_view, find_run, is_
 COMMAND_TIMEOUT_S = 5.0
 """How long the gateway waits for the scheduler. Clients wait 30 s for the gateway."""
 _FIRST_POLL_S, _MAX_POLL_S = 0.02, 0.25
-"""The time between two looks. A refusal causes no event that could wake the gateway."""
+"""The initial and maximum polling intervals. A rejected command causes no event that could wake the gateway."""
 
 register_crash_points(
     {"gateway.intended": "an intent is committed, with its definition; neither scheduler nor caller was told"}
@@ -36,9 +37,12 @@ async def submit_run_command(
     gateway: GatewayContext, action: CommandAction, request: RunCommandRequest, detail: Mapping[str, Json],
     prepare: Callable[[Transaction], RunRow],
 ) -> RunCommandResponse:  # fmt: skip
-    """Store an intent, and return its run once it is carried out or the time is over. Raises Conflict if it is refused.
+    """Store a run command, and return the run once the command has been applied or the wait has timed out.
 
-    `prepare` finds and checks the run, in the transaction that stores the intent.
+    `prepare` finds and checks the run in the transaction that stores the command.
+
+    Raises:
+        ConflictError: If the scheduler rejects the command.
     """
     ticket = new_token(gateway.rng)
     actor = f"token (claims to be {request.name!r})" if request.name else "token"
@@ -59,7 +63,8 @@ async def submit_run_command(
     outcome = (await wait_for_outcomes(gateway, [run.id], ticket, has_scheduler=has_scheduler))[run.id]
     if outcome.problem:
         raise ConflictError(outcome.problem)
-    with suppress(UnavailableError):  # the intent is stored: a client that was told to repeat would store another
+    # The command is already stored. A client that was told to retry would store a duplicate.
+    with suppress(UnavailableError):
         if has_scheduler:
             view = await gateway.read(lambda tx: _build_view(tx, find_run(tx, run.id)))
     return RunCommandResponse(**dict(view), ticket=ticket, pending=outcome.pending)
@@ -68,16 +73,18 @@ async def submit_run_command(
 async def wait_for_outcomes(
     gateway: GatewayContext, runs: Collection[RunId], ticket: str, *, has_scheduler: bool
 ) -> dict[RunId, BulkCommandResult]:
-    """Wait up to `PATIENCE_S` until the schedulers have carried out, queued or refused the intents with a ticket.
+    """Wait up to `COMMAND_TIMEOUT_S` for the schedulers to apply, queue or reject the commands with a ticket.
 
     Args:
-        gateway: The gateway that stored the intents.
-        runs: The runs that have an intent with this ticket.
-        ticket: The ticket in the detail of the intents.
-        has_scheduler: Whether a scheduler owns one of these runs. If none does, this returns at once.
+        gateway: The gateway that stored the commands.
+        runs: The runs that have a command with this ticket.
+        ticket: The ticket in the detail of the commands.
+        has_scheduler: Whether a scheduler leads the shard of any of these runs. If not, this function returns
+            immediately.
 
     Returns:
-        The outcome for each run. It has a `problem` if the intent was refused, and `pending` if it is still stored.
+        The outcome for each run. It has a `problem` if the command was rejected, and `pending` if the command is still
+        waiting.
     """
     clock = asyncio.get_running_loop().time
     deadline_s, delay_s = clock() + COMMAND_TIMEOUT_S, _FIRST_POLL_S
@@ -90,7 +97,8 @@ async def wait_for_outcomes(
     ):
         await asyncio.sleep(delay_s)
         delay_s = min(2 * delay_s, _MAX_POLL_S)
-        with suppress(UnavailableError):  # the intent is stored: a client that was told to repeat would store another
+        # The command is already stored. A client that was told to retry would store a duplicate.
+        with suppress(UnavailableError):
             outcomes |= await gateway.read(partial(_read_outcomes, remaining, ticket))
     cause = "its scheduler needs more time" if has_scheduler else "the run has no scheduler now"
     for run in {*runs} - outcomes.keys():
@@ -103,7 +111,7 @@ async def wait_for_outcomes(
 
 
 def _read_outcomes(runs: set[RunId], ticket: str, tx: Transaction) -> dict[RunId, BulkCommandResult]:
-    """Return the outcomes that are known by now."""
+    """Return the outcomes that are known so far."""
     commands, audit_entries = tx.commands.find_by_ticket(runs, ticket)
     outcomes = {run: BulkCommandResult(run=run) for run in runs - {row.run for row in commands}}
     for run in tx.runs.load([row.run for row in commands if row.deferred]).values():

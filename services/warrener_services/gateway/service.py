@@ -1,4 +1,7 @@
-"""The gateway: it serves REST at once, and finds store and broker when they come."""
+"""Run the gateway's HTTP server and background tasks.
+
+The server starts immediately, and connects to the database and the broker when they become available.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ _WORKER_MESSAGE_KINDS = (Heartbeat.KIND, MembershipUpdate.KIND, AutoscalerStatus
 async def serve(
     gateway: GatewayContext, sock: socket.socket, *, tokens: TokenAuthenticator, shards: int, stop_timeout: timedelta
 ) -> None:
-    """Serve until cancelled; then finish open requests, within half of the stop time-out."""
+    """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
     connections = ConnectionTracker(tokens)
     server = _Server(_build_server_config(gateway, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
@@ -63,7 +66,7 @@ async def _serve_until_cancelled(gateway: GatewayContext, server: _Server, sock:
 
 
 class _Server(uvicorn.Server):
-    """A server that leaves signals to the program around it."""
+    """A uvicorn server that leaves signal handling to the service runtime."""
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -91,7 +94,7 @@ def _build_server_config(
 
 
 async def _consume_worker_updates(gateway: GatewayContext) -> None:
-    """Keep the roll up to date by the workers' heartbeats, until cancelled."""
+    """Update the worker and pool lists from heartbeats and other control messages, until cancelled."""
 
     async def handle_batch(deliveries: Sequence[Delivery]) -> None:
         for body in decode_deliveries(
@@ -139,7 +142,7 @@ def _handle_worker_update(gateway: GatewayContext, body: MessageBody) -> None:
 
 
 async def _consume_run_events(gateway: GatewayContext) -> None:
-    """Wake the watchers of runs by events, until cancelled."""
+    """Consume run and task events and wake the requests that are watching those runs, until cancelled."""
 
     async def handle_batch(deliveries: Sequence[Delivery]) -> None:
         for message in decode_deliveries(deliveries, EventBatch):

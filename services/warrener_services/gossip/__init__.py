@@ -1,1 +1,4 @@
-"""The program `gossip`: it passes on the news of Serf, so that no other program needs an agent beside it."""
+"""The gossip service, which monitors cluster membership and sends alerts.
+
+It forwards Serf membership changes to the broker, so that other services do not need their own Serf agent.
+"""

@@ -1,4 +1,4 @@
-"""The program `gossip`: wiring only."""
+"""The entry point of the gossip service."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ log = structlog.get_logger(__name__)
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:
-    """Run until cancelled."""
+    """Run the gossip service until cancelled."""
     rng = SystemRandom()
     process_id = f"gossip-{settings.host}-{new_token(rng)}"
     async with (

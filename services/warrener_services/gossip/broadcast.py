@@ -1,4 +1,4 @@
-"""The program's messages to the gossip pool: the deployment's addresses and configuration, proved by orders.key."""
+"""Publish the installation's addresses and live configuration to the gossip pool, signed with `orders.key`."""
 
 from __future__ import annotations
 
@@ -22,13 +22,16 @@ from warrener_services.gossip.publisher import MembershipPublisher
 log = structlog.get_logger(__name__)
 
 _VERSIONS_PER_INCARNATION = 10**9
-"""More changes of the configuration than one incarnation sees."""
+"""More than the number of configuration changes that one incarnation of the database can have."""
 
 
 async def serve_discovery_and_config(
     settings: Settings, membership: Membership, publisher: MembershipPublisher
 ) -> None:
-    """Tell and answer until cancelled; return at once without an agent or a proof."""
+    """Reply to discovery queries and broadcast the configuration until cancelled.
+
+    Return immediately if there is no Serf agent or no signing key.
+    """
     if not isinstance(membership, SerfMembership):
         return
     if not (settings.keys_dir / "orders.key").exists():
@@ -55,9 +58,10 @@ async def _broadcast_stored_config(settings: Settings, membership: SerfMembershi
 
 
 class ConfigurationReader:
-    """Reads the table; the last values stand in while the store is away.
+    """Reads the live configuration, falling back to the last known values while the database is unavailable.
 
-    A backup brings earlier versions back, which running workers would ignore. So each incarnation begins higher.
+    Restoring a backup brings back lower version numbers, which running workers would ignore. Each incarnation of the
+    database therefore starts at a higher base version.
     """
 
     def __init__(self, store: Store, installation: Installation) -> None:

@@ -1,6 +1,6 @@
-"""A part that is away: logged once when it goes, and once when it is back.
+"""The listener interface for the gossip service's health observations, and outage tracking for its components.
 
-The ear for the observations of a gossip program: the alert desk, or none.
+The listener is the alert processor, if one is running. An outage is logged once when it starts and once when it ends.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from warrener.membership.snapshot import MembershipEvent
 
 
 class HealthListener(Protocol):
-    """An ear hears at once, and never waits."""
+    """Receives health observations. Its methods must return immediately, without blocking."""
 
     def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
-        """Hear the news of members."""
+        """Handle membership events."""
         ...
 
     def on_unavailable(self, component: str, reason: str) -> None:
-        """Hear that `gossip`, `broker` or `store` could not be reached; repeated while it lasts."""
+        """Handle a failure to reach `gossip`, `broker` or `store`. This is called repeatedly during an outage."""
         ...
 
     def on_available(self, component: str) -> None:
-        """Note that a part was reached."""
+        """Handle the observation that a component is reachable."""
         ...
 
 
 class NullHealthListener:
-    """An ear that drops all it hears."""
+    """A listener that ignores all observations."""
 
     def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None: ...
     def on_unavailable(self, component: str, reason: str) -> None: ...
@@ -41,7 +41,7 @@ log = structlog.get_logger(__name__)
 
 
 class OutageTracker:
-    """The absence of one part, as several tasks meet it."""
+    """Tracks the outage of one component that several tasks use. The outage ends when all of them have recovered."""
 
     def __init__(self, component: str, listener: HealthListener | None = None) -> None:
         self._component = component
@@ -50,14 +50,14 @@ class OutageTracker:
         self._was_reached = False
 
     def record_failure(self, caller: str, error: Exception) -> None:
-        """Note that a task could not reach the part."""
+        """Record that a task could not reach the component."""
         if not self._failing_callers:
             log.warning("a part is away; trying again until it is back", part=self._component, reason=str(error))
         self._failing_callers.add(caller)
         self._listener.on_unavailable(self._component, str(error))
 
     def record_success(self, caller: str) -> None:
-        """Note that a task reached the part."""
+        """Record that a task reached the component."""
         if caller in self._failing_callers:
             self._failing_callers.remove(caller)
             if not self._failing_callers:
@@ -68,6 +68,6 @@ class OutageTracker:
         self._was_reached = True
 
     def clear_caller(self, caller: str) -> None:
-        """Note that a task does not need the part for now, so that its failure does not count any more."""
+        """Record that a task does not currently need the component, so that its earlier failure no longer counts."""
         if caller in self._failing_callers:
             self.record_success(caller)

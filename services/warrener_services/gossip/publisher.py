@@ -1,11 +1,9 @@
-"""Three loops: one hears gossip, one publishes the news, one hears roll calls.
+"""Forward Serf membership changes to the broker.
 
-The first never waits for the broker, and the second never for the agent, so either may be away for long. A reader that
-missed news gets it with the full picture, at least every ten seconds.
-
-The news to be published next, and the messages that carry them.
-
-News adds up while the broker is slow: the latest of each member is enough.
+Three loops run independently: one watches Serf, one publishes updates, and one consumes requests for a full snapshot.
+The first never waits for the broker, and the second never waits for the Serf agent, so either can be unavailable for a
+long time. While the broker is slow, updates are merged, because only the latest state of each member matters. A
+consumer that misses an update catches up with the next full snapshot, which is published at least every ten seconds.
 """
 
 from __future__ import annotations
@@ -43,19 +41,19 @@ log = structlog.get_logger(__name__)
 
 MEMBER_ROUTING_KEY = "member"
 _MESSAGE_TTL = timedelta(seconds=30)
-"""How long the broker keeps a hint for a slow reader; the next full picture is newer."""
+"""How long the broker keeps an update for a slow consumer. By then, a newer snapshot has replaced it."""
 
 
 @dataclass(frozen=True, slots=True)
 class PendingUpdate:
-    """Members to publish together. `full`: these are all."""
+    """Members to publish in one update. If `is_snapshot` is true, they are the complete member list."""
 
     members: Sequence[Member]
     is_snapshot: bool
 
 
 class MembershipUpdateBuffer:
-    """The picture, and the news that others have not heard yet; one task writes, one reads."""
+    """The current member list and the changes that are not yet published. One task writes it and one reads it."""
 
     def __init__(self) -> None:
         self.snapshot = MembershipSnapshot()
@@ -66,11 +64,11 @@ class MembershipUpdateBuffer:
 
     @property
     def is_current(self) -> bool:
-        """Tell whether the picture is a present one."""
+        """Whether the member list is up to date."""
         return self._is_current
 
     def apply_change(self, change: MembershipChange) -> tuple[MembershipEvent, ...]:
-        """Take a change in; return the news."""
+        """Apply a membership change, and return the resulting events."""
         self.snapshot, notices = apply_membership_change(self.snapshot, change)
         self._changed.update({notice.member.name: notice.member for notice in notices})
         if change.is_snapshot:
@@ -81,20 +79,20 @@ class MembershipUpdateBuffer:
         return notices
 
     def mark_stale(self) -> None:
-        """Publish nothing until gossip is back: an old picture must not pass for a new one."""
+        """Stop publishing until Serf is available again, so that an outdated list is not mistaken for a current one."""
         self._is_current = False
         self._changed.clear()
         self._snapshot_due = False
         self._due.clear()
 
     def request_snapshot(self) -> None:
-        """Make the full picture due, if there is one."""
+        """Schedule a full snapshot for publishing, if the member list is up to date."""
         if self._is_current:
             self._snapshot_due = True
             self._due.set()
 
     async def wait_for_update(self) -> PendingUpdate:
-        """Wait until something is due, and take it."""
+        """Wait until an update is pending, then remove it from the buffer and return it."""
         await self._due.wait()
         self._due.clear()
         is_snapshot, self._snapshot_due = self._snapshot_due, False
@@ -103,7 +101,7 @@ class MembershipUpdateBuffer:
 
 
 def encode_update(update: PendingUpdate) -> Iterator[bytes]:
-    """Write an edition. One that is too large for a message becomes several, and none of these claims to be full."""
+    """Encode an update as message bodies. An oversized update is split, and none of its parts is marked as full."""
     members = [info for member in update.members if (info := _to_member_info(member)) is not None]
     if (body := _try_encode(members, is_snapshot=update.is_snapshot)) is not None:
         yield body
@@ -112,7 +110,7 @@ def encode_update(update: PendingUpdate) -> Iterator[bytes]:
 
 
 def build_update_message(body: bytes, *, message_id: str) -> Message:
-    """Return the message for a body: a hint that may get lost, and that no disk has to keep."""
+    """Build the message for an encoded update. It is transient, because updates are only hints and may be lost."""
     return Message(
         exchange=CONTROL_EXCHANGE,
         routing_key=MEMBER_ROUTING_KEY,
@@ -126,7 +124,7 @@ def build_update_message(body: bytes, *, message_id: str) -> Message:
 
 
 def _try_encode(members: Sequence[MemberInfo], *, is_snapshot: bool) -> bytes | None:
-    """Return a message's body; None if these members are too many for one."""
+    """Encode members as one message body, or return `None` if they do not fit."""
     if len(members) > MAX_NAMED_ITEMS:
         return None
     body = encode(MembershipUpdate(members=list(members), full=is_snapshot))
@@ -143,7 +141,7 @@ def _encode_in_parts(members: Sequence[MemberInfo]) -> Iterator[bytes]:
 
 
 def _to_member_info(member: Member) -> MemberInfo | None:
-    """Return a member in the form of messages; None if its name or tags are longer than Serf allows."""
+    """Convert a member to its message form, or return `None` if its name or tags exceed Serf's limits."""
     try:
         return MemberInfo(name=member.name, status=member.status.value, address=member.address, tags=dict(member.tags))
     except ValidationError:
@@ -153,13 +151,13 @@ def _to_member_info(member: Member) -> MemberInfo | None:
 
 _REQUEST_PREFETCH = 100
 _REQUEST_COALESCE_S = 1.0
-"""Roll calls within this time are answered together, so that many schedulers that start at once cost one picture."""
+"""Requests within this time share one snapshot, so that many schedulers starting together cause only one."""
 
 
 class MembershipPublisher:
-    """Passes gossip on to programs that listen to the broker.
+    """Publishes Serf membership changes to the services that consume them from the broker.
 
-    `who` must be new for every process. The caller closes gossip and broker.
+    `process_id` must be unique to each process. The caller is responsible for closing `membership` and `broker`.
     """
 
     def __init__(
@@ -183,14 +181,14 @@ class MembershipPublisher:
         self._broker_outage = OutageTracker("broker", listener)
 
     async def run(self) -> None:
-        """Run until cancelled; unpublished news is lost then, which does no harm."""
+        """Run until cancelled. Unpublished updates are then lost, which is harmless."""
         async with asyncio.TaskGroup() as group:
             group.create_task(run_with_restarts("hearing gossip", self._watch_membership))
             group.create_task(run_with_restarts("publishing news", self._publish_updates))
             group.create_task(run_with_restarts("hearing roll calls", self._consume_snapshot_requests))
 
     def list_alive_addresses(self) -> Sequence[str]:
-        """Return the addresses of living members; each of them leads into the pool."""
+        """Return the addresses of the live members, any of which can be used to join the pool."""
         members = self._buffer.snapshot.members.values()
         staying = (member for member in members if tags.QUERY_ONLY_TAG not in member.tags)
         return sorted(member.address for member in staying if member.status is MemberStatus.ALIVE)
@@ -231,10 +229,11 @@ class MembershipPublisher:
                 await self._publish(update)
             except BrokerUnavailableError as error:
                 declared = False
-                if self._buffer.is_current:  # an idle program would not notice its return
+                # With nothing to publish, this loop would never notice that the broker has recovered.
+                if self._buffer.is_current:
                     self._broker_outage.record_failure("publishing", error)
                 await backoff.wait()
-                self._buffer.request_snapshot()  # it holds the unpublished news
+                self._buffer.request_snapshot()  # The snapshot includes the changes that could not be published.
             else:
                 self._broker_outage.record_success("publishing")
 

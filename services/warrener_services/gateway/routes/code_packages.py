@@ -1,4 +1,4 @@
-"""Routes to upload and download code packages. Packages are split into chunks to keep requests and transactions short."""
+"""Routes to upload and download code packages, in chunks that keep requests small and transactions short."""
 
 from __future__ import annotations
 

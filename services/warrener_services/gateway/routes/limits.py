@@ -1,4 +1,4 @@
-"""Limits: how much work may go on at a time under one name, over all runs."""
+"""Routes for named limits, which restrict the concurrency and the start rate of tasks across all runs."""
 
 from __future__ import annotations
 
@@ -36,19 +36,22 @@ HoldIdParam = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="An 
 
 @router.get("", summary="List limits")
 async def list_limits(gateway: GatewayDep) -> list[LimitView]:
-    """List every limit that was set, or that an open task names."""
+    """List every limit that has been set, or that an unfinished task uses."""
     return await gateway.read(list_limit_views)
 
 
 @router.get("/{name}", summary="Show a limit")
 async def get_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitDetailView:
-    """Show a limit with the tasks that have it, and the next ones."""
+    """Return a limit with the tasks that hold it, and the next tasks that are waiting for it."""
     return await gateway.read(lambda tx: build_limit_detail(tx, _get_limit_view(tx, name)))
 
 
 @router.put("/{name}", summary="Set a limit")
 async def set_limit(name: LimitNameParam, asked: SetLimitRequest, gateway: GatewayDep) -> LimitView:
-    """Answer once the limit is committed. A lower one ends nothing; a higher one lets more begin within a second."""
+    """Create or change a limit. The response is sent once the change is committed.
+
+    Lowering a limit does not stop running tasks. Raising it lets more tasks start within a second.
+    """
     if not (LIMIT_NAME_PATTERN.fullmatch(name) or LIMIT_FAMILY_PATTERN.fullmatch(name)):
         message = "a limit's name has letters, digits, and . _ : - between them; a star may follow its beginning"
         raise InvalidWorkflowError([f"{format_name(name)!r} is no name: {message}"])
@@ -61,7 +64,7 @@ async def set_limit(name: LimitNameParam, asked: SetLimitRequest, gateway: Gatew
 
 @router.delete("/{name}", summary="Remove a limit")
 async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
-    """Answer once the limit is gone. Tasks that name it wait until there is one again."""
+    """Delete a limit. Tasks that use it wait until the limit is set again."""
     _reject_quota_name(name)
     view = await _read_limit_view(gateway, name)
     await gateway.write(lambda tx: tx.limits.remove(name))
@@ -70,7 +73,10 @@ async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
 
 @router.put("/{name}/holds/{hold}", summary="Hold a part of a limit")
 async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest, gateway: GatewayDep) -> HoldView:
-    """Take a part of a limit from tasks for a time. Repeat the request until it is `granted`, and to renew it."""
+    """Reserve part of a limit for a period of time, so that tasks cannot use that part.
+
+    Repeat the request until the hold is `granted`. Repeating it also renews the hold.
+    """
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> HoldView:
@@ -108,7 +114,7 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest
 
 @router.delete("/{name}/holds/{hold}", summary="End a hold")
 async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> HoldView:
-    """Answer once the hold is gone; tasks have its part within a second."""
+    """Release a hold. Its part of the limit becomes available to tasks within a second."""
     view = await gateway.read(lambda tx: _get_hold_view(tx, name, hold))
     await gateway.write(lambda tx: tx.limits.release_hold(hold))
     return view

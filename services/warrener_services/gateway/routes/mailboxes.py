@@ -1,4 +1,8 @@
-"""Mailboxes: an admin sets the address of an owner, and its reader agrees by a mailed code. No answer has the code."""
+"""Routes for the email addresses of run owners.
+
+An administrator sets an owner's address, and the recipient confirms it with a code that is sent to that address. No
+response ever contains the code.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ _ADMIN_ONLY_MESSAGE = (
 
 @router.get("", summary="List the mailboxes of owners")
 async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = "") -> list[MailboxView]:
-    """List up to a thousand, behind the owner `after`."""
+    """List the email addresses of up to 1,000 owners, starting after the owner `after`."""
     return await gateway.read(
         lambda tx: _build_mailbox_views(tx, tx.email_addresses.list_page(after, MAX_PAGE_SIZE), gateway.clock.now())
     )
@@ -41,7 +45,10 @@ async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForS
 
 @router.post("", status_code=202, summary="Set the address of an owner")
 async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
-    """Mail a code to the address. An earlier address holds until this one is confirmed; an earlier code is void."""
+    """Set an owner's email address, and send a confirmation code to it.
+
+    The previous address remains in use until the new one is confirmed. Any previous code becomes invalid.
+    """
     if (owner := asked.owner) is None or Role.ADMIN not in caller.roles:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
     try:
@@ -69,7 +76,7 @@ async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: Gate
 
 @router.post("/confirm", summary="Confirm an address by its code")
 async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> MailboxView:
-    """A code holds once, and for a day."""
+    """Confirm an email address with the code that was sent to it. A code can be used once, and expires after a day."""
 
     def write(tx: Transaction) -> MailboxView:
         tx.notifications.lock()
@@ -84,7 +91,7 @@ async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> 
 
 @router.delete("/{owner}", summary="Forget the addresses of an owner")
 async def remove_mailbox(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
-    """Letters that are written already still go out."""
+    """Delete an owner's confirmed and pending email addresses. Notifications that are already queued are still sent."""
     if Role.ADMIN not in caller.roles:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
 

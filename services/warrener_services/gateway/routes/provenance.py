@@ -1,4 +1,4 @@
-"""The provenance of a run."""
+"""The route that exports the provenance of a run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _FormatParam = Annotated[Literal["ro-crate", "prov-json"], Query(alias="format")
 
 @router.get("/runs/{run}/provenance", summary="Export the provenance of a run")
 async def get_provenance(run: RunIdParam, gateway: GatewayDep, form: _FormatParam = "ro-crate") -> JSONResponse:
-    """Return `ro-crate-metadata.json`, or PROV-JSON. Of a large run it says what it leaves out."""
+    """Return a run's provenance as `ro-crate-metadata.json` or as PROV-JSON.
+
+    The document for a large run may be incomplete, in which case it states what was omitted.
+    """
     facts, now = await gateway.read(lambda tx: RunProvenance(tx, find_run(tx, run))), gateway.clock.now()
     return await asyncio.to_thread(
         lambda: JSONResponse(build_ro_crate(facts, now) if form == "ro-crate" else build_prov_json(facts))

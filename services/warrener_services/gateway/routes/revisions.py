@@ -1,4 +1,4 @@
-"""Requests of people that revise a run which goes on: other parameters, other fields of a task, more tasks."""
+"""Routes that revise an existing run (its parameters, task fields or set of tasks) or export its rescue file."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep,
 from warrener_services.gateway.run_commands import submit_run_command
 
 _MAX_DEFINITION_CHARS = 1_000_000
-"""The longest definition that is revised: its scheduler reads it anew, and serves nobody meanwhile."""
+"""The maximum length of a definition that can be revised. The scheduler does nothing else while it parses it."""
 
 router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 
@@ -39,7 +39,10 @@ router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 async def change(
     run: RunIdParam, asked: ChangeRunRequest, caller: CallerDep, gateway: GatewayDep
 ) -> RunCommandResponse:
-    """Tasks that have begun stay as they are."""
+    """Change a run's parameters, priority or workflow definition, or the fields of one of its tasks.
+
+    Tasks that have already started are not affected.
+    """
     if asked.task is None and asked.fields:
         raise ConflictError("fields: they belong to a task; name it in task")
     if asked.task is not None and (asked.workflow or not asked.fields):
@@ -52,20 +55,23 @@ async def change(
 async def rerun_with_definition(
     gateway: GatewayContext, caller: Caller, run: str, request: RerunRequest
 ) -> RunCommandResponse:
-    """Run tasks of a run again, with a mended workflow: also those that have another form in it."""
+    """Rerun the requested tasks with an edited workflow, as well as every task that the edit has changed."""
     change = ChangeRunRequest(workflow=request.workflow)
     return await _revise_run(gateway, caller, run, "rerun", request, change, tasks=request.tasks)
 
 
 @router.post("/add", status_code=202, summary="Add tasks to a run")
 async def add(run: RunIdParam, asked: AddTasksRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
-    """The new tasks may need those that the run has."""
+    """Add tasks to an unfinished run. The new tasks may depend on the run's existing tasks."""
     return await _revise_run(gateway, caller, run, "add", asked, ChangeRunRequest(), added=asked.workflow)
 
 
 @router.get("/rescue", summary="Say what a run has done, for another run of its workflow")
 async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
-    """Return a rescue file: give it as `rescue` when you submit the workflow again, mended or not."""
+    """Return a rescue file, which lists the run's completed tasks and their outputs.
+
+    To reuse those results, pass the file as `rescue` when you submit the workflow again, with or without changes.
+    """
     row, text = await gateway.read(lambda tx: _load_revisable_run(tx, run, "rerun"))
     # Planning can take seconds, so it runs neither on the event loop nor in a transaction.
     plan = await asyncio.to_thread(
@@ -95,7 +101,7 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
     return await gateway.read(read)
 
 
-async def _revise_run(  # noqa: PLR0917 - who asks, for what, and how
+async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of the request
     gateway: GatewayContext,
     caller: Caller,
     prefix: str,
@@ -171,7 +177,7 @@ def _load_revisable_run(tx: Transaction, prefix: str, action: CommandAction) -> 
 
 
 def _apply_pending_revisions(tx: Transaction, run: RunRow) -> RunRow:
-    """Return a run as it will be once its scheduler has carried out all revisions: the next one builds on them."""
+    """Return the run as it will be after all pending revisions, so that the next revision can build on them."""
     for command in tx.commands.list_by_run(run.id):
         detail = json.loads(command.detail or "{}")
         if "digest" in detail:
@@ -181,7 +187,7 @@ def _apply_pending_revisions(tx: Transaction, run: RunRow) -> RunRow:
 
 
 def _build_revised_definition(text: str, change: ChangeRunRequest, added: Mapping[str, Json] | None) -> dict[str, Json]:
-    """Return the new definition of a run; raises InvalidWorkflow."""
+    """Return the run's definition with the change applied. Raise `InvalidWorkflowError` if the change is invalid."""
     definition: dict[str, Json] = json.loads(text)
     if change.workflow:
         if change.workflow.get("workflow") != definition["workflow"]:

@@ -1,4 +1,4 @@
-"""Requests of people for the course of a run: rerun, skip, pause, resume."""
+"""Routes for commands that control a run: rerun, skip, pause, resume and approve."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 
 @router.post("/rerun", status_code=202, summary="Run tasks of a run again")
 async def rerun(run: RunIdParam, asked: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
-    """Unless tasks are named, those run again that failed, and all behind them."""
+    """Run tasks of a run again. If no tasks are named, the failed tasks and their downstream tasks run again."""
     if asked.alone and not asked.tasks:
         raise ConflictError("alone: name the tasks that are to run again")
     if asked.workflow is not None:
@@ -51,7 +51,7 @@ async def rerun(run: RunIdParam, asked: RerunRequest, caller: CallerDep, gateway
 
 @router.post("/skip", status_code=202, summary="Pass over a task of a run")
 async def skip(run: RunIdParam, asked: SkipTaskRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """The run goes on as if the task had been skipped, or had succeeded."""
+    """Skip a task. The run continues as if the task had been skipped or, with `succeeded`, as if it had succeeded."""
     if asked.output is not None and not asked.succeeded:
         raise ConflictError("output: only a task that counts as succeeded has one; add succeeded: true")
     _check_output_size(asked.output, "output")
@@ -64,19 +64,19 @@ async def skip(run: RunIdParam, asked: SkipTaskRequest, gateway: GatewayDep) -> 
 
 @router.post("/pause", status_code=202, summary="Pause a run")
 async def pause(run: RunIdParam, asked: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """Nothing new begins; what runs goes on."""
+    """Pause a run. No new tasks start, but running tasks continue."""
     return await _submit_command(gateway, run, "pause", asked)
 
 
 @router.post("/resume", status_code=202, summary="Let a paused run go on")
 async def resume(run: RunIdParam, asked: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """The tasks that the pause has held become ready."""
+    """Resume a paused run. The tasks that the pause was holding back become ready."""
     return await _submit_command(gateway, run, "resume", asked)
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that waits for a person")
 async def approve(run: RunIdParam, asked: ApprovalRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """A rejected task has failed."""
+    """Approve or reject a task that is waiting for approval. A rejected task fails."""
     action: CommandAction = "reject" if asked.rejected else "approve"
     detail: dict[str, Json] = {"tasks": [asked.task]}
     if asked.rejected and asked.answer:
@@ -89,7 +89,13 @@ async def approve(run: RunIdParam, asked: ApprovalRequest, gateway: GatewayDep) 
 
 
 def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalRequest) -> dict[str, Json] | None:
-    """Return the answer with its defaults; None if the task only wants to be approved. Raises InvalidWorkflow."""
+    """Validate the answer to an approval task, and return it with defaults applied.
+
+    Return `None` if the task needs only an approval and asks for no values.
+
+    Raises:
+        InvalidWorkflowError: If the answer does not match the task's fields.
+    """
     row = _get_task(tx, run, request.task)
     if row.kind != TaskKind.APPROVE:
         if request.answer:
@@ -99,7 +105,11 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
 
 
 def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest) -> Json:
-    """Return the output of a skipped task; that of a question keeps the rules of its fields. Raises InvalidWorkflow."""
+    """Return the output for a task that is marked as succeeded.
+
+    Raises:
+        InvalidWorkflowError: If the task is an approval task and the output does not match its fields.
+    """
     if problem := _check_run_state(run, "skip"):
         raise ConflictError(problem)
     row = _get_task(tx, run, request.task)
@@ -123,7 +133,7 @@ def _check_output_size(output: Json, name: str) -> None:
         raise InvalidWorkflowError([f"{name}: {message}"])
 
 
-async def _submit_command(  # noqa: PLR0917 - the parts of an intent
+async def _submit_command(  # noqa: PLR0917 - the parts of a run command
     gateway: GatewayContext,
     prefix: str,
     action: CommandAction,
@@ -142,7 +152,7 @@ async def _submit_command(  # noqa: PLR0917 - the parts of an intent
 
 
 def _check_run_state(run: RunRow, action: CommandAction) -> str:
-    """Return why the state of a run does not allow this; empty if it does."""
+    """Return the reason why the run's state does not allow the action, or an empty string if it does."""
     is_paused = run.paused_at is not None and not run.is_reopening
     if action == "pause" and run.state in FINAL_RUN_STATES and not run.is_reopening:
         return f"run {run.id} is over ({run.state}); there is nothing left to pause"
@@ -150,7 +160,7 @@ def _check_run_state(run: RunRow, action: CommandAction) -> str:
         return f"run {run.id} is paused already"
     if action == "resume" and not is_paused:
         return f"run {run.id} is not paused"
-    state = run.previous_state or run.state  # a queued restart takes further requests
+    state = run.previous_state or run.state  # A run that is queued for a restart still accepts commands.
     if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
         return f"run {run.id} is {run.state}; wait until it runs or has ended"
     return ""

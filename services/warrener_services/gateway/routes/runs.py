@@ -1,4 +1,4 @@
-"""Runs: submit, list, look, wait, cancel, retry."""
+"""Routes to submit, list, inspect, wait for, cancel and retry runs."""
 
 from __future__ import annotations
 
@@ -67,11 +67,11 @@ router = APIRouter(tags=["runs"])
 
 _MAX_INLINE_TASKS = 1_000
 _DEBOUNCE_S = 0.05
-"""How long to wait for more news of a run after the first, so that one picture shows them all."""
+"""How long to wait after a run's first change, so that one response includes the changes that follow it."""
 _DEBOUNCE_PER_RUN_S = 0.0001
-"""The same for results, times the runs that are asked for: a single result comes at once, others come together."""
+"""The debounce time for results, per requested run. A single result is returned immediately, and many are batched."""
 _MAX_EXPLAINED_TASKS = 100
-"""For how many tasks of a run the waiting is explained."""
+"""The maximum number of tasks that are explained for one run."""
 
 
 def _parse_name_value(text: Any) -> tuple[str, str]:
@@ -93,7 +93,7 @@ def _validate_cursor(text: str) -> str:
 
 
 class ListRunsRequest(RequestModel):
-    """The runs to list."""
+    """The filters for listing runs."""
 
     state: list[RunState] = Field(default=[], description="Only runs in one of these states.")
     owner: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this owner.")
@@ -113,13 +113,16 @@ class ListRunsRequest(RequestModel):
 
 @router.post("/runs", status_code=202, summary="Submit runs of a workflow")
 async def submit(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> SubmitResponse:
-    """Answer once the runs are committed. The same owner and key always give the same run, so repeating is safe."""
+    """Submit one or more runs of a workflow. The response is sent once the runs are committed.
+
+    The same owner and key always identify the same run, so it is safe to retry the request.
+    """
     return await accept_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
 
 
 @router.get("/runs", summary="List runs, newest first")
 async def list_runs(asked: Annotated[ListRunsRequest, Query()], gateway: GatewayDep) -> RunPage:
-    """Return a page of runs; give its `next` as `before` for the following one."""
+    """List runs, newest first. To get the next page, pass the response's `next` value as `before`."""
     before = RunId(asked.before) if asked.before else None
     filters = RunFilter(
         tuple(asked.state), asked.owner, asked.workflow, before, asked.limit,
@@ -133,7 +136,7 @@ async def list_runs(asked: Annotated[ListRunsRequest, Query()], gateway: Gateway
     "/runs/{run}", operation_id="run", response_model=RunDetailView,
     summary="Look at a run and its tasks, or wait until they change",
 )  # fmt: skip
-async def get_run(  # noqa: PLR0917 - FastAPI passes them by name
+async def get_run(  # noqa: PLR0917 - FastAPI passes arguments by name
     run: RunIdParam,
     gateway: GatewayDep,
     response: Response,
@@ -146,14 +149,17 @@ async def get_run(  # noqa: PLR0917 - FastAPI passes them by name
         Query(ge=0, le=MAX_RESPONSE_ITEMS, description="Show at most so many tasks: the failed and the running first."),
     ] = None,
 ) -> Any:
-    """Return the run; with `wait` and `seen`, once it has changed or the time is over."""
+    """Return a run with its tasks.
+
+    For long polling, set `wait` and pass the `seen` value of the previous response. The response is then delayed until
+    the run has changed or `wait` seconds have passed.
+    """
     detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), most))
     if wait and detail.seen == seen:
         detail = await _wait_for_change(gateway, detail, wait, most)
     etag = f'"{detail.seen}"'
-    if (
-        len(detail.tasks) > _MAX_INLINE_TASKS
-    ):  # writing them takes seconds, in which the gateway would answer nobody else
+    # Serializing this many tasks can take seconds, which would block all other requests.
+    if len(detail.tasks) > _MAX_INLINE_TASKS:
         body = await asyncio.to_thread(detail.model_dump_json)
         return Response(body, media_type="application/json", headers={"ETag": etag})
     response.headers["ETag"] = etag
@@ -177,7 +183,7 @@ async def _wait_for_change(
 
 @router.get("/runs/{run}/outputs", summary="Collect the outputs of a run's tasks")
 async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
-    """Return the outputs of the succeeded tasks, by name; a task that ran for each item has a list."""
+    """Return the outputs of the run's succeeded tasks, keyed by task name. The output of a `for_each` task is a list."""
 
     def read(tx: Transaction) -> dict[str, Json]:
         row = find_run(tx, run)
@@ -191,7 +197,7 @@ async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
 
 @router.get("/runs/{run}/needs", operation_id="needs", summary="Say which tasks of a run need which")
 async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyPage:
-    """Return each need with its condition: the graph of the run. Items of maps are left out."""
+    """Return the run's dependency graph as a list of edges with their conditions. `for_each` items are not included."""
 
     def read(tx: Transaction) -> DependencyPage:
         row = find_run(tx, run)
@@ -209,7 +215,7 @@ async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyP
 
 @router.get("/runs/{run}/why", operation_id="why", summary="Explain why a run waits")
 async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationView:
-    """Explain in one sentence each why the run and its unfinished tasks wait."""
+    """Explain what the run and each of its unfinished tasks are waiting for."""
     now = gateway.clock.now()
     create_explainer = await gateway.get_explainer_factory()
 
@@ -260,7 +266,7 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
 
 
 def _list_competing_runs(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
-    """Return the first runs that hold or want the slots which a blocked run waits for."""
+    """Return the first runs that hold, or are queued for, the concurrency slots that a blocked run needs."""
     if run.blocked and run.waits_for == "origin":
         slots = tx.schedules.list_origin_slots([run.origin_schedule])
         holders = {item.run for item in slots if item.origin == run.origin and (item.is_granted or not item.waits_for)}
@@ -280,14 +286,17 @@ async def cancel(
     ] = 0,
     reason: Annotated[str, Query(max_length=500, description="Why; the run's tasks show it."), SanitizeForStorage] = "",
 ) -> RunView:
-    """Answer once the intent is committed; the run is `cancelling`, and `cancelled` after its workers have stopped."""
+    """Cancel a run. The response is sent once the command is committed, unless `wait` is set.
+
+    The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks.
+    """
     view = await _cancel_run(gateway, run, reason)
     return await _wait_until_finished(gateway, view, wait) if wait else view
 
 
 @router.post("/runs/{run}/retry", status_code=202, summary="Give a failed or cancelled run another go")
 async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
-    """Succeeded tasks stay; all others are tried again."""
+    """Retry a failed or cancelled run. Succeeded tasks keep their results, and all other tasks run again."""
     return await submit_run_command(
         gateway, "retry", RunCommandRequest(), {}, lambda tx: _get_run_for_action(tx, run, "retry")
     )
@@ -295,13 +304,19 @@ async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel many runs")
 async def cancel_many(asked: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
-    """Answer once the intents are committed, in one transaction; runs that have ended are named as problems."""
+    """Cancel several runs. The response is sent once all commands are committed in one transaction.
+
+    The result for a run that has already finished contains a `problem`.
+    """
     return await _submit_bulk_commands(gateway, asked, "cancel", asked.reason)
 
 
 @router.post("/runs/retry", status_code=202, summary="Give many failed or cancelled runs another go")
 async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
-    """Wait a moment for the schedulers. A refused retry has a `problem`; a queued or undecided one has `pending`."""
+    """Retry several runs, and wait briefly for the schedulers to process the commands.
+
+    A rejected retry has a `problem` in its result. A retry that is queued or has not been processed yet has `pending`.
+    """
     ticket = new_token(gateway.rng)
     owned = await gateway.read(lambda tx: {item.shard for item in tx.shards.list_all() if item.owner})
     stored = await _submit_bulk_commands(gateway, asked, "retry", detail=dump_json({TICKET_FIELD: ticket}))
@@ -314,15 +329,16 @@ async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCo
 
 @router.post("/runs/ends", summary="Say which of many runs are over")
 async def list_run_ends(asked: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
-    """Return the end of each run in the store. Runs that were archived or purged are left out."""
+    """Return the completion status of each of the given runs. Runs that were archived or purged are omitted."""
     return await gateway.read(lambda tx: load_run_statuses(tx, [RunId(run) for run in asked.runs], gateway.clock.now()))
 
 
 @router.post("/runs/results", summary="Collect the results of many runs of one task, as they end")
 async def poll_results(asked: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
-    """Answer as soon as one of the runs is over, with all results that are there; ask again for the others.
+    """Wait until at least one of the given single-task runs has finished, and return all available results.
 
-    An answer carries some megabytes at most: results beyond that come with the next one.
+    Repeat the request for the remaining runs. A response is limited to a few megabytes, and results that do not fit are
+    returned by the next request.
     """
     runs = [RunId(run) for run in dict.fromkeys(asked.runs)]
     debounce_s = min(_DEBOUNCE_S, _DEBOUNCE_PER_RUN_S * (len(runs) - 1))
@@ -344,7 +360,7 @@ def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
 
 
 def _get_run_for_action(tx: Transaction, prefix: str, action: BulkAction) -> RunRow:
-    """Return a run whose state allows this; raises NotFound or Conflict."""
+    """Return a run whose state allows the action. Raise `NotFoundError` or `ConflictError` otherwise."""
     run = find_run(tx, prefix)
     if problem := _check_run_state(run, action):
         raise ConflictError(problem)
@@ -399,7 +415,7 @@ def _build_command(
 
 
 async def _wait_until_finished(gateway: GatewayContext, run: RunView, wait_s: float) -> RunView:
-    """Return the run once it has ended, or the time is over."""
+    """Return the run once it has finished or `wait_s` seconds have passed."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + wait_s
     with gateway.run_watchers.watch(run.id) as watcher:
@@ -411,7 +427,7 @@ async def _wait_until_finished(gateway: GatewayContext, run: RunView, wait_s: fl
 
 
 def _check_run_state(run: RunRow, action: BulkAction) -> str:
-    """Return why the state of a run does not allow this; empty if it does."""
+    """Return the reason why the run's state does not allow the action, or an empty string if it does."""
     if action == "cancel" and run.state in FINAL_RUN_STATES and not run.is_reopening:
         return f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
     if action == "retry" and run.state == RunState.SUCCEEDED:

@@ -1,4 +1,4 @@
-"""Deployed workflows, their schedules and their backfills."""
+"""Routes for deployed workflows, their schedules and their backfills."""
 
 # ruff: noqa: FAST003 - `ScheduleNameDep` takes the workflow of the path
 
@@ -53,7 +53,10 @@ _PageSizeParam = Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)]
 
 @router.post("/schedules", summary="Deploy a workflow")
 async def deploy(asked: DeployRequest, project: ProjectDep, caller: CallerDep, gateway: GatewayDep) -> DeployResponse:
-    """Answer once the version is committed. A new or changed schedule never fires for the past."""
+    """Deploy a new version of a workflow. The response is sent once the version is committed.
+
+    A new or changed schedule never fires for times in the past.
+    """
     return await deployments.deploy_workflow(gateway, caller, project, asked)
 
 
@@ -64,14 +67,14 @@ async def list_schedules(
     after: Annotated[str, SanitizeForStorage] = "",
     limit: _PageSizeParam = MAX_PAGE_SIZE,
 ) -> list[ScheduleView]:
-    """List them by their names, behind the name `after`."""
+    """List a project's deployed workflows, ordered by name and starting after the name `after`."""
     rows, now = await gateway.read(lambda tx: tx.schedules.list_by_project(project, after, limit)), gateway.clock.now()
     return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
 
 
 @router.get("/schedules/{workflow}", summary="Show a deployed workflow")
 async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageSizeParam = 5) -> ScheduleDetailView:
-    """Show it with its next `count` fires."""
+    """Return a deployed workflow with its next `count` scheduled occurrences."""
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
     view = await asyncio.to_thread(build_schedule_view, row, gateway.clock.now(), count)
     return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
@@ -81,7 +84,10 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
 async def list_occurrences(
     name: ScheduleNameDep, gateway: GatewayDep, before: UtcDatetime | None = None, limit: _PageSizeParam = 50
 ) -> OccurrencePage:
-    """Return the fires of the latest logical times. After 90 days they are only counted, by the day."""
+    """Return the history of a schedule's occurrences, newest first.
+
+    Occurrences that are older than 90 days are available only as daily counts.
+    """
     return await gateway.read(
         lambda tx: build_occurrence_page(tx, deployments.get_deployment(tx, name).name, before or MAX_DATETIME, limit)
     )
@@ -89,7 +95,7 @@ async def list_occurrences(
 
 @router.post("/schedules/{workflow}/pause", summary="Pause a schedule")
 async def pause_schedule(name: ScheduleNameDep, asked: PauseScheduleRequest, gateway: GatewayDep) -> ScheduleView:
-    """Let it start no runs. Its runs and backfills go on."""
+    """Pause a schedule, so that it starts no new runs. Its existing runs and backfills continue."""
     now, reason = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
 
     def write(tx: Transaction) -> ScheduleRow:
@@ -101,7 +107,7 @@ async def pause_schedule(name: ScheduleNameDep, asked: PauseScheduleRequest, gat
 
 @router.post("/schedules/{workflow}/resume", summary="Resume a schedule")
 async def resume_schedule(name: ScheduleNameDep, gateway: GatewayDep) -> ScheduleView:
-    """End a pause; `misfire` decides on the fires that it has missed."""
+    """Resume a paused schedule. Its `misfire` policy determines what happens to the occurrences that it missed."""
 
     def write(tx: Transaction) -> ScheduleRow:
         tx.schedules.set_paused(name, None, "")
@@ -118,7 +124,7 @@ async def control_schedules(
     project: ProjectDep,
     gateway: GatewayDep,
 ) -> list[ScheduleView]:
-    """Change all of them in one transaction."""
+    """Pause or resume all schedules that have the label, in a single transaction."""
     now, reason = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
     names = await gateway.read(lambda tx: _list_labelled_schedules(tx, project, label))
 
@@ -133,7 +139,10 @@ async def control_schedules(
 
 @router.post("/schedules/{workflow}/remove", summary="Remove a deployed workflow")
 async def undeploy(name: ScheduleNameDep, asked: ActorRequest, gateway: GatewayDep) -> ScheduleView:
-    """End its schedule and its backfills. Its runs go on, and its ledger stays."""
+    """Remove a deployed workflow, which stops its schedule and cancels its backfills.
+
+    Its existing runs continue, and its history is kept.
+    """
     now = gateway.clock.now()
     return build_schedule_view(
         await gateway.write_journal(lambda journal: deployments.undeploy_workflow(journal, name, asked.by)), now
@@ -142,7 +151,10 @@ async def undeploy(name: ScheduleNameDep, asked: ActorRequest, gateway: GatewayD
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
 async def trigger(name: ScheduleNameDep, asked: TriggerRequest, caller: CallerDep, gateway: GatewayDep) -> SubmittedRun:
-    """Answer once the run is committed. It starts even during a pause, but waits if `overlap` has no room."""
+    """Start a run of a deployed workflow now. The response is sent once the run is committed.
+
+    The run starts even if the schedule is paused, but waits if the `overlap` policy does not allow another active run.
+    """
     return await deployments.trigger_run(gateway, caller, name, asked)
 
 
@@ -150,13 +162,17 @@ async def trigger(name: ScheduleNameDep, asked: TriggerRequest, caller: CallerDe
 async def create_backfill(
     name: ScheduleNameDep, asked: BackfillRequest, caller: CallerDep, gateway: GatewayDep
 ) -> BackfillView:
-    """Answer once the backfill is committed. It keeps the present version of the workflow."""
+    """Create a backfill, which starts runs for a range of past logical times.
+
+    The response is sent once the backfill is committed. It keeps using the workflow version that is current at that
+    time.
+    """
     return await backfills.create_backfill(gateway, caller, name, asked)
 
 
 @router.get("/backfills/{backfill}", summary="Show a backfill")
 async def get_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
-    """Tell how far it is."""
+    """Return the progress of a backfill."""
     return await gateway.read(lambda tx: backfills.get_backfill_status(tx, backfill))
 
 
@@ -164,7 +180,10 @@ async def get_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillVie
 async def control_backfill(
     backfill: _NameParam, what: Literal["pause", "resume", "cancel"], gateway: GatewayDep
 ) -> BackfillView:
-    """Answer once the wish is committed. The runs that the backfill has started go on."""
+    """Pause, resume or cancel a backfill. Runs that it has already started continue.
+
+    The response is sent once the request is committed.
+    """
     await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, _BACKFILL_STATES[what]))
     return await get_backfill(backfill, gateway)
 

@@ -1,4 +1,4 @@
-"""The scheduling file, and plans: how a run would go by it."""
+"""Routes for the scheduling policy, and for predicting how a run would execute under it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 @router.get("/scheduling", summary="Return the scheduling file")
 async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
-    """Return the file that holds now, the largest shares, and all that is paused or drained."""
+    """Return the current scheduling policy, the largest fair-share usages, and everything that is paused or drained."""
     now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
 
     def read(tx: Transaction) -> SchedulingPolicyView:
@@ -57,9 +57,10 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
 
 @router.put("/scheduling", summary="Let another scheduling file hold")
 async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
-    """Answer once the file is committed, and schedulers have had the time to read it.
+    """Replace the scheduling policy.
 
-    Classes and rules hold for runs that are planned from then on; shares, reserves and the floor for all.
+    The response is sent once the policy is committed and the schedulers have had time to read it. Classes and rules
+    apply only to runs that are planned afterwards. Fair shares, reserves and `floor` apply to all runs.
     """
     bounds, now = (file := parse_scheduling_policy(asked.file)).quota_limits, gateway.clock.now()
 
@@ -86,7 +87,7 @@ async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) 
 
 @router.post("/plans", tags=["runs"], summary="Tell how a run would go")
 async def plan(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
-    """Check a submission like `POST /runs`, and tell of its first run. Nothing is written."""
+    """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
     submission = await validate_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
     if violations := await find_policy_violations(gateway, submission):
         raise InvalidWorkflowError(violations)

@@ -1,4 +1,4 @@
-"""Subscriptions and their events."""
+"""Routes to manage event subscriptions and to read their events."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ router = APIRouter(tags=["subscriptions"])
 async def subscribe(
     name: NameText, asked: SubscriptionRequest, project: ProjectDep, gateway: GatewayDep
 ) -> SubscriptionView:
-    """Answer once schedulers heed it: every event after the answer is kept."""
+    """Create or update a subscription.
+
+    The response is delayed until the schedulers have seen the subscription, so every later event is recorded for it.
+    """
     if asked.webhook and asked.secret:
         await load_webhook_signer(gateway, asked.secret)
         try:
@@ -47,7 +50,7 @@ async def subscribe(
 
 @router.post("/subscriptions/{name}/remove", summary="End a subscription")
 async def unsubscribe(name: NameText, project: ProjectDep, gateway: GatewayDep) -> AffectedCountResponse:
-    """Keep no more events for it. Its queue stays in the broker."""
+    """Delete a subscription, so that no more events are recorded for it. Its queue is not deleted from the broker."""
     await gateway.write_journal(
         lambda journal: subscriptions.unsubscribe(format_topic("watch", project, name), journal)
     )
@@ -57,7 +60,7 @@ async def unsubscribe(name: NameText, project: ProjectDep, gateway: GatewayDep) 
 
 @router.get("/subscriptions", summary="List subscriptions")
 async def list_subscriptions(project: ProjectDep, gateway: GatewayDep) -> list[SubscriptionView]:
-    """List those of a project."""
+    """List a project's subscriptions."""
     rows = await gateway.read(lambda tx: tx.events.subscriptions.find(MAX_SUBSCRIPTIONS, project=project))
     return [*map(subscriptions.build_subscription_view, rows)]
 
@@ -67,7 +70,10 @@ async def poll_events(
     name: NameText, project: ProjectDep, gateway: GatewayDep, after: SequenceNumber | None = None,
     wait_s: Annotated[float, Query(ge=0, le=20, allow_inf_nan=False)] = 0,
 ) -> EventPage:  # fmt: skip
-    """Return those behind an offset, or the oldest. 409: some behind that offset are gone."""
+    """Return the events after the offset `after`, or the oldest events if it is omitted.
+
+    Status 409 means that some of the events after that offset have already expired.
+    """
     return await subscriptions.poll_event_page(gateway, format_topic("watch", project, name), after, wait_s)
 
 
@@ -76,7 +82,10 @@ async def stream_events(
     name: NameText, project: ProjectDep, gateway: GatewayDep, after: SequenceNumber | None = None,
     last_event_id: Annotated[SequenceNumber | None, Header()] = None,
 ) -> StreamingResponse:  # fmt: skip
-    """Send server-sent events. Their ids are offsets, so `Last-Event-ID` resumes."""
+    """Stream a subscription's events as server-sent events.
+
+    Each event's ID is its offset, so a client can resume the stream with the `Last-Event-ID` header.
+    """
     topic_name = format_topic("watch", project, name)
     first = await subscriptions.poll_event_page(
         gateway, topic_name, after if last_event_id is None else last_event_id, 0

@@ -1,4 +1,4 @@
-"""The deployment: its workers, its health, the schema of workflows."""
+"""Routes for the installation's workers, hosts, autoscaler pools and health, and for the workflow schema."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ _PROBE_TIMEOUT_S = 3.0
 
 @router.get("/workers", summary="List the workers that were heard")
 async def list_workers(gateway: GatewayDep) -> Sequence[WorkerView]:
-    """List the workers.
+    """List the workers that have sent heartbeats.
 
-    A worker is `silent` if it was not heard for 35 s, and `gone` if it said goodbye; `note` says what is wrong.
+    A worker is `silent` if it has sent no heartbeat for 35 seconds, and `gone` if it has shut down cleanly. Its `note`
+    describes any problem.
     """
     gateway.get_shard_count()  # Scripts wait for the workers and then submit, so list none before submissions work.
     now = gateway.clock.now()
@@ -38,24 +39,28 @@ async def list_workers(gateway: GatewayDep) -> Sequence[WorkerView]:
     try:
         return await gateway.read(lambda tx: apply_host_restrictions(registered, tx, now))
     except StoreUnavailableError:
-        return registered  # without the store's drains and penalties
+        return registered  # Drains and quarantines are unknown without the database.
 
 
 @router.get("/members", summary="List the members of the gossip pool")
 async def list_members(gateway: GatewayDep) -> Sequence[MemberView]:
-    """Return every host, by the word of gossip; failed ones stay for a day, those that left for an hour."""
+    """List the hosts in the gossip pool. Failed hosts remain listed for a day, and hosts that left for an hour."""
     return gateway.worker_registry.list_members(gateway.clock.now())
 
 
 @router.get("/pools", summary="List the pools of workers that start and stop by rules")
 async def list_pools(gateway: GatewayDep) -> Sequence[PoolView]:
-    """Return the pools, by the word of `warrener serve elastic`; `silent` after 15 s without a report."""
+    """List the worker pools that autoscalers manage. A pool is `silent` after 15 seconds without a status report."""
     return gateway.pools.list(gateway.clock.now())
 
 
 @router.get("/health", summary="Tell whether submissions are taken", responses={503: {"model": GatewayHealthView}})
 async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthView:
-    """Needs no token. 200: the store is there. Without the broker, runs are accepted and start later."""
+    """Report the health of the gateway's database and broker. This route does not require a token.
+
+    The status is 200 if the database is available, and 503 otherwise. While the broker is unavailable, runs are still
+    accepted and start later.
+    """
     store, error = await asyncio.gather(
         gateway.store_health(lambda: _check_store(gateway)), gateway.broker_health(lambda: _check_broker(gateway))
     )
@@ -65,7 +70,7 @@ async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthVi
 
 @router.get("/schema", summary="Get the JSON schema of workflows")
 async def get_schema() -> Json:
-    """Return the schema for editors; `warrener validate` finds more faults than a schema can."""
+    """Return the JSON Schema of workflow files for use in editors. `warrener validate` finds more errors than it can."""
     return build_json_schema()
 
 
@@ -79,7 +84,7 @@ async def _check_store(gateway: GatewayContext) -> bool:
 
 
 async def _check_broker(gateway: GatewayContext) -> str:
-    """Return the trouble of the broker. It tells only publishers of its alarms, so this publishes."""
+    """Return the broker's current error, if any. This publishes a message, because only publishers learn of alarms."""
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):
             if not gateway.broker.get_error():

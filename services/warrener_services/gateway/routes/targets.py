@@ -1,4 +1,4 @@
-"""The targets file: the targets of the deployment and their programs, as admins describe them."""
+"""Routes for the targets file, in which administrators describe the installation's targets and applications."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ router = APIRouter(prefix="/targets", tags=["deployment"])
 
 @router.get("", operation_id="targets", summary="Return the targets file")
 async def get_targets(gateway: GatewayDep) -> TargetsView:
-    """Return the file that holds now. Before the first one, its version is 0."""
+    """Return the current targets file. Its version is 0 if no file has been applied yet."""
     row, drains = await gateway.read(lambda tx: (tx.targets.get_latest(), list_open_drains(tx, gateway.clock.now())))
     paused = {
         drain.name: f"by {drain.by}" + (f": {drain.reason}" if drain.reason else "")
@@ -27,9 +27,10 @@ async def get_targets(gateway: GatewayDep) -> TargetsView:
 
 @router.put("", operation_id="apply_targets", summary="Let another targets file hold")
 async def apply_targets(asked: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
-    """Answer once the file is committed. Runs that are planned from now on live by it; the others stay as they are.
+    """Replace the targets file. The response is sent once the file is committed.
 
-    `after` is the version that it follows: if somebody else was quicker, nothing changes.
+    The new file applies only to runs that are planned afterwards. `after` must be the version that the file replaces.
+    If someone else has applied another version in the meantime, nothing is changed.
     """
     parse_targets_config(asked.file)
     found = await gateway.write(lambda tx: add_file_version(tx.targets, "targets", asked, gateway.clock.now()))

@@ -1,4 +1,4 @@
-"""The tasks of a run of any size: page by page, and counted by group."""
+"""Routes that list a run's tasks in pages and count them by group, for runs of any size."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ router = APIRouter(prefix="/runs/{run}", tags=["tasks"])
 
 
 class ListTasksRequest(RequestModel):
-    """The tasks to list."""
+    """The filters for listing tasks."""
 
     group: Annotated[str, Field(max_length=1_000), SanitizeForStorage] = Field(
         default="", description="Only tasks of this group, or items of this map."
@@ -33,12 +33,16 @@ class ListTasksRequest(RequestModel):
 
 @router.get("/tasks", summary="List the tasks of a run, page by page")
 async def list_tasks(run: RunIdParam, asked: Annotated[ListTasksRequest, Query()], gateway: GatewayDep) -> TaskPage:
-    """Return tasks by their numbers, items of maps too. With `since`, 409 says that all have to be read anew."""
+    """List one page of a run's tasks, including `for_each` items, ordered by task number.
+
+    If `since` is given, status 409 means that the changes are no longer known, and that the client must read all tasks
+    again.
+    """
     filters = TaskFilter(asked.group, frozenset(asked.state), asked.after, limit=asked.limit)
     return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, asked.since))
 
 
 @router.get("/groups", summary="Count the tasks of a run by group and state")
 async def list_groups(run: RunIdParam, gateway: GatewayDep) -> TaskGroupPage:
-    """Return the counts of all tasks, then those of each group and of the items of each map."""
+    """Return the task counts by state for the whole run, then for each group and for each `for_each` task's items."""
     return await gateway.read(lambda tx: build_group_page(tx, find_run(tx, run).id))

@@ -1,4 +1,4 @@
-"""Tasks: one in full, its log, and the reason why it waits."""
+"""Routes for a single task: its details, its logs, and the reason why it is waiting."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 
 
 class _TaskNameConvertor(PathConvertor):
-    """A step of a path; the key of an item may have slashes, as it ends with a bracket."""
+    """Matches a task name in a URL path. An item's key may contain slashes, because a bracket marks its end."""
 
     regex = f"{ITEM_NAME_PATTERN}|[^/]+"
 
@@ -54,7 +54,7 @@ async def get_task(
         int | None, Query(ge=1, le=MAX_INT32, description="Show what this attempt was told to do.")
     ] = None,
 ) -> TaskDetailView:
-    """Return the task, the attempts behind it, and reports that were not applied."""
+    """Return a task with its output, its earlier attempts, and any stale reports that were not applied."""
 
     def read(tx: Transaction) -> TaskDetailView:
         _, task = find_task(tx, run, name)
@@ -66,7 +66,7 @@ async def get_task(
 
 @router.get("/why", operation_id="why_task", summary="Explain why a task waits")
 async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep) -> TaskExplanationView:
-    """Explain in one sentence why the task waits, and what would release it."""
+    """Explain why the task is waiting, and what would let it proceed."""
     now = gateway.clock.now()
     create_explainer = await gateway.get_explainer_factory()
 
@@ -100,7 +100,7 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
 
 
 @router.get("/logs", summary="Read the log of a task")
-async def get_log_page(  # noqa: PLR0917 - FastAPI passes them by name
+async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     run: RunIdParam,
     name: TaskNameParam,
     gateway: GatewayDep,
@@ -109,9 +109,10 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes them by name
     start: Annotated[int, Query(ge=0, le=MAX_INT32, description="From which offset: `next` of the page before.")] = 0,
     limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE, description="How many pieces at most.")] = _DEFAULT_LOG_CHUNKS,
 ) -> LogPage:
-    """Return pieces of the log as they came, unfiltered: strip control characters before you show them.
+    """Return one page of chunks from a task's log.
 
-    When `open` is false, the log was returned to its end, from one page to the next.
+    The text is not filtered, so remove control characters before you display it. To get the next page, pass `next` as
+    `start`. When `open` is false, you have reached the end of the log.
     """
 
     def read(tx: Transaction) -> LogPage:
@@ -141,12 +142,15 @@ async def get_full_log_page(
     attempt: AttemptParam = None,
     start: Annotated[int, Query(ge=0, le=2**40, description="From where: `next` of the page before.")] = 0,
 ) -> FullLogPageView:
-    """Return a page of a log that is too long for the store; its site keeps it for `WARRENER_KEEP_LOGS`."""
+    """Return one page of a job's complete log, for logs that are too long for the database.
+
+    The log is read from the job's site, which keeps it for the period set in `WARRENER_KEEP_LOGS`.
+    """
     return await fetch_full_log_page(gateway, run, name, attempt, start)
 
 
 def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChunkView]:
-    """Yield pieces without the text of earlier ones: a worker's next life cuts the log anew."""
+    """Yield the chunks without overlapping text. A restarted worker may split the same log into different chunks."""
     for chunk in chunks:
         known = max(0, start - chunk.start)
         if known < len(chunk.text):

@@ -1,6 +1,6 @@
-"""The way in for submissions.
+"""Accept submissions of runs.
 
-checking.py  from the body of a request to the rows for the store
-intake.py    submissions share transactions
-backlog.py   the most runs that may wait to be taken up
+* `validation` converts a request body into database rows.
+* `admission` decides where validation runs, and enforces policies and quotas.
+* `writer` commits submissions in shared transactions, and limits the backlog of accepted runs.
 """

@@ -1,4 +1,4 @@
-"""The check of a submission: from the body of a request to the rows for the store. It knows neither store nor loop."""
+"""Validate a submission and convert it into database rows, without using the database or the event loop."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _MAX_CONSTRAINED_TASKS = 20
 
 
 class AdminFiles(NamedTuple):
-    """The targets file and the scheduling file."""
+    """The targets file and the scheduling policy."""
 
     targets: TargetsConfig = EMPTY_TARGETS_CONFIG
     scheduling: SchedulingPolicy = DEFAULT_POLICY
@@ -56,31 +56,36 @@ class AdminFiles(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ValidatedSubmission:
-    """A submission that passed its check, with its rows for the store."""
+    """A submission that has passed validation, with the rows to write to the database."""
 
     definition: DefinitionRow
     rows: Sequence[RunRow]
     annotations: Sequence[AnnotationRow] = ()
     commands: Sequence[NewRunCommand] = ()
-    """The wishes of the submission for its runs, such as a pause."""
+    """The commands to store together with the new runs, such as a rescue."""
     limits: frozenset[LimitUse] = frozenset()
-    """The limits that its tasks name."""
+    """The limits that the submission's tasks use."""
     violations: Sequence[str] = ()
-    """Why new runs are refused: their targets or classes do not take them. Those that are there were planned before."""
+    """The reasons why the targets file or the classes reject new runs. Runs that already exist are not affected."""
     constrained_tasks: Sequence[TaskPlan] = ()
-    """Some different tasks of its first run that not every worker can do."""
+    """A sample of the first run's distinct tasks that have placement constraints."""
     strict: bool = False
     occurrences: Sequence[OccurrenceRow] = ()
-    """Those of runs that a person has triggered."""
+    """The schedule occurrences of manually triggered runs."""
     windows: Sequence[DataReference] = ()
 
 
 SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequence[str]]
-"""The parts of an error, because such errors do not travel between processes."""
+"""An error's type and problems. The errors themselves cannot be passed between processes."""
 
 
 def parse_submission(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> ValidatedSubmission:
-    """Check a submission to a project; raises InvalidWorkflow with every problem, and Unreadable."""
+    """Parse and validate a submission. `project` is the default project for its runs.
+
+    Raises:
+        MalformedRequestError: If the body does not match the API schema.
+        InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+    """
     if not body:
         raise InvalidJsonError(["the body is missing; send JSON"])
     try:
@@ -97,7 +102,7 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
     violations = format_problems(validate_sub_workflow_jobs(definition, files.targets))
     constrained_tasks: list[TaskPlan] = []
     for n, run_request in enumerate(run_requests):
-        request = RunSubmission.model_construct(  # with every field: it would take long to find a default
+        request = RunSubmission.model_construct(  # Pass every field, because looking up defaults is slow.
             key=run_request.key or new_token(_rng),
             params=run_request.params,
             priority=run_request.priority,
@@ -123,7 +128,7 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
                     definition, planner, row, run_request, is_single=len(run_requests) == 1
                 )
                 row.digest, row.closing = definition.digest, definition.finally_count
-                row.paused_at = now  # nothing begins before it is known what is done
+                row.paused_at = now  # Nothing may start until the completed tasks have been marked.
                 commands.append(NewRunCommand(row.id, "rescue", now, None, dump_json({"done": done})))
             if len(violations) <= MAX_PROBLEMS:
                 violations += [
@@ -146,7 +151,10 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
 def _plan_rescue(
     definition: WorkflowDefinition, planner: SubmissionPlanner, row: RunRow, request: RunRequest, *, is_single: bool
 ) -> RescuePlan:
-    """Plan a run with a rescue file. The runs of a submission share a definition, so it grows for a single one only."""
+    """Plan a run that has a rescue file.
+
+    The runs of a submission share one definition, so generated tasks are added to it only if there is a single run.
+    """
     assert request.rescue is not None
     if row.not_before is not None:
         raise InvalidWorkflowError(["not_before: a run with a rescue file begins at once; submit it when it is time"])
@@ -157,7 +165,10 @@ def _plan_rescue(
 
 
 def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[TaskPlan] | None) -> Sequence[str]:
-    """Return why the files of admins refuse a plan; `choosy` gets some of its tasks."""
+    """Return the reasons why the targets file or the scheduling policy rejects a plan.
+
+    If `constrained_tasks` is given, a sample of the tasks with placement constraints is appended to it.
+    """
     try:
         tasks = apply_targets(apply_task_classes(plan, files.scheduling), files.targets).tasks
     except InvalidWorkflowError as error:
@@ -191,12 +202,12 @@ def _list_run_requests(submission: SubmitRequest) -> Sequence[RunRequest]:
 
 
 def main() -> None:
-    """Check the submission on standard input, for another process: see `accepting`."""
-    gc.disable()  # the process ends before garbage matters, and collecting it among 100,000 tasks takes long
+    """Validate the submission on standard input. This is the entry point of the subprocess that `admission` starts."""
+    gc.disable()  # The process is short-lived, and garbage collection is slow with 100,000 tasks in memory.
     moment, shards, project = sys.argv[1:]
     found: ValidatedSubmission | SerializedError
     try:
-        body, files = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway has written it
+        body, files = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway wrote this data
         found = parse_submission(body, datetime.fromisoformat(moment), int(shards), project, files)
     except (InvalidWorkflowError, MalformedRequestError) as error:
         found = type(error), error.problems

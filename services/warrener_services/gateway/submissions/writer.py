@@ -1,12 +1,13 @@
-"""Group commit: submissions that come while the database writes go into the next transaction together.
+"""Commit submissions in batches (group commit), and limit the backlog of accepted runs.
 
-A commit costs the same for one run as for hundreds. No submission waits for others: the first one is written at once.
+A commit costs about the same for one run as for hundreds. Submissions that arrive while a transaction is in progress
+are therefore written together in the next one. No submission waits for others to arrive: the first one is written
+immediately.
 
-The backlog: accepted runs that no scheduler has taken up yet.
-
-They are rows, and take no memory. But each new run waits for all of them, and without any scheduler only the disk
-bounds them. So the gateway accepts no more runs beyond a limit. The runs are counted now and then, which is cheap. In
-between this gateway adds its own runs, and sees those of others at the next count.
+The backlog consists of accepted runs that no scheduler has started yet. They use no memory, but each new run has to
+wait for all of them, and without a scheduler only the disk would limit their number. The gateway therefore rejects runs
+beyond a limit. It counts the backlog periodically, which is cheap. Between counts, it adds its own runs to the total,
+and it sees those of other gateways at the next count.
 """
 
 from __future__ import annotations
@@ -24,22 +25,22 @@ from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_BATCH_RUNS = 1_000
-"""The most runs in a transaction, if several submissions share it."""
+"""The maximum number of runs in a transaction that several submissions share."""
 _FAILURE_WINDOW_S = 15.0
 _MAX_COMMIT_TRIES = 3
-"""How often a refused insertion is tried again: another gateway may have taken its key meanwhile."""
+"""How often a rejected insert is attempted. Another gateway may have inserted the same key concurrently."""
 
 
 @dataclass(slots=True, eq=False)
 class _PendingSubmission:
-    """A submission that passed its check, and waits for its answer."""
+    """A validated submission that is waiting to be committed."""
 
     submission: ValidatedSubmission
     future: asyncio.Future[SubmitResponse] = field(default_factory=asyncio.Future)
 
 
 class SubmissionWriter:
-    """The submissions that wait to be committed."""
+    """Queues submissions and commits them in batches."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -48,7 +49,7 @@ class SubmissionWriter:
         self._has_pending = asyncio.Event()
 
     async def add(self, submission: ValidatedSubmission) -> SubmitResponse:
-        """Return once the runs are committed: all of a submission, or none."""
+        """Queue a submission, and return once it is committed. Either all of its runs are committed, or none."""
         pending = _PendingSubmission(submission)
         self._waiting.append(pending)
         self._has_pending.set()
@@ -56,11 +57,11 @@ class SubmissionWriter:
 
     @property
     def has_recent_failure(self) -> bool:
-        """Whether the database refused the last submission: it may answer reads while its disk is full."""
+        """Whether the latest commit failed recently. A database with a full disk may still respond to reads."""
         return asyncio.get_running_loop().time() < self._failed_at_s + _FAILURE_WINDOW_S
 
     async def run(self) -> None:
-        """Commit the collected submissions, until cancelled."""
+        """Commit the queued submissions until cancelled."""
         while True:
             await self._has_pending.wait()
             self._has_pending.clear()
@@ -78,13 +79,13 @@ class SubmissionWriter:
         return batch
 
     async def _write(self, batch: Sequence[_PendingSubmission]) -> None:
-        """Commit some submissions together. If that fails while the database is there, commit each alone."""
+        """Commit a batch in one transaction. If that fails while the database is available, commit each separately."""
         try:
             responses = await self._commit(batch)
         except UnavailableError as error:
             self._failed_at_s = asyncio.get_running_loop().time()
             _fail_batch(batch, error)
-        except Exception as error:  # noqa: BLE001 - whoever asked hears of it
+        except Exception as error:  # noqa: BLE001 - the error is passed to the submitter
             if len(batch) == 1:
                 _fail_batch(batch, error)
             for pending in batch if len(batch) > 1 else ():
@@ -129,8 +130,7 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
                 )
             )
         responses.append(SubmitResponse.model_construct(runs=results))
-    # All gateways write in one order. Otherwise two with the same keys or definitions would wait for each other for
-    # ever.
+    # All gateways insert rows in the same order. Otherwise, two with the same keys or definitions could deadlock.
     new.sort(key=lambda row: row.run_key)
     ids = {row.id for row in new}
     annotations = [
@@ -151,7 +151,7 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
 
 
 def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:
-    """Say how the run of a key differs from the present request; empty if it does not."""
+    """Describe how the existing run with a key differs from the requested one, or return an empty string."""
     if existing is requested:
         return ""
     if existing.digest != requested.digest:
@@ -169,21 +169,24 @@ _RETRY_AFTER_S = 5.0
 
 
 class BacklogLimiter:
-    """The backlog, as far as this gateway knows."""
+    """Rejects submissions while the backlog, as estimated by this gateway, is at its limit."""
 
     def __init__(self, limit: Callable[[], int]) -> None:
-        """`limit` returns the present limit."""
+        """Create a limiter. `limit` returns the current limit."""
         self._get_limit = limit
         self._size = 0
         self._counted_at: datetime | None = None
         self._lock = asyncio.Lock()
 
     async def add(self, runs: int, now: datetime, count: Callable[[int], Awaitable[int]]) -> None:
-        """Let this many runs come in, or raise Overloaded; `count` returns the backlog, up to a number."""
+        """Add runs to the backlog, or raise `OverloadedError` if it is full.
+
+        `count` returns the size of the backlog in the database, counting no further than its argument.
+        """
         async with self._lock:
             limit = self._get_limit()
             interval = _RECOUNT_INTERVAL if self._size < limit else _RECOUNT_INTERVAL_WHEN_FULL
-            if self._counted_at is None or abs(now - self._counted_at) >= interval:  # a clock may be set back
+            if self._counted_at is None or abs(now - self._counted_at) >= interval:  # The clock can be set back.
                 self._size = await count(limit)
                 self._counted_at = now
             if self._size >= limit:

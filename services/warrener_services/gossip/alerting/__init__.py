@@ -1,14 +1,11 @@
-"""The alert desk: alerts become episodes, episodes become letters, letters go out.
+"""Alerting: deduplicate alerts into incidents, group incidents into notifications, and send the notifications.
 
-desk.py           the rounds of a desk
-routes.py         who is told of which alerts; with quiet.py
-folds.py          news, and the letters that tell them; pure
-letter_text.py    the text of a letter; pure
-postman.py        letters go out until they are taken; by channels.py: mail_servers.py, webhooks.py
-member_alerts.py  members that fail, leave, or come and go
-foresight.py      deadlines that will probably be missed
-delays.py         deadlines, runs that stand still, and too much that waits
-away.py           broker, database or gossip are away; storeless.py tells of the database
-patient_store.py  asking the database until it answers
-from_settings.py  a desk as the settings say
+* `processor` runs the pipeline.
+* `health_alerts` raises alerts for members that fail, leave or flap, and for outages of the broker, database or Serf.
+* `delays` raises alerts for missed and endangered deadlines, stuck runs and large backlogs.
+* `routes` decides who is notified of which alerts, and applies quiet hours.
+* `grouping` deduplicates alerts and groups them into notifications.
+* `rendering` formats a notification as an email or a webhook payload.
+* `sender` claims notifications and retries them until they are delivered.
+* `channels` and `smtp` deliver them to webhooks and email servers.
 """

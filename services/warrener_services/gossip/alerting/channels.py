@@ -1,7 +1,4 @@
-"""Posting a letter to a webhook, signed if there is a key.
-
-The ways out for letters: mail and webhooks.
-"""
+"""The delivery channels for notifications: email and webhooks. Webhook requests are signed if a secret is configured."""
 
 from __future__ import annotations
 
@@ -34,17 +31,17 @@ _RETRYABLE_STATUSES = frozenset({408, 425, 429})
 
 
 def classify_http_status(status: int) -> SendStatus:
-    """Return the verdict of an answer. Redirections count as refusals, because the settings name another address."""
+    """Map an HTTP status to a send status. A redirect counts as a rejection, because it is not the configured URL."""
     if 200 <= status < 300:  # noqa: PLR2004 - HTTP
         return "sent"
     return "again" if status >= 500 or status in _RETRYABLE_STATUSES else "refused"  # noqa: PLR2004 - HTTP
 
 
 class WebhookSender:
-    """The webhooks, by the names that destinations have."""
+    """Posts notifications to webhooks, which are identified by the names used in destinations."""
 
     def __init__(self, settings: AlertSettings, urls: Mapping[str, str]) -> None:
-        """Raises InvalidSettings."""
+        """Load the TLS settings and check the secret. Raise `InvalidSettingsError` if either is unusable."""
         self._urls = dict(urls)
         self._secret: Path | None = settings.webhook_secret
         self._tls = create_tls_context(settings.mail_ca)
@@ -52,7 +49,7 @@ class WebhookSender:
             read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET")
 
     async def post(self, name: str, body: Mapping[str, Any]) -> SendResult:
-        """Post a letter. Its `id` reveals a repetition, which may come after a lost answer."""
+        """Post a notification. Its `id` lets the receiver detect a duplicate, which can follow a lost response."""
         url = self._urls.get(name)
         if url is None:
             return SendResult("refused", f"{name}: there is no such webhook any more in the settings")
@@ -80,18 +77,18 @@ log = structlog.get_logger(__name__)
 
 
 def get_retry_delay(tries: int) -> timedelta:
-    """Return the pause after this many tries to hand a letter over: 5 s, doubled each time, a minute at most."""
+    """Return the delay after this many send attempts. It starts at 5 s and doubles up to one minute."""
     return min(timedelta(seconds=5 << min(tries - 1, 9)), timedelta(minutes=1))
 
 
 class NotificationChannels:
-    """The mail servers and the webhooks; a letter's destination chooses one of them."""
+    """Sends each notification by email or by webhook, depending on its destination."""
 
     def __init__(self, servers: SmtpSender, webhooks: WebhookSender) -> None:
         self._servers, self._webhooks = servers, webhooks
 
     async def send(self, notification: LoadedNotification) -> SendResult:
-        """Send a letter once. Any error becomes its outcome, and does not delay other letters."""
+        """Try once to send a notification. Errors are returned as the result, so that they do not delay others."""
         try:
             return await self._send(notification)
         except Exception as error:

@@ -1,6 +1,6 @@
-"""Delays, found by looks into the database: missed deadlines, runs that stand still, and too much that waits.
+"""Poll the database for delays: missed deadlines, deadlines at risk, stuck runs and large backlogs.
 
-Deadlines that will probably be missed: one alert for a run, with the path that makes it late.
+A run that will probably miss a deadline gets one alert, which names the path of tasks that makes it late.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ from warrener.workflow.spec.policy import parse_policy
 _PREDICTION_ALERT_KIND = AlertKind.DEADLINE_AT_RISK
 _PREDICTION_PAGE_SIZE = 200
 _MAX_PREDICTED_TASKS = 10_000
-"""Larger runs are not looked into, and a look ends after so many tasks."""
+"""Larger runs are skipped, and one poll stops after this many tasks."""
 _MAX_PATH_STEPS = 6
 
 
 class DeadlinePredictor:
-    """Goes round the runs with coming deadlines, some at each look."""
+    """Predicts missed deadlines. It cycles through the runs with upcoming deadlines, checking some on each poll."""
 
     def __init__(self) -> None:
         self._cursor = (MIN_DATETIME, "", 0)
         self._incident_cursor = 0
 
     def poll(self, tx: Transaction, now: datetime) -> list[Alert]:
-        """Return new alerts, and the ends of those whose runs have ended."""
+        """Return new alerts, and resolutions for the alerts of runs that have finished."""
         found = [*self._iter_resolutions(tx)]
         runs = self._load_next_runs(tx, now)
         latest = tx.alerts.get_latest([build_incident_key(_PREDICTION_ALERT_KIND, run.id) for run in runs])
         means_s = {name: tx.run_times.get_means(name, _MAX_PREDICTED_TASKS) for name in {run.workflow for run in runs}}
         for run in (item for item in runs if build_incident_key(_PREDICTION_ALERT_KIND, item.id) not in latest):
-            with suppress(ValueError, OverflowError):  # its scheduler alerts a damaged row
+            with suppress(ValueError, OverflowError):  # The run's scheduler raises an alert for a corrupt row.
                 tasks = tx.overdue.get_unfinished_tasks(run.id)
                 if path := find_late_path(
                     {n: _estimate_remaining(item, means_s[run.workflow], now) for n, item in tasks.items()}, now
@@ -79,7 +79,7 @@ class DeadlinePredictor:
 
 
 def _estimate_remaining(task: UnfinishedTask, means_s: Mapping[str, float], now: datetime) -> RemainingTask:
-    """Return the rest of a task. One without `expect` that never ran takes no time: nobody knows better."""
+    """Estimate a task's remaining duration. Without `expect` or any history, the task is assumed to take no time."""
     policy = parse_policy(task.policy)
     duration_s = means_s.get(task.name, 0) if policy.expect_s is None else policy.expect_s
     duration = timedelta(seconds=duration_s + (policy.delay_s or 0) * bool(task.needs)) - (
@@ -117,22 +117,21 @@ TimedAlerts = list[tuple[Alert, datetime]]
 
 @dataclass(frozen=True, slots=True)
 class DelayThresholds:
-    """How many tasks and runs may wait, and how long a run may stand still, before an alert."""
+    """The backlog size (ready tasks plus accepted runs) and the time without progress that trigger alerts."""
 
     backlog: int = 50_000
     stuck: timedelta = timedelta(days=1)
 
 
 class DelayMonitor:
-    """Looks for delays.
+    """Polls the database for delays.
 
-    A delay that it finds again and again is one episode, which the desk knows.
-
-    The looks are told the database's time, which may go back.
+    It may report the same delay repeatedly, because the alert processor merges repeats into one incident. Each poll is
+    given the database's time, which can move backwards.
     """
 
     def __init__(self, store: Store, thresholds: Callable[[], DelayThresholds]) -> None:
-        """`thresholds` returns the present ones."""
+        """Create a monitor. `thresholds` returns the current thresholds."""
         self._store, self._thresholds = store, thresholds
         self._late_cursor = (_EPOCH, "", 0)
         self._late_rescan_at: datetime | None = None
@@ -144,7 +143,7 @@ class DelayMonitor:
         self._backlog_alerted_at: datetime | None = None
 
     async def poll(self, now: datetime) -> TimedAlerts:
-        """Return the alerts of now. Raises StoreUnavailable."""
+        """Return the current alerts and resolutions. Raise `StoreUnavailableError` if the database is unavailable."""
         found = await self._check_deadlines(now)
         found += [(alert, now) for alert in await self._store.read(lambda tx: self._predictor.poll(tx, now))]
         found += await self._check_backlog(now)
@@ -155,7 +154,7 @@ class DelayMonitor:
 
     async def _check_deadlines(self, now: datetime) -> TimedAlerts:
         if self._late_rescan_at is None or abs(now - self._late_rescan_at) >= _RESCAN_INTERVAL:
-            # Now and then from the beginning: a deadline may have passed before its task was written.
+            # Periodically rescan from the start, because a task may have been written after its deadline had passed.
             self._late_cursor, self._late_rescan_at = (_EPOCH, "", 0), now
         tasks = await self._store.read(lambda tx: tx.overdue.list_overdue_tasks(self._late_cursor, now, _PAGE_SIZE))
         if tasks:
@@ -196,7 +195,7 @@ class DelayMonitor:
         return [(_build_stuck_alert(run, now), now) for incident, run in stuck.items() if incident not in running]
 
     async def _find_recovered_runs(self, before: datetime, now: datetime) -> TimedAlerts:
-        """Return the end of the alert for runs that are not stuck any more; some are looked at each time."""
+        """Return resolutions for runs that are no longer stuck. Each call checks one page of the open incidents."""
 
         def query(tx: Transaction) -> tuple[Sequence[AlertRow], Mapping[str, UnfinishedRun]]:
             rows = tx.alerts.list_unresolved(AlertKind.RUN_STUCK, _PAGE_SIZE, self._incident_cursor)

@@ -1,12 +1,13 @@
-"""Folding: it finds the news, and the letter for each.
+"""Deduplicate alerts into incidents, and group incidents into notifications. This module does no I/O.
 
-Pure.
+Alerts are grouped by destination, severity and quiet hours. The first alert of a group waits for a tenth of the
+destination's window, because failures rarely come alone, and 10,000 of them should cause only one email. After each
+notification, further alerts are collected for a period (the span) and go into the next notification. The span grows as
+long as alerts keep arriving.
 
-The first alert of a fold (a severity, for a destination and its quiet hours) waits a tenth of the window for its like:
-failures seldom come alone, and 10,000 of them are one mail. Alerts that follow within a span are gathered into the next
-letter, and the spans grow while more alerts keep coming. Critical alerts go out at once, and begin with a span of
-seconds, because the death of one host must not wait behind another's. A recovery within a span stands in the same
-letter. A letter that would be due in quiet hours is due at their end.
+Critical alerts are sent immediately and start with a span of a few seconds, so that the failure of one host is not
+delayed by that of another. A recovery within the same span appears in the same notification as its alert. A
+notification that would be due during quiet hours is postponed until they end.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Seve
 from warrener_services.gossip.alerting.routes import AlertDestination
 
 MAX_LISTED_ALERTS = 12
-"""How many alerts a letter tells in full; it only counts the others."""
+"""The maximum number of alerts that a notification lists in full. Further alerts are only counted."""
 
 URGENT_SPAN = timedelta(seconds=4)
 _SPAN_GROWTH_FACTOR = 2
@@ -34,7 +35,7 @@ _MAX_SPAN_WINDOWS = 12
 
 @dataclass(frozen=True, slots=True)
 class IncidentChange:
-    """An episode that began, or one that is over."""
+    """The start or the resolution of an incident."""
 
     row: AlertRow
     resolved: bool
@@ -42,15 +43,16 @@ class IncidentChange:
 
 @dataclass(slots=True)
 class NotificationContent:
-    """The content of a letter: the first episodes that began and ended, and how many of each kind."""
+    """The content of a notification: the IDs of the first incidents that started or ended, and counts by kind."""
 
     raised: list[int] = field(default_factory=list)
     over: list[int] = field(default_factory=list)
-    counts: dict[str, list[int]] = field(default_factory=dict)  # by kind: how many began, how many ended
-    code: str = ""  # instead of alerts: it confirms the address of an owner
+    # For each alert kind, the numbers of incidents that started and that ended.
+    counts: dict[str, list[int]] = field(default_factory=dict)
+    code: str = ""  # The code for confirming an owner's address, which is sent instead of alerts.
 
     def add(self, change: IncidentChange) -> None:
-        """Add one more episode."""
+        """Add the start or the resolution of an incident."""
         counts = self.counts.setdefault(change.row.alert.kind, [0, 0])
         counts[change.resolved] += 1
         listed = self.over if change.resolved else self.raised
@@ -70,7 +72,7 @@ class NotificationContent:
 
     @classmethod
     def from_json(cls, text: str) -> NotificationContent:
-        """Read the text that `written` wrote, without fields of a newer program. Raises ValueError."""
+        """Parse the output of `to_json`, ignoring fields from newer versions. Raise `ValueError` if it is invalid."""
         return _CONTENT_ADAPTER.validate_json(text)
 
 
@@ -80,7 +82,13 @@ _CONTENT_ADAPTER = TypeAdapter(NotificationContent)
 def classify_alerts(
     rows: Sequence[AlertRow], latest: Mapping[str, AlertRow]
 ) -> tuple[ProcessedAlerts, list[IncidentChange]]:
-    """Tell news from known episodes. `latest` is the latest episode under each key, if there was one."""
+    """Classify alerts as new incidents, repeats or resolutions.
+
+    `latest` maps each incident key to its most recent incident, if there is one.
+
+    Returns:
+        The updates to write to the database, and the incidents that started or ended.
+    """
     done, changes, known = ProcessedAlerts(), [], dict(latest)
     for row in rows:
         last = known.get(row.episode)
@@ -92,12 +100,12 @@ def classify_alerts(
                 ended = replace(last, over_at=row.at, over_text=row.alert.text)
                 known[row.episode] = ended
                 changes.append(IncidentChange(ended, resolved=True))
-        elif row.alert.kind in OWNER_ALERT_KINDS:  # each is news: a retried run ends again
+        elif row.alert.kind in OWNER_ALERT_KINDS:  # These are never repeats, because a retried run can end again.
             done.kept.append(row.id)
             done.over.append((row.id, row.at, "It was for the owner of the run."))
             changes.append(IncidentChange(row, resolved=False))
         elif last is not None and (running or (last.over_at is not None and row.at < last.over_at)):
-            # Told already; or seen late, when the episode was over.
+            # The incident is already open, or this alert arrived late, after the incident was resolved.
             done.dropped.append(row.id)
             done.repeated[last.id] = done.repeated.get(last.id, 0) + 1
         else:
@@ -110,7 +118,7 @@ def classify_alerts(
 
 
 def get_group_key(alert: Alert, destination: AlertDestination) -> str:
-    """Return the fold of an alert: its severity and its quiet hours; a test stands alone."""
+    """Return the key by which an alert is grouped: its severity and quiet hours. Each test has its own group."""
     if alert.kind == AlertKind.TEST:
         return f"{_TEST_GROUP_PREFIX}{alert.subject}"
     return f"{alert.severity} {destination.quiet_hours_key}".rstrip()
@@ -123,7 +131,7 @@ def group_into_notifications(
     now: datetime,
     new_token: Callable[[], str],
 ) -> list[NotificationRow]:
-    """Return the letters that are new or have more to tell; `latest` are the last ones of their folds."""
+    """Return the notifications that are new or have been extended. `latest` has the last one of each group."""
     known = dict(latest)
     touched: dict[tuple[str, str], tuple[NotificationRow, NotificationContent]] = {}
     for change in changes:
@@ -143,7 +151,7 @@ def _open_notification(
     new_token: Callable[[], str],
 ) -> tuple[NotificationRow, NotificationContent]:
     if last is not None and not last.sealed and last.ended_at is None:
-        with suppress(ValueError):  # an unreadable letter gets no additions
+        with suppress(ValueError):  # Nothing is added to a notification that cannot be parsed.
             return last, NotificationContent.from_json(last.content)
     due_at, span = compute_due_time(last, key[1], destination, now)
     notification = NotificationRow(
@@ -156,7 +164,7 @@ def _open_notification(
 def compute_due_time(
     last: NotificationRow | None, group: str, destination: AlertDestination, now: datetime
 ) -> tuple[datetime, timedelta]:
-    """Return when the letter after `last` is due, and how long later alerts are gathered."""
+    """Return when the notification after `last` is due, and the span for collecting further alerts after it."""
     urgent = group == Severity.CRITICAL
     initial_span, max_span = (
         (min(URGENT_SPAN, destination.window), destination.window)

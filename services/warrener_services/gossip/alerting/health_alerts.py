@@ -1,6 +1,7 @@
-"""Alerts from the news of members: a member failed, left, or comes and goes all the time. Pure.
+"""Derive alerts from the health of members and components. This module does no I/O.
 
-Parts that this program cannot reach: a lasting absence is alerted, now and then again, and at its end.
+`MemberAlerts` covers members that fail, leave or flap. `OutageAlerts` covers the components that this service cannot
+reach. A lasting outage raises an alert, which is repeated periodically and resolved when the outage ends.
 """
 
 from __future__ import annotations
@@ -17,16 +18,19 @@ from warrener.scheduling.alerts import Alert, AlertKind
 
 FLAP_THRESHOLD = 3
 FLAP_WINDOW = timedelta(minutes=10)
-"""A member that fails this often within this time gets one alert, as flapping. More often: more mails before."""
+"""A member that fails `FLAP_THRESHOLD` times within this window gets a single flapping alert instead.
+
+A higher threshold means more emails before that happens.
+"""
 
 STABLE_AFTER = timedelta(minutes=5)
 
 
 class MemberAlerts:
-    """The state of each member, as far as it matters for alerts.
+    """Tracks the state of each member in order to raise and resolve membership alerts.
 
-    After a restart the program does not know which alerts are open, so it reports every recovery. A recovery without an
-    open alert changes nothing.
+    After a restart, the service does not know which alerts are open, so it reports every recovery. A recovery without
+    an open alert has no effect.
     """
 
     def __init__(self) -> None:
@@ -35,7 +39,7 @@ class MemberAlerts:
         self._flapping: dict[str, Member] = {}
 
     def handle_changes(self, notices: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
-        """Return the alerts of some news."""
+        """Return the alerts and resolutions that these membership events cause."""
         hosts = (notice for notice in notices if QUERY_ONLY_TAG not in notice.member.tags)
         return [alert for notice in hosts for alert in self._handle_change(notice.type, notice.member, now)]
 
@@ -53,7 +57,8 @@ class MemberAlerts:
                 self._departed.pop(member.name, None)
                 yield _build_failed_resolution(member, "is back")
                 yield _build_left_resolution(member)
-            case MembershipEventType.FORGOTTEN:  # the agent may have been started anew: no news of the member
+            # The local agent may have restarted, so this says nothing about the member.
+            case MembershipEventType.FORGOTTEN:
                 if member.name not in self._flapping:
                     self._departed.pop(member.name, None)
             case MembershipEventType.UPDATED:
@@ -71,7 +76,7 @@ class MemberAlerts:
             yield _build_failed_alert(member)
 
     def collect_stabilized(self, now: datetime) -> list[Alert]:
-        """Return the alerts that time alone has caused: members that have stopped flapping, alive or failed."""
+        """Return the alerts for members that have stopped flapping, whether they are now alive or failed."""
         alerts: list[Alert] = []
         for name, member in list(self._flapping.items()):
             if now - self._failures[name][-1] >= STABLE_AFTER:
@@ -139,10 +144,10 @@ def _build_flapping_resolution(member: Member, gone: MembershipEventType | None)
 
 
 MIN_OUTAGE_DURATION = timedelta(seconds=10)
-"""A part that is back within this time does not count as away; a restart of a broker takes longer."""
+"""Shorter outages do not raise an alert. A broker restart takes longer than this."""
 
 OUTAGE_REPEAT_INTERVAL = timedelta(minutes=1)
-"""How often the alert is repeated: another program that reaches the part may have said that the absence is over."""
+"""How often an outage alert is repeated. Another service that can reach the component may have resolved it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +160,7 @@ class _MonitoredComponent:
 
 
 def get_monitored_components(host: str) -> Mapping[str, _MonitoredComponent]:
-    """Return the parts that may be away, each with the words of its alert."""
+    """Return the components whose outages are monitored, each with the texts for its alert."""
     return {
         "gossip": _MonitoredComponent(
             AlertKind.MEMBERSHIP_UNAVAILABLE, f"serf of {host}",
@@ -187,19 +192,19 @@ class _Outage:
 
 @dataclass(slots=True)
 class OutageAlerts:
-    """The parts that are away."""
+    """Tracks component outages in order to raise and resolve their alerts."""
 
     components: Mapping[str, _MonitoredComponent]
     _outages: dict[str, _Outage] = field(default_factory=dict)
     _reached: set[str] = field(default_factory=set)
 
     def record_unavailable(self, component: str, reason: str, now: datetime) -> None:
-        """Note that a part could not be reached."""
+        """Record that a component could not be reached."""
         known = self._outages.setdefault(component, _Outage(now, reason))
         known.reason = reason
 
     def record_available(self, component: str, now: datetime) -> list[tuple[Alert, datetime]]:
-        """Note that a part was reached; return the alerts to raise, each with its moment."""
+        """Record that a component was reached. Return any resolution to raise, with its time."""
         outage = self._outages.pop(component, None)
         first = component not in self._reached
         self._reached.add(component)
@@ -208,7 +213,7 @@ class OutageAlerts:
         return [(self._build_alert(component, "", resolved=True), now)]
 
     def collect_due_alerts(self, now: datetime) -> list[tuple[Alert, datetime]]:
-        """Return the alerts of parts that stay away."""
+        """Return the alerts that are due for ongoing outages, each with its time."""
         alerts: list[tuple[Alert, datetime]] = []
         for component, outage in self._outages.items():
             if now - outage.since >= MIN_OUTAGE_DURATION and (
@@ -221,7 +226,7 @@ class OutageAlerts:
         return alerts
 
     def get_active_alert(self, component: str) -> tuple[Alert, datetime] | None:
-        """Return the alert of a part that has been away for long, and since when."""
+        """Return the alert and the start time of a component's outage, or `None` if no alert has been raised."""
         outage = self._outages.get(component)
         return (
             None

@@ -1,15 +1,17 @@
-"""The alert desk: alerts become episodes, episodes become letters, letters go out.
+"""The alert processor, which stores alerts, groups them into notifications, and has the notifications sent.
 
-    own alerts, `alert/1` ─▶ rows ─▶ sorted, one desk after another ─▶ letters ─▶ taken by one desk ─▶ handed over
+    local alerts and `alert/1` messages ─▶ alert rows ─▶ processed ─▶ notifications ─▶ claimed ─▶ sent
 
-Each arrow is a transaction, so that a crash anywhere leaves a row with the next step. There is one gap: after a crash
-between the mail server's yes and the next commit, the same mail goes out once more, under the same Message-ID. Another
-desk takes over a letter whose holder is silent for a whole lease, by that desk's own clock.
+Several processors can run at the same time. They take turns to process alerts, and each notification is claimed by one
+of them. Each arrow is a transaction, so a crash at any point leaves a row from which processing continues. There is one
+gap: if a processor crashes after the email server has accepted a message but before the next commit, the email is sent
+again with the same Message-ID. A processor takes over a claimed notification if it sees no progress for a whole lease,
+as measured by its own clock.
 
-The program's own clock, which never jumps, measures how long an observation lasts. The database's clock rules the
-moments in the store, the sending of letters, and quiet hours.
+The duration of an observation is measured with the process's own clock, which never jumps. Stored times, the sending of
+notifications and quiet hours use the database's clock.
 
-Opening an alert desk as the settings say; a gossip program without a store has none.
+A gossip service without a database runs no alert processor.
 """
 
 from __future__ import annotations
@@ -61,7 +63,14 @@ _MAX_BUFFERED_INCIDENTS = 10_000
 
 @dataclass(frozen=True, slots=True)
 class AlertProcessorConfig:
-    """`lease_s`: how long a letter's holder may be silent; longer than handing over may take. `delays`: now."""
+    """The configuration of an alert processor.
+
+    Attributes:
+        delays: Returns the current thresholds for delay alerts.
+        lease_s: How long a claimed notification may show no progress before another processor takes it over. This must
+            be longer than sending can take.
+        shards: The number of shards to create if the database is new.
+    """
 
     delays: Callable[[], DelayThresholds] = DelayThresholds
     lease_s: float = 120.0
@@ -70,7 +79,7 @@ class AlertProcessorConfig:
 
 @dataclass(frozen=True, slots=True)
 class AlertProcessorDependencies:
-    """The means of a desk. `who` names the program."""
+    """The dependencies of an alert processor. `process_id` identifies the process."""
 
     store: Store
     broker: Broker
@@ -80,7 +89,7 @@ class AlertProcessorDependencies:
 
 
 class AlertProcessor:
-    """The desk of one program. It keeps its news in memory, so that no caller has to wait."""
+    """The alert processor of one gossip service. It buffers local alerts in memory, so that callers never block."""
 
     def __init__(
         self,
@@ -111,16 +120,16 @@ class AlertProcessor:
         self._outages, self._config = outages, config
         self._members = MemberAlerts()
         self._delays = DelayMonitor(store, config.delays)
-        self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}  # by episode, and not in the store yet
+        # The alerts that are not in the database yet, keyed by incident.
+        self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}
         self._has_local_alerts, self._has_unprocessed = asyncio.Event(), asyncio.Event()
 
-    # ── what it hears ────────────────────────────────────────────────────────────────────────────────────────
+    # Local observations
 
     def raise_alert(self, alert: Alert, at: datetime | None = None) -> None:
-        """Raise an alert that this program saw; `at` is of its own clock."""
-        write_log = (
-            log.debug if alert.resolved else log.info
-        )  # most ends have no episode: programs report at their start
+        """Raise an alert that this process has observed. `at` is a time on the local clock."""
+        # Most resolutions have no open incident, because services report that they are healthy when they start.
+        write_log = log.debug if alert.resolved else log.info
         write_log("alert", kind=alert.kind, subject=alert.subject, over=alert.resolved, text=alert.text)
         self._buffer_alert(alert, at or self._clock.local_now())
 
@@ -130,27 +139,27 @@ class AlertProcessor:
             return
         waiting = self._local_alerts.setdefault(alert.incident, deque(maxlen=2))
         if not waiting or waiting[-1][0].resolved != alert.resolved:
-            waiting.append((alert, at))  # the last two changes of an episode tell how it stands
+            waiting.append((alert, at))  # The last two changes of an incident are enough to determine its state.
         self._has_local_alerts.set()
 
     def on_member_changes(self, notices: Sequence[MembershipEvent]) -> None:
-        """Take the news of gossip about members."""
+        """Raise the alerts that these membership events cause."""
         for alert in self._members.handle_changes(notices, self._clock.local_now()):
             self.raise_alert(alert)
 
     def on_unavailable(self, component: str, reason: str) -> None:
-        """Note that a part could not be reached."""
+        """Record that a component could not be reached."""
         self._outages.record_unavailable(component, reason, self._clock.local_now())
 
     def on_available(self, component: str) -> None:
-        """Note that a part was reached."""
+        """Record that a component was reached."""
         for alert, at in self._outages.record_available(component, self._clock.local_now()):
             self.raise_alert(alert, at)
 
-    # ── its life ─────────────────────────────────────────────────────────────────────────────────────────────
+    # Lifecycle
 
     async def run(self) -> None:
-        """Run until cancelled. Alerts without a row by then are lost, unless another desk has seen them."""
+        """Run until cancelled. Alerts that are not stored by then are lost, unless another processor saw them too."""
         if not self._routes.destinations:
             log.info("alerts are listed, and nobody is mailed: WARRENER_MAIL_TO is not set")
         async with asyncio.TaskGroup() as tasks:
@@ -171,7 +180,7 @@ class AlertProcessor:
         }.items():
             tasks.create_task(run_with_restarts(part, work))
 
-    # ── into the store ───────────────────────────────────────────────────────────────────────────────────────
+    # Storing alerts
 
     async def _flush_local_alerts(self) -> None:
         while True:
@@ -206,7 +215,7 @@ class AlertProcessor:
         self._has_unprocessed.set()
 
     def _parse_deliveries(self, deliveries: Iterable[Delivery]) -> list[tuple[Alert, datetime, str]]:
-        """Return the alerts in messages; unusable messages share one alert, however many come."""
+        """Parse the alerts in messages. Invalid messages are dropped with one log line, however many there are."""
         messages: list[tuple[Alert, datetime, str]] = []
         reasons: list[str] = []
         for delivery in deliveries:
@@ -219,16 +228,18 @@ class AlertProcessor:
         return messages
 
     def _parse_delivery(self, delivery: Delivery) -> tuple[Alert, datetime, str]:
-        """Return the alert in a message. Every worker may send one, so it is limited to an ordinary alert."""
+        """Parse the alert in a message. Any worker can send one, so only ordinary kinds of alerts are accepted."""
         message = decode(delivery.kind, delivery.body, AlertMessage)
-        if message.alert_kind == AlertKind.TEST:  # a test would go to every address at once, at any hour
+        # A test alert would go to every address immediately, even during quiet hours.
+        if message.alert_kind == AlertKind.TEST:
             raise InvalidMessageError("a test came by message; use warrener alerts test")
         if message.alert_kind in OWNER_ALERT_KINDS:
             raise InvalidMessageError("the end of a run came by message; only schedulers tell owners of it")
-        at = min(message.at, self._clock.now())  # an end in the future would silence all alerts before it
+        # A resolution dated in the future would suppress all alerts until then.
+        at = min(message.at, self._clock.now())
         return message.to_alert(), at, delivery.message_id.replace("\0", "") or new_token(self._rng)
 
-    # ── sorting ──────────────────────────────────────────────────────────────────────────────────────────────
+    # Processing alerts
 
     async def _process_forever(self) -> None:
         while True:
@@ -242,7 +253,7 @@ class AlertProcessor:
             self._has_unprocessed.clear()
 
     async def _process_batch(self) -> bool:
-        """Sort the waiting alerts; return whether there may be more."""
+        """Process a batch of stored alerts. Return whether there may be more."""
         if not await self._store.read(lambda tx: tx.alerts.list_unprocessed(1)):
             return False
         try:
@@ -257,7 +268,7 @@ class AlertProcessor:
         return number == _BATCH_SIZE
 
     async def _process_individually(self) -> int:
-        """Sort alerts one after another, and set aside those that cannot be sorted: the others must be told."""
+        """Process alerts one at a time, marking those that fail as unreadable so that the others are still sent."""
         numbers = await self._store.read(lambda tx: tx.alerts.list_unprocessed_ids(_BATCH_SIZE))
         for number in numbers:
             await self._process_one(number)
@@ -294,7 +305,7 @@ class AlertProcessor:
                 tx.notifications.update_content(notification)
         return len(rows)
 
-    # ── what only time tells ─────────────────────────────────────────────────────────────────────────────────
+    # Periodic checks
 
     async def _watch_components(self) -> None:
         while True:
@@ -327,7 +338,11 @@ class AlertProcessor:
 async def run_alert_processor(
     settings: Settings, *, broker: Broker, process_id: str, rng: Random
 ) -> AsyncIterator[HealthListener | None]:
-    """Lend the ear of a desk that works while the context lasts. Raises InvalidSettings."""
+    """Run an alert processor for the duration of the context, and yield it, or `None` if there is no database.
+
+    Raises:
+        InvalidSettingsError: If the alert settings are invalid.
+    """
     routes = load_alert_router(settings)
     servers, webhooks = SmtpSender(settings), WebhookSender(settings, routes.webhooks)
     embedded = settings.broker.startswith("memory:")

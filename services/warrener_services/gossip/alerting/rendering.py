@@ -1,6 +1,7 @@
-"""The text of a letter: as a mail in text and HTML, and as JSON for a webhook. Pure.
+"""Render a notification as a text and HTML email, or as JSON for a webhook. This module does no I/O.
 
-Every line of an alert is clean and bounded already (`warrener.scheduling.alerts`); HTML is escaped here besides.
+The text of each alert has already been sanitized and truncated (see `warrener.scheduling.alerts`). This module also
+escapes it for HTML.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ _EMAIL_POLICY = SMTP.clone(max_line_length=76)
 
 @dataclass(frozen=True, slots=True)
 class LoadedNotification:
-    """A letter with the alerts that it names: those that began in it, and those that ended in it but began before."""
+    """A notification together with the alerts that it lists as started or resolved."""
 
     row: NotificationRow
     content: NotificationContent
@@ -55,7 +56,7 @@ class LoadedNotification:
 
     @property
     def single_alert(self) -> AlertRow | None:
-        """The only alert of the letter; None if it has several."""
+        """The notification's only alert, or `None` if it has several."""
         changes = self.content.raised_count + self.content.resolved_count
         return self.alert_rows[0] if len(self.alert_rows) == 1 and changes <= 2 else None  # noqa: PLR2004 - raised, resolved
 
@@ -75,15 +76,15 @@ class LoadedNotification:
 
 
 def list_alert_ids(content: NotificationContent) -> list[int]:
-    """Return the numbers of the alerts that a letter names, each once."""
+    """Return the distinct IDs of the alerts that a notification lists."""
     return list(dict.fromkeys([*content.raised, *content.over]))
 
 
-# ── the words ────────────────────────────────────────────────────────────────────────────────────────────────────
+# Text and HTML
 
 
 def format_headline(notification: LoadedNotification) -> str:
-    """Say in one line what a letter is about."""
+    """Return a one-line summary of a notification."""
     if notification.content.code:
         return "Confirm your address"
     row = notification.single_alert
@@ -106,7 +107,7 @@ def _format_counts(content: NotificationContent) -> Iterator[str]:
 
 
 def _is_resolved(row: AlertRow) -> bool:
-    """Tell whether an alert is shown as recovered; the end of a run has no recovery."""
+    """Return whether an alert is shown as resolved. A notice that a run has ended is never shown that way."""
     return row.over_at is not None and row.alert.kind not in OWNER_ALERT_KINDS
 
 
@@ -149,7 +150,7 @@ def _format_footer(notification: LoadedNotification) -> str:
 
 
 def render_text(notification: LoadedNotification) -> str:
-    """Write a letter as plain text."""
+    """Render a notification as plain text."""
     parts = [] if notification.single_alert else [format_headline(notification), ""]
     for row in notification.alert_rows:
         parts += [_format_label(row), f"  {row.alert.text}", ""]
@@ -163,7 +164,7 @@ def render_text(notification: LoadedNotification) -> str:
 
 
 def _format_excerpt(notification: LoadedNotification, row: AlertRow) -> str:
-    """Return the end of a log; several excerpts share the room."""
+    """Return the tail of an alert's log excerpt. The alerts of a notification share one size limit."""
     return truncate_to_tail(row.alert.excerpt, max(200, MAX_EXCERPT_BYTES // max(1, len(notification.alert_rows))))
 
 
@@ -198,7 +199,7 @@ _EXCERPT_TEMPLATE = (
 
 
 def render_html(notification: LoadedNotification) -> str:
-    """Write a letter as HTML, which fetches nothing."""
+    """Render a notification as HTML that loads no external resources."""
     rest = f"<p>{escape(_format_omitted(notification))}</p>\n" if notification.omitted_count else ""
     return _PAGE_TEMPLATE.format(
         title=escape(format_headline(notification)),
@@ -229,11 +230,11 @@ def _render_detail_value(name: str, value: str) -> str:
     return _CODE_TEMPLATE.format(code=escape(value)) if name in ("Look further", "Acknowledge") else escape(value)
 
 
-# ── the mail ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Emails and webhook payloads
 
 
 def build_email(notification: LoadedNotification, *, sender: str, recipient: str) -> EmailMessage:
-    """Write a letter as a mail. The same letter has the same Message-ID, however often it is sent."""
+    """Build the email for a notification. Its Message-ID is the same every time that it is sent."""
     message = EmailMessage(policy=_EMAIL_POLICY)
     message["From"] = Address("Warrener", addr_spec=sender)
     message["To"] = Address(addr_spec=recipient)
@@ -254,12 +255,13 @@ def build_email(notification: LoadedNotification, *, sender: str, recipient: str
         return message
     message.set_content(render_text(notification), cte="quoted-printable")
     message.add_alternative(render_html(notification), subtype="html", cte="quoted-printable")
-    message.set_boundary(f"=_{notification.row.token}")  # random otherwise, and a repetition should be the same
+    # The default is random, but a resent email should be identical.
+    message.set_boundary(f"=_{notification.row.token}")
     return message
 
 
 def build_webhook_payload(notification: LoadedNotification) -> dict[str, Any]:
-    """Write a letter as JSON. `id` is the same however often it is sent."""
+    """Build the JSON payload for a notification. Its `id` is the same every time that it is sent."""
     return {
         "kind": "alerts/1",
         "id": notification.row.token,

@@ -1,6 +1,6 @@
-"""The routes of alerts: addresses, their alerts, and the hours in which they get none.
+"""Alert routing, which determines the addresses that receive each alert.
 
-Quiet hours: a route holds back all but critical alerts.
+A route can have quiet hours, during which it holds back all alerts except critical ones.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ _MAX_QUIET_PERIODS = 14
 
 
 class QuietHours(BaseModel):
-    """The beginning and end of quiet hours, the days on which they begin, and their time zone.
+    """A recurring quiet period: its start and end times, the days on which it starts, and its time zone.
 
-    `to` before `from` is on the next day.
+    If `to` is earlier than `from`, the period ends on the next day.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
@@ -68,7 +68,7 @@ class QuietHours(BaseModel):
         return value
 
     def get_end(self, moment: datetime) -> datetime | None:
-        """Return the end of the quiet hours at a moment; None outside of them."""
+        """Return the end of the quiet period that contains `moment`, or `None` if it is outside of quiet hours."""
         today = moment.astimezone(ZoneInfo(self.zone)).date()
         for day in (today - timedelta(days=1), today):
             begin, end = self._get_period(day)
@@ -87,9 +87,9 @@ class QuietHours(BaseModel):
 
 
 def get_quiet_end(hours: tuple[QuietHours, ...], now: datetime) -> datetime | None:
-    """Return the end of the quiet hours; None if it is not quiet now.
+    """Return when the current quiet hours end, or `None` if it is not quiet now.
 
-    The end is at most two weeks ahead, whatever the file says.
+    The result is at most two weeks ahead, even if the configured periods never end.
     """
     moment = now
     for _ in range(_MAX_QUIET_PERIODS):
@@ -110,8 +110,8 @@ _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 
 def validate_webhook_url(url: str) -> str:
-    """Return the URL of a webhook; raises ValueError."""
-    with suppress(ValueError):  # its text may quote a secret
+    """Return the URL if it is valid for a webhook, and otherwise raise `ValueError`."""
+    with suppress(ValueError):  # The original error is suppressed because its message may contain a secret.
         parts = urlsplit(url)
         if (parts.scheme == "https" and parts.hostname) or (parts.scheme == "http" and parts.hostname in _LOOPBACK):
             return url
@@ -119,7 +119,7 @@ def validate_webhook_url(url: str) -> str:
 
 
 def get_webhook_name(url: str) -> str:
-    """Name a webhook without its path, which may be a secret."""
+    """Return a name for a webhook that does not reveal its path, which may be a secret."""
     return f"{urlsplit(url).hostname}-{hashlib.blake2b(url.encode(), digest_size=4).hexdigest()}"
 
 
@@ -131,9 +131,9 @@ StringList = Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)]
 
 
 class AlertRoute(BaseModel):
-    """A route: some addresses, and the alerts that they get.
+    """A rule that sends matching alerts to email addresses and webhooks.
 
-    An empty field does not matter: without `site`, any site fits.
+    An empty filter matches everything. For example, a route without `site` matches alerts from any site.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -142,14 +142,14 @@ class AlertRoute(BaseModel):
     webhook: StringList = ()
     kind: Annotated[tuple[AlertKind, ...], BeforeValidator(_wrap_in_list)] = ()
     severity: Severity = Severity.INFO
-    """The least severity."""
+    """The minimum severity."""
     site: StringList = ()
     owner: StringList = ()
     quiet: Annotated[
         tuple[QuietHours, ...], BeforeValidator(lambda value: [value] if isinstance(value, Mapping) else value)
     ] = ()
     window: PositiveDuration | None = None
-    """How long alerts are gathered after a first mail; default: WARRENER_ALERT_WINDOW."""
+    """How long further alerts are collected after a notification (default: `WARRENER_ALERT_WINDOW`)."""
 
     @field_validator("to")
     @classmethod
@@ -168,7 +168,7 @@ class AlertRoute(BaseModel):
         return self
 
     def matches(self, alert: Alert) -> bool:
-        """Tell whether this route takes an alert."""
+        """Return whether this route applies to an alert."""
         return (
             alert.effective_severity.rank <= self.severity.rank
             and (alert.kind in self.kind if self.kind else alert.kind not in OWNER_ALERT_KINDS)
@@ -182,7 +182,7 @@ class AlertRoute(BaseModel):
 
 
 class AlertRoutesFile(BaseModel):
-    """The file of routes."""
+    """The file of alert routes that `WARRENER_ALERT_ROUTES` names."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -191,10 +191,13 @@ class AlertRoutesFile(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class AlertDestination:
-    """The way of an alert to one destination.
+    """One destination of an alert, with its timing rules.
 
-    `window`: how long later alerts are gathered. `quiet`: the quiet hours of each route that leads there; it is quiet
-    while all of them are.
+    Attributes:
+        address: The destination, as `mail:ADDRESS` or `webhook:NAME`.
+        window: How long further alerts are collected after a notification.
+        quiet: The quiet hours of each route that leads to the address. The destination is quiet only while all of these
+            routes are.
     """
 
     address: str
@@ -202,33 +205,33 @@ class AlertDestination:
     quiet: tuple[tuple[QuietHours, ...], ...] = ((),)
 
     def get_next_allowed_time(self, moment: datetime) -> datetime:
-        """Return the moment itself, or the end of the quiet hours that it lies in."""
+        """Return `moment`, or the end of the quiet hours if it falls within them."""
         return min(get_quiet_end(hours, moment) or moment for hours in self.quiet)
 
     @property
     def quiet_hours_key(self) -> str:
-        """A name for its quiet hours; empty if it has none."""
+        """A short digest that identifies the quiet hours, or an empty string if there are none."""
         if not all(self.quiet):
             return ""
         text = " ".join(sorted({repr(hours) for hours in self.quiet}))
         return hashlib.blake2b(text.encode(), digest_size=4).hexdigest()
 
     def merge(self, other: AlertDestination) -> AlertDestination:
-        """Return the way of an alert that takes both, to the same destination."""
+        """Combine the timing rules of two routes that lead to the same address."""
         return AlertDestination(self.address, min(self.window, other.window), self.quiet + other.quiet)
 
 
 @dataclass(frozen=True, slots=True)
 class AlertRouter:
-    """All routes, and the addresses for alerts that no route takes."""
+    """All alert routes, plus a default route for alerts that match none of them."""
 
     routes: tuple[AlertRoute, ...] = ()
     default_route: AlertRoute | None = None
     window: Callable[[], timedelta] = lambda: timedelta(minutes=5)
-    """How long alerts are gathered now on a route that does not say it."""
+    """Returns the current window for routes that do not set their own."""
 
     def get_destinations(self, alert: Alert) -> list[AlertDestination]:
-        """Return the ways of an alert. Each destination gets it once."""
+        """Return the destinations of an alert, with each address listed only once."""
         if alert.kind == AlertKind.TEST:
             return [AlertDestination(destination, self.window()) for destination in self.destinations]
         matching = [route for route in self.routes if route.matches(alert)]
@@ -245,7 +248,7 @@ class AlertRouter:
         return list(by_address.values())
 
     def include_owners(self, addresses: Mapping[Alert, str]) -> Callable[[Alert], list[AlertDestination]]:
-        """Return `ways` with one more for some alerts, to the address of their owner."""
+        """Return a variant of `get_destinations` that also sends the given alerts to their owners' addresses."""
 
         def get_destinations(alert: Alert) -> list[AlertDestination]:
             found = self.get_destinations(alert)
@@ -258,7 +261,7 @@ class AlertRouter:
         return get_destinations
 
     def get_next_allowed_time(self, alert: Alert, destination: str, moment: datetime) -> datetime:
-        """Return when a destination may get an alert: at a moment, or at the end of the quiet hours."""
+        """Return the earliest time from `moment` on at which quiet hours allow sending an alert to a destination."""
         matching = (
             alert_destination
             for alert_destination in self.get_destinations(alert)
@@ -268,12 +271,12 @@ class AlertRouter:
 
     @property
     def destinations(self) -> list[str]:
-        """Every destination that there is."""
+        """All distinct destinations of all routes."""
         return list(dict.fromkeys(item for route in self._all_routes for item in route.destinations))
 
     @property
     def webhooks(self) -> dict[str, str]:
-        """The URLs of the webhooks by their names."""
+        """The URLs of all webhooks, keyed by name."""
         return {get_webhook_name(url): url for route in self._all_routes for url in route.webhook}
 
     @property
@@ -284,7 +287,7 @@ class AlertRouter:
 
 
 def get_owner_addresses(tx: Transaction, alerts: Sequence[Alert]) -> dict[Alert, str]:
-    """Return the confirmed address for each alert that the owner of its run has asked for by `notify`."""
+    """Return the owner's confirmed email address for each alert that a run's `notify` field has requested."""
     owners = {alert: alert.owner for alert in alerts if alert.kind in OWNER_ALERT_KINDS}
     late = {alert: RunId(alert.subject.partition("/")[0]) for alert in alerts if alert.kind in _DEADLINE_KINDS}
     subscribed = {run.id: run.owner for run in tx.runs.load({*late.values()}).values() if "late" in (run.notify or "")}
@@ -298,7 +301,11 @@ def get_owner_addresses(tx: Transaction, alerts: Sequence[Alert]) -> dict[Alert,
 
 
 def load_alert_router(settings: AlertSettings) -> AlertRouter:
-    """Return the routes that the settings give; raises InvalidSettings with every problem of the file."""
+    """Build the alert router from the settings.
+
+    Raises:
+        InvalidSettingsError: If a setting or the routes file is invalid. The error lists every problem in the file.
+    """
     default_route = None
     if settings.mail_to or settings.webhook:
         _validate_setting("WARRENER_MAIL_TO", validate_email_address, settings.mail_to)

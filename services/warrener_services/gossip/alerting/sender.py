@@ -1,8 +1,8 @@
-"""The postman hands letters over: the first desk takes each letter, and tries again until it is out.
+"""Send notifications, retrying until they are delivered.
 
-Letters without the store, because they are about the store: each gossip program sends its own.
-
-A store that is asked until it answers. So the desk also knows whether the store is there.
+`NotificationSender` sends the notifications in the database. The first alert processor to claim a notification sends
+it. Alerts about an outage of the database itself cannot be stored, so each gossip service sends those directly with
+`FallbackNotificationSender`. `RetryingStore` retries database operations, and thereby detects such outages.
 """
 
 from __future__ import annotations
@@ -37,31 +37,32 @@ _READ_TIMEOUT_S = 10.0
 
 
 class RetryingStore:
-    """A store that is asked again while it is away.
+    """Wraps a store to retry operations while the database is unavailable.
 
-    A database that is read-only or full may answer reads. So only a write can tell that it is back for writers.
+    A database that is read-only or full may still respond to reads. After a failed write, only a successful write
+    therefore ends the outage.
     """
 
     def __init__(self, store: Store, listener: HealthListener) -> None:
         self._store, self._outage = store, OutageTracker("store", listener)
         self.failure_count = 0
-        """How many requests found the store away."""
+        """The number of operations that have failed because the database was unavailable."""
 
     async def open(self, *, shards: int) -> None:
-        """Wait until the store is there, however long that takes, and bring its tables to this version."""
+        """Wait indefinitely for the database, then migrate it to the current schema."""
         await self.read(lambda _: None)
         await self._retry(lambda: self._store.migrate(shards=shards), "writing")
 
     async def write(self, work: Callable[[Transaction], T]) -> T:
-        """Read and write in one transaction. Raises StoreRefused."""
+        """Run `work` in a write transaction. Raise `StoreRejectedError` if the database rejects it."""
         return await self._retry(lambda: self._store.transact(work), "writing")
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
-        """Read in one transaction."""
+        """Run `work` in a read transaction."""
         return await self._retry(lambda: self._read_with_timeout(work), "reading")
 
     def record_failure(self, error: StoreUnavailableError, caller: str = "reading") -> None:
-        """Note that a caller missed the store."""
+        """Record that a caller could not reach the database."""
         self._outage.record_failure(caller, error)
 
     async def _retry(self, operation: Callable[[], Awaitable[T]], caller: str) -> T:
@@ -91,7 +92,7 @@ CRASH_POINTS = {
     "gossip.handed-over": "a letter was handed over, and the store does not know",
     "gossip.sent": "a letter was handed over, and the store knows",
 }
-"""The crash points of a desk: between its commits and its messages."""
+"""The crash points of the alert processor, which lie between its commits and its external effects."""
 register_crash_points(CRASH_POINTS)
 
 log = structlog.get_logger(__name__)
@@ -99,14 +100,17 @@ log = structlog.get_logger(__name__)
 _CLAIM_BATCH_SIZE = 100
 _MAX_CONCURRENT_SENDS = 8
 _POLL_INTERVAL_S = 1.0
-_SEND_TIMEOUT_S = 90.0  # less than a lease: no other desk has taken the letter by then
+_SEND_TIMEOUT_S = 90.0  # Shorter than the lease, so that no other processor takes over during a send.
 _SHUTDOWN_TIMEOUT_S = 5.0
 _REJECTED_RETRY_DELAY = timedelta(hours=1)
 _REJECTED_GIVE_UP_AFTER = timedelta(days=1)
 
 
 class NotificationSender:
-    """Hands over the letters of a store. `lease_s`: how long a letter's holder may be silent."""
+    """Claims and sends the due notifications in the database.
+
+    `lease_s` is how long another process's claim may show no progress before this sender takes it over.
+    """
 
     def __init__(
         self,
@@ -126,11 +130,11 @@ class NotificationSender:
         self._due = asyncio.Event()
 
     def wake(self) -> None:
-        """Look at once: there may be something new."""
+        """Check for due notifications now instead of at the next poll."""
         self._due.set()
 
     async def run(self) -> None:
-        """Hand letters over until cancelled; give those under way a little longer."""
+        """Send notifications until cancelled, then wait briefly for the sends in progress."""
         async with asyncio.TaskGroup() as tasks:
             try:
                 while True:
@@ -140,7 +144,7 @@ class NotificationSender:
                         async with asyncio.timeout(_POLL_INTERVAL_S):
                             await self._due.wait()
             finally:
-                # A mail that is cut off between the server's yes and the commit goes out twice.
+                # An email that is interrupted between the server's acceptance and the commit would be sent twice.
                 if self._send_tasks:
                     await asyncio.wait(self._send_tasks.values(), timeout=_SHUTDOWN_TIMEOUT_S)
 
@@ -148,7 +152,7 @@ class NotificationSender:
         now = self._clock.now()
         waiting = await self._store.read(lambda tx: tx.notifications.list_due(now, _CLAIM_BATCH_SIZE))
         if self._store_failure_count != self._store.failure_count:
-            # A holder could not report either while the store was away: its lease begins anew.
+            # Other processors could not record progress during the database outage either, so restart their leases.
             self._store_failure_count, self._observed_claims = self._store.failure_count, {}
         self._observed_claims = {
             notification.id: self._observed_claims[notification.id]
@@ -162,7 +166,7 @@ class NotificationSender:
                 await self._claim(notification, tasks)
 
     def _can_claim(self, notification: NotificationRow) -> bool:
-        """Tell whether a letter is free, or its holder has been silent for too long."""
+        """Return whether a notification is unclaimed, or its claim has shown no progress for a whole lease."""
         if notification.taken_by is None:
             return True
         now_s, state = asyncio.get_running_loop().time(), (notification.taken_by, notification.tries)
@@ -195,7 +199,7 @@ class NotificationSender:
         write_log("a letter of alerts", to=notification.destination, outcome=result.detail, verdict=result.status)
 
     async def _try_send(self, notification: NotificationRow) -> tuple[LoadedNotification, SendResult]:
-        """Send a letter; return its content, as far as it is readable, and the outcome."""
+        """Try to send a notification. Return as much of its content as could be loaded, and the result."""
         try:
             content = NotificationContent.from_json(notification.content)
         except ValueError as error:
@@ -209,9 +213,8 @@ class NotificationSender:
                 rows = await self._store.read(lambda tx: tx.alerts.load(list_alert_ids(content)))
                 loaded = LoadedNotification(notification, content, rows)
                 now = self._clock.now()
-                if (
-                    notification.tries == 1 and self._get_next_allowed_time(loaded, now) > now
-                ):  # it was due before, and no desk was there
+                # The notification was due before the quiet hours began, but no processor was running then.
+                if notification.tries == 1 and self._get_next_allowed_time(loaded, now) > now:
                     return loaded, SendResult("again", "quiet hours")
                 return loaded, await self._channels.send(loaded)
         except TimeoutError:
@@ -227,7 +230,8 @@ class NotificationSender:
             tx.notifications.finish(notification, now, f"given up: {result.detail}")
         else:
             again_at = self._get_next_allowed_time(loaded, now + _get_send_retry_delay(result, notification.tries))
-            # Later alerts join a letter that no server took. A refused one stays as it is: its text may be the reason.
+            # If no server accepted the notification, later alerts can still be added to it. A rejected notification
+            # stays unchanged, because its content may be the cause.
             tx.notifications.reschedule(
                 notification, again_at, _format_outcome(result), sealed=result.status != "again"
             )
@@ -235,7 +239,7 @@ class NotificationSender:
     def _get_next_allowed_time(self, loaded: LoadedNotification, moment: datetime) -> datetime:
         if not loaded.alert_rows:
             return moment
-        # All alerts of a letter have the same quiet hours, or they would not share it.
+        # All alerts in a notification have the same quiet hours, because those are part of the group key.
         return self._routes.get_next_allowed_time(loaded.alert_rows[0].alert, loaded.row.destination, moment)
 
 
@@ -255,7 +259,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(slots=True)
 class _DestinationState:
-    """One destination: since when it knows of the trouble, and when the next letter may go there."""
+    """The outage that a destination was last notified of, and the earliest time of its next notification."""
 
     notified_outage_at: datetime | None = None
     not_before: datetime = _EPOCH
@@ -263,14 +267,14 @@ class _DestinationState:
 
 
 class FallbackNotificationSender:
-    """Tells each destination once of a trouble, and of no second one within the window."""
+    """Sends alerts without the database: once per outage, and at most once per window, to each destination."""
 
     def __init__(self, *, channels: NotificationChannels, routes: AlertRouter, process_id: str) -> None:
         self._channels, self._routes, self._process_id = channels, routes, process_id
         self._destinations: dict[str, _DestinationState] = {}
 
     async def notify(self, alert: Alert, since: datetime, now: datetime) -> None:
-        """Tell of a trouble to the destinations whose time has come; repeat this while it lasts."""
+        """Notify the destinations that are due about an outage. Call this repeatedly while the outage lasts."""
         async with asyncio.TaskGroup() as tasks:
             for destination in self._routes.get_destinations(alert):
                 state = self._destinations.setdefault(destination.address, _DestinationState())

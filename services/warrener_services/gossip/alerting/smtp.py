@@ -1,7 +1,7 @@
-"""Handing a mail over: to the first of the mail servers that takes it, never without TLS outside this host.
+"""Send email through the first configured SMTP server that accepts it. TLS is required except on the local host.
 
-Every failure is told in plain words, with the server's name. After an `unclear` one the server may have taken the mail
-all the same, so only the very same mail may be sent again.
+Every failure is reported in plain language with the server's name. After an `unclear` failure, the server may have
+accepted the email anyway, so only an identical email may be sent again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from warrener.scheduling.alerts import redact_secrets, to_single_line
 
 _STEP_TIMEOUT_S = 15.0
 _SEND_TIMEOUT_S = 45.0
-_CHECK_TIMEOUT_S = 20.0  # a person waits for a test
+_CHECK_TIMEOUT_S = 20.0  # Shorter, because a user is waiting for the check.
 _QUIT_TIMEOUT_S = 2.0
 _PORTS = {"smtp": 587, "smtps": 465, "plain": 25}
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
@@ -37,7 +37,7 @@ SendStatus = Literal["sent", "again", "unclear", "refused"]
 
 @dataclass(frozen=True, slots=True)
 class SmtpServer:
-    """A mail server. `way`: STARTTLS, TLS from the beginning, or nothing (this host only)."""
+    """An SMTP server. `scheme` selects STARTTLS (`smtp`), implicit TLS (`smtps`) or no TLS (`plain`, local only)."""
 
     scheme: Literal["smtp", "smtps", "plain"]
     host: str
@@ -50,19 +50,27 @@ class SmtpServer:
 
 @dataclass(frozen=True, slots=True)
 class SendResult:
-    """The outcome for one letter. `again`: no server took it; `unclear`: one may have; `refused`: none ever will."""
+    """The result of trying to send a notification.
+
+    `status` is `sent`, `again` (no server accepted it, so retry), `unclear` (a server may have accepted it) or
+    `refused` (it was rejected permanently).
+    """
 
     status: SendStatus
     detail: str
 
 
 def parse_server_url(text: str) -> SmtpServer:
-    """Read the URL of a mail server; raises InvalidSettings, without the URL, which may hold a password."""
+    """Parse the URL of an SMTP server.
+
+    Raises:
+        InvalidSettingsError: If the URL is invalid. The error omits the URL, which may contain a password.
+    """
     try:
         parts = urlsplit(text)
         port = parts.port
     except ValueError:
-        raise _build_invalid_server_error() from None  # its text may quote a password
+        raise _build_invalid_server_error() from None  # The original error may contain a password.
     if parts.scheme not in _PORTS or not parts.hostname or parts.path.strip("/") or parts.query or parts.fragment:
         raise _build_invalid_server_error()
     if parts.password is not None:
@@ -87,7 +95,11 @@ def _build_invalid_server_error() -> InvalidSettingsError:
 
 
 def read_secret_file(path: Path, variable: str) -> str:
-    """Read a secret from a file that only its owner may read; raises InvalidSettings, without the secret."""
+    """Read a secret from a file that only its owner can read.
+
+    Raises:
+        InvalidSettingsError: If the file is unreadable, empty or readable by others. The error omits the secret.
+    """
     try:
         if is_readable_by_others(path):
             raise InvalidSettingsError(f"{variable}: {path} may be read by others than its owner: chmod 600 {path}")
@@ -101,7 +113,7 @@ def read_secret_file(path: Path, variable: str) -> str:
 
 
 def create_tls_context(ca: Path | None) -> ssl.SSLContext:
-    """Return the check of certificates: against the system's authorities, or the given ones."""
+    """Create a TLS context that verifies certificates against the given CA file, or else the system's CAs."""
     try:
         return ssl.create_default_context(cafile=None if ca is None else str(ca))
     except (OSError, ssl.SSLError) as error:
@@ -109,10 +121,13 @@ def create_tls_context(ca: Path | None) -> ssl.SSLContext:
 
 
 class SmtpSender:
-    """The mail servers of the settings: the one that may have a mail comes first, then the one that took the last."""
+    """Sends email through the configured SMTP servers, with failover.
+
+    A server that may already have the email is tried first, followed by the server that accepted the previous email.
+    """
 
     def __init__(self, settings: AlertSettings) -> None:
-        """Raises InvalidSettings."""
+        """Read the SMTP settings. Raise `InvalidSettingsError` if they are invalid."""
         self._servers = [parse_server_url(text) for text in settings.mail_servers]
         self._unconfirmed: dict[str, SmtpServer] = {}
         self._secret = settings.mail_secret
@@ -131,11 +146,11 @@ class SmtpSender:
             )
 
     async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
-        """Give a mail to one of the servers."""
+        """Send an email, trying the servers in turn."""
         if not self._servers:
             return SendResult("again", "no mail server is set: WARRENER_MAIL_SERVERS")
         raw, name = mail.as_bytes(), str(mail["Message-ID"])
-        # The server that may have taken this mail comes first: only that one knows the Message-ID.
+        # First try the server that may already have accepted this email, because only that server knows its Message-ID.
         preferred = self._unconfirmed.get(name)
         details: list[str] = []
         statuses: list[SendStatus] = []
@@ -145,7 +160,7 @@ class SmtpSender:
             details.append(result.detail)
             statuses.append(result.status)
             if result.status == "unclear":
-                break  # another server must not send it a second time
+                break  # Trying another server could deliver the email twice.
             del self._unconfirmed[name]
             if result.status == "sent":
                 self._servers.sort(key=lambda other: other != server)
@@ -153,7 +168,7 @@ class SmtpSender:
         return SendResult(_combine_statuses(statuses), "; ".join(details))
 
     async def check_servers(self) -> list[SendResult]:
-        """Try each server as far as that goes without a mail."""
+        """Test each server as far as is possible without sending an email."""
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._try_server(server, None, "", timeout_s=_CHECK_TIMEOUT_S))
@@ -174,7 +189,8 @@ class SmtpSender:
                 await self._open_session(client, server, progress)
                 detail = await self._send_data(client, raw, recipient, progress)
             with suppress(aiosmtplib.SMTPException, OSError):
-                await client.quit(timeout=_QUIT_TIMEOUT_S)  # it has taken the mail: a failed goodbye does not matter
+                # The server has accepted the email, so a failed QUIT does not matter.
+                await client.quit(timeout=_QUIT_TIMEOUT_S)
             return SendResult("sent", f"{server}: {detail}")
         except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError) as error:
             if progress.status == "refused" and not _is_permanent(error):
@@ -200,7 +216,7 @@ class SmtpSender:
     async def _send_data(
         self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _SmtpProgress
     ) -> str:
-        """Hand over a mail, if there is one; return the server's answer."""
+        """Send the email, unless `raw` is `None`, and return a description of the server's response."""
         if raw is None:
             return f"would take mails from {self.sender}"
         progress.step, progress.status = "recipient", "refused"
@@ -209,14 +225,15 @@ class SmtpSender:
         try:
             response = await client.data(raw)
         except aiosmtplib.SMTPDataError as error:
-            progress.status = "refused" if _is_permanent(error) else "again"  # it answered: it has not taken the mail
+            # The server responded with an error, so it has not accepted the email.
+            progress.status = "refused" if _is_permanent(error) else "again"
             raise
         return f"took it ({to_single_line(response.message, 80)})"
 
 
 @dataclass(slots=True)
 class _SmtpProgress:
-    """The progress of a conversation, and the verdict if it ends here."""
+    """The current step of an SMTP session, and the status to report if the session fails at this step."""
 
     step: str = "connection"
     status: SendStatus = "again"
@@ -232,7 +249,8 @@ def _is_permanent(error: BaseException) -> bool:
     return isinstance(error, aiosmtplib.SMTPResponseException) and error.code >= 500  # noqa: PLR2004 - RFC 5321, 4.2.1
 
 
-def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpProgress) -> str:  # noqa: PLR0911 - a sentence for each
+# one message for each kind of error
+def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpProgress) -> str:  # noqa: PLR0911
     for cause in _iter_causes(error):
         if isinstance(cause, ssl.SSLCertVerificationError):
             reason = to_single_line(cause.verify_message or str(cause), _MAX_ERROR_CHARS)
