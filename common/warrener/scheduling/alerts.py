@@ -87,7 +87,7 @@ class AlertKind(StrEnum):
     # A workflow used too much of a scheduler's CPU time in one step. Never resolved automatically.
     CPU_LIMIT = "cpu-limit"
     BACKLOG = "backlog"  # A backlog exceeds its threshold. Resolved when it falls to half of the threshold or less.
-    AUTOSCALER_ERROR = "workers-trouble"  # Workers cannot be started or stopped as required. Resolved when they can.
+    WORKER_POOL_ERROR = "workers-trouble"  # Workers cannot be started or stopped as required. Resolved when they can.
     BROKER_UNAVAILABLE = "broker-trouble"  # Resolved when the broker is available again.
     STORE_UNAVAILABLE = "store-trouble"  # Resolved when the database is available again.
     MEMBERSHIP_UNAVAILABLE = "gossip-trouble"  # Resolved when the Serf agent is available again.
@@ -144,7 +144,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.ROW_QUARANTINED: AlertKindInfo(_E, "row left aside", "rows left aside", "over"),
         AlertKind.CPU_LIMIT: AlertKindInfo(_W, "workflow over the CPU limit", "workflows over the CPU limit", "over"),
         AlertKind.BACKLOG: AlertKindInfo(_W, "backlog", "backlogs", "worked off"),
-        AlertKind.AUTOSCALER_ERROR: AlertKindInfo(_E, "trouble with workers", "troubles with workers", "over"),
+        AlertKind.WORKER_POOL_ERROR: AlertKindInfo(_E, "trouble with workers", "troubles with workers", "over"),
         AlertKind.BROKER_UNAVAILABLE: AlertKindInfo(_C, "trouble with the broker", "troubles with the broker", "over"),
         AlertKind.STORE_UNAVAILABLE: AlertKindInfo(
             _C, "trouble with the database", "troubles with the database", "over"

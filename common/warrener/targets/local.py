@@ -215,7 +215,7 @@ class LocalTarget:
     def open_output(self, job: JobHandle) -> JobOutputReader:
         return LocalOutputReader(self.get_attempt_dir(job.ref))
 
-    async def extend(self, job: JobHandle, lease_until_s: float) -> None:
+    async def extend_lease(self, job: JobHandle, lease_until_s: float) -> None:
         try:
             await asyncio.to_thread(disk.write_lease, self.get_attempt_dir(job.ref), lease_until_s)
         except FileNotFoundError:

@@ -288,7 +288,7 @@ class _PoolController:
             return None
         text = self._error or f"the workers of the pool {self.name} can be started and stopped again"
         return Alert(
-            AlertKind.AUTOSCALER_ERROR,
+            AlertKind.WORKER_POOL_ERROR,
             f"{self.name} on {self._host}",
             text,
             site=self._site,

@@ -221,7 +221,7 @@ class JobExecutor:
         await self._kill_and_wait(handle, "not yours")
         await self._clean_up_job(handle)
 
-    async def whole_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
+    async def read_full_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
         handle = self._handles.get(ref)
         if start == 0 and handle is not None and ref in self._redactors:
             await self._save_full_log(handle)  # Save the log so far, because the job may still be running.

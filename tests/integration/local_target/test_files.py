@@ -63,7 +63,7 @@ class TestWhatAJobDoesToItsFiles:
             waiting = asyncio.create_task(wait_for_end(target, started))
             while not waiting.done():
                 record.read(100_000)
-                await target.extend(started, get_deadline_s(60))
+                await target.extend_lease(started, get_deadline_s(60))
                 await asyncio.sleep(0.05)
             assert isinstance(waiting.result(), JobLost) or waiting.result().duration_s < 15
             await LocalTarget(tmp_path / "attempts").list_jobs()

@@ -104,7 +104,7 @@ class TestOutlivesItsWorker:
         assert await target.list_jobs() == []
         assert list((tmp_path / "attempts").iterdir()) == []
         await target.clean_up(started)
-        await target.extend(started, get_deadline_s(5))
+        await target.extend_lease(started, get_deadline_s(5))
         await target.kill(started, "cancelled")
 
     async def test_no_zombie_is_left(self, target, job):

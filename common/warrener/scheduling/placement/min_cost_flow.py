@@ -198,7 +198,7 @@ class _FlowNetwork:
             solver.set_node_supply(node, tasks)
         if solver.solve() != solver.OPTIMAL:
             return []
-        flows = solver.streams(arcs)
+        flows = solver.flows(arcs)
         used = flows.nonzero()[0]
         return [(self._arcs[arc], flow) for arc, flow in zip(used.tolist(), flows[used].tolist(), strict=True)]
 

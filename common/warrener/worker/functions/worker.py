@@ -285,7 +285,7 @@ class CallExecutor:
         except (SystemExit, KeyboardInterrupt) as error:
             raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
 
-    def begin(self, assignment: Assignment, ended: CompletionCallback) -> Cancellable | None:
+    def start(self, assignment: Assignment, ended: CompletionCallback) -> Cancellable | None:
         """Start a call of a coroutine function on the shared loop.
 
         Returns `None` if the call needs `execute` instead.

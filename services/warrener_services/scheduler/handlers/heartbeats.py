@@ -75,7 +75,7 @@ def _handle_duplicate_name(
         hosts = " and ".join(duplicate.hosts[instance_id] for instance_id in sorted(duplicate.hosts))
         tick.alert(
             Alert(
-                AlertKind.AUTOSCALER_ERROR, heartbeat.worker, f"two workers are called {heartbeat.worker}: on {hosts}",
+                AlertKind.WORKER_POOL_ERROR, heartbeat.worker, f"two workers are called {heartbeat.worker}: on {hosts}",
                 site=heartbeat.site, cause="a copied state folder, or a container that was started twice",
                 suggested_command=f"warrener workers {heartbeat.worker}",
             )

@@ -56,7 +56,7 @@ def poll_host_restrictions(tick: Tick) -> None:
     for name, duplicate in fleet.duplicates.take_resolved(tick.now):
         if duplicate.is_alerted:
             text = f"one worker is called {name} again"
-            tick.alert(Alert(AlertKind.AUTOSCALER_ERROR, name, text, resolved=True))
+            tick.alert(Alert(AlertKind.WORKER_POOL_ERROR, name, text, resolved=True))
     closed = fleet.apply_restrictions(tick.now)
     if closed:
         _recall_dispatches(tick, closed)
@@ -78,7 +78,7 @@ def _alert_fleet_full(tick: Tick) -> None:
     cause = "a fleet larger than WARRENER_WORKERS_MOST, or a stranger who writes to the broker"
     tick.alert(
         Alert(
-            AlertKind.AUTOSCALER_ERROR,
+            AlertKind.WORKER_POOL_ERROR,
             "workers",
             text,
             cause=cause,
