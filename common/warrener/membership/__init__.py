@@ -1,1 +1,1 @@
-"""Cluster membership for fast failure detection: the interface and its Serf and static implementations."""
+"""Cluster membership for fast failure detection and service discovery, with Serf and static implementations."""

@@ -1,4 +1,4 @@
-"""Accepting runs: checked first, committed once, the same for the same key."""
+"""Validate submissions, enforce policies and quotas, and commit their runs. The same key always gives the same run."""
 
 from __future__ import annotations
 
@@ -32,26 +32,39 @@ from warrener_services.gateway.submissions.validation import (
 )
 
 _MAX_INLINE_BYTES = 4 * 1024
-"""The longest submission that is checked at once: handing it to a thread would take more time."""
+"""The maximum size of a submission that is validated on the event loop. For these, using a thread would be slower."""
 _MAX_THREAD_BYTES = 1024 * 1024
-"""The longest submission that a thread checks. A longer one, or one with slow templates, would hold up the loop for
-seconds."""
+"""The maximum size of a submission that is validated in a thread.
+
+A larger submission, or one with slow templates, would stall the event loop for seconds, and is validated in a
+subprocess.
+"""
 _INLINE_CPU_LIMIT_S = 0.05
-"""The CPU time after which the check of a short submission leaves the event loop."""
+"""The CPU time after which the validation of a small submission is moved off the event loop."""
 _QUOTA_RETRY_AFTER_S = 5.0
 _SUBPROCESS_CODE = "from warrener_services.gateway.submissions.validation import main; main()"
 
 
 async def accept_submission(gateway: GatewayContext, caller: Caller, body: bytes) -> SubmitResponse:
-    """Accept the runs of a submission (JSON), all or none; return after the commit.
+    """Validate a JSON submission and commit all of its runs or none. Return after the commit.
 
-    Raises InvalidWorkflow with every problem, Unreadable, Conflict, Overloaded.
+    Raises:
+        MalformedRequestError: If the body does not match the API schema.
+        InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+        ConflictError: If a concurrency limit rejects a run.
+        OverloadedError: If the owner's quota or the backlog is full.
     """
     return await admit_submission(gateway, await validate_submission(gateway, caller, body))
 
 
 async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmission) -> SubmitResponse:
-    """Accept the runs of a submission that passed its check; raises InvalidWorkflow, Conflict, Overloaded."""
+    """Enforce policies and quotas for a validated submission, and commit its runs.
+
+    Raises:
+        InvalidWorkflowError: If the submission violates a policy.
+        ConflictError: If a concurrency limit rejects a run.
+        OverloadedError: If the owner's quota or the backlog is full.
+    """
     violations, warnings = (
         await find_policy_violations(gateway, submission),
         find_unplaceable_tasks(gateway, submission),
@@ -82,7 +95,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
 
 
 async def find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
-    """Return why the deployment takes no new runs of a submission: for its targets, classes, limits or windows."""
+    """Return the reasons why new runs of a submission must be rejected: its targets, classes, limits or windows."""
     bounds = await gateway.read(lambda tx: load_limit_maximums(tx.limits)) if submission.limits else {}
     unsatisfiable = (
         await gateway.read(lambda tx: [*validate_run_windows(tx, submission.rows[0], submission.windows)])
@@ -93,14 +106,14 @@ async def find_policy_violations(gateway: GatewayContext, submission: ValidatedS
 
 
 def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
-    """Return the problem of a definition whose pack the store lacks."""
+    """Return an error message if the definition refers to a code package that has not been uploaded."""
     if definition.pack is None or tx.packages.get_complete(definition.pack) is not None:
         return []
     return [f"code: the gateway has no pack {definition.pack[:12]}; send it with --folder, or by Client.prepare"]
 
 
 def check_notify_address(tx: Transaction, owner: str) -> list[str]:
-    """Return the warning for a workflow with `notify` whose owner would get no mail."""
+    """Return a warning if the owner of a workflow with `notify` has no confirmed email address."""
     if any(mailbox.address for mailbox in tx.email_addresses.get_by_owners([owner]).values()):
         return []
     return [
@@ -109,7 +122,7 @@ def check_notify_address(tx: Transaction, owner: str) -> list[str]:
 
 
 def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
-    """Return a sentence for each task of a submission that none of the known workers of its lane could do."""
+    """Return a message for each task of a submission that no known worker of its task queue could run."""
     run, now, messages, budget = submission.rows[0], gateway.clock.now(), list[str](), MatchBudget()
     by_queue = {
         task_queue: gateway.worker_registry.list_places(task_queue, now)
@@ -131,7 +144,7 @@ def _check_run_quotas(
     violations: Sequence[str],
     maximum: int | None,
 ) -> None:
-    """Refuse a submission for its new runs; to ask again for those that are there is always right."""
+    """Reject a submission whose new runs violate a policy or quota. Resubmitting existing runs is always allowed."""
     known = tx.runs.get_by_keys([row.run_key for row in submission.rows])
     new = {row.run_key: row for row in submission.rows if row.run_key not in known}.values()
     if new and violations:
@@ -150,12 +163,16 @@ def _check_run_quotas(
 
 
 async def validate_submission(gateway: GatewayContext, caller: Caller, body: bytes) -> ValidatedSubmission:
-    """Check a submission where it holds nobody up; raises InvalidWorkflow with every problem, and Unreadable."""
+    """Validate a submission on the event loop, in a thread or in a subprocess, so as not to block other requests.
+
+    Raises:
+        MalformedRequestError: If the body does not match the API schema.
+        InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+    """
     now, shards, files = gateway.clock.now(), gateway.get_shard_count(), await gateway.get_admin_files()
     run_check, submission = partial(parse_submission, body, now, shards, caller.project, files), None
-    if (
-        len(body) <= _MAX_INLINE_BYTES and b"&" not in body
-    ):  # with anchors, a short text of YAML may have a long meaning
+    # With YAML anchors, a short text can expand into a very large document.
+    if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
     return submission or await _validate_in_subprocess(body, now, shards, caller.project, files)
@@ -164,7 +181,7 @@ async def validate_submission(gateway: GatewayContext, caller: Caller, body: byt
 def _validate_in_thread(
     body: bytes, run_check: Callable[[], ValidatedSubmission], cpu_clock: CpuClock
 ) -> ValidatedSubmission | None:
-    """Check a submission; return None if it would keep the thread, and so the interpreter lock, for long."""
+    """Validate a submission, or return `None` if that would hold the interpreter lock (GIL) for too long."""
     if len(body) > _MAX_THREAD_BYTES or estimate_parse_time_s(body.decode(errors="replace")) > MAX_INLINE_PARSE_S:
         return None
     return _validate_with_cpu_limit(run_check, CpuLimit(cpu_clock))
@@ -173,7 +190,7 @@ def _validate_in_thread(
 def _validate_with_cpu_limit(
     run_check: Callable[[], ValidatedSubmission], limit: CpuLimit
 ) -> ValidatedSubmission | None:
-    """Check a submission; return None if the CPU limit has interrupted the check."""
+    """Validate a submission, or return `None` if the CPU limit interrupts the validation."""
     try:
         with limit:
             submission = run_check()
@@ -186,7 +203,7 @@ def _validate_with_cpu_limit(
 async def _validate_in_subprocess(
     body: bytes, now: datetime, shards: int, project: str, files: AdminFiles
 ) -> ValidatedSubmission:
-    """Check a long submission in a process of its own, whose memory goes with it."""
+    """Validate a large submission in a subprocess, whose memory is released when it exits."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", _SUBPROCESS_CODE, now.isoformat(), str(shards), project,
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
@@ -201,9 +218,8 @@ async def _validate_in_subprocess(
         raise InvalidWorkflowError(
             ["workflow: reading it took more memory than there is; split it into several workflows"]
         )
-    submission: ValidatedSubmission | SerializedError = await asyncio.to_thread(
-        pickle.loads, output
-    )  # our own process has written it
+    # Unpickling is safe, because the gateway's own subprocess wrote the data.
+    submission: ValidatedSubmission | SerializedError = await asyncio.to_thread(pickle.loads, output)
     if isinstance(submission, ValidatedSubmission):
         return submission
     error_type, problems = submission

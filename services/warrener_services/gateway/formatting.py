@@ -1,4 +1,4 @@
-"""Lists, moments and the texts of others, as explanations write them."""
+"""Format lists, times, durations and external messages for use in explanations."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 MAX_LISTED_NAMES = 5
-"""How many tasks or workers one sentence names."""
+"""The maximum number of tasks or workers that one sentence lists."""
 
 
 def format_list(items: Sequence[str]) -> str:
-    """Name the first few of at least one item."""
+    """Format a non-empty list as `a, b and c`, replacing any items beyond the first few with a count."""
     visible = list(items[:MAX_LISTED_NAMES])
     if len(items) > MAX_LISTED_NAMES:
         visible.append(f"{len(items) - MAX_LISTED_NAMES} more")
@@ -18,20 +18,20 @@ def format_list(items: Sequence[str]) -> str:
 
 
 def format_one_line(text: str) -> str:
-    """Write a text in one bounded line."""
+    """Collapse text into one line of at most 200 characters."""
     line = ": ".join(" ".join(part.split()) for part in text.splitlines() if part.strip()).rstrip(".")
-    return line if len(line) <= 200 else f"{line[:199]}…"  # noqa: PLR2004 - one sentence on a screen
+    return line if len(line) <= 200 else f"{line[:199]}…"  # noqa: PLR2004 - the length of one sentence on screen
 
 
 def format_since(moment: datetime | None, now: datetime) -> str:
-    """Write a past moment, and how long ago it was."""
+    """Format a past time together with how long ago it was."""
     if moment is None:
         return "an unknown time"
     return f"{format_time(moment, now)} ({format_duration(now - moment)} ago)"
 
 
 def format_time(moment: datetime, now: datetime) -> str:
-    """Write a moment in the time zone of `now`, with its day if that is another one."""
+    """Format a time in the time zone of `now`, including the date if it is not today."""
     local = moment.astimezone(now.tzinfo)
     zone = f" {local.tzname()}" if local.tzname() else ""
     day = "" if local.date() == now.date() else f"{local:%Y-%m-%d} "
@@ -39,10 +39,10 @@ def format_time(moment: datetime, now: datetime) -> str:
 
 
 def format_duration(duration: timedelta) -> str:
-    """Write a length of time in one unit."""
+    """Format a duration in a single unit."""
     seconds = max(0, round(duration.total_seconds()))
     minutes, hours, days = seconds // 60, seconds // 3600, seconds // 86_400
-    if seconds < 120:  # noqa: PLR2004 - up to two of a unit are told in the smaller one
+    if seconds < 120:  # noqa: PLR2004 - switch units only from two of the larger one
         return f"{seconds} s"
     if minutes < 120:  # noqa: PLR2004
         return f"{minutes} min"

@@ -1,1 +1,1 @@
-"""Membership based on Serf: the agent supervisor, the RPC client, service discovery and live configuration."""
+"""Membership based on Serf: the agent supervisor, the RPC client and the live configuration."""

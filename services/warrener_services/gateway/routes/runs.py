@@ -183,7 +183,7 @@ async def _wait_for_change(
 
 @router.get("/runs/{run}/outputs", summary="Collect the outputs of a run's tasks")
 async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
-    """Return the outputs of the run's succeeded tasks, keyed by task name. The output of a `for_each` task is a list."""
+    """Return the outputs of the run's succeeded tasks, by task name. The output of a `for_each` task is a list."""
 
     def read(tx: Transaction) -> dict[str, Json]:
         row = find_run(tx, run)

@@ -70,7 +70,7 @@ async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthVi
 
 @router.get("/schema", summary="Get the JSON schema of workflows")
 async def get_schema() -> Json:
-    """Return the JSON Schema of workflow files for use in editors. `warrener validate` finds more errors than it can."""
+    """Return the JSON Schema of workflow files, for editors. `warrener validate` performs additional checks."""
     return build_json_schema()
 
 

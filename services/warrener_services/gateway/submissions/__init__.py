@@ -1,6 +1,5 @@
-"""Accept submissions of runs.
+"""Validate and store submissions of runs, on behalf of `warrener_services.gateway.admission`.
 
 * `validation` converts a request body into database rows.
-* `admission` decides where validation runs, and enforces policies and quotas.
 * `writer` commits submissions in shared transactions, and limits the backlog of accepted runs.
 """

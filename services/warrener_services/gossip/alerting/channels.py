@@ -1,4 +1,4 @@
-"""The delivery channels for notifications: email and webhooks. Webhook requests are signed if a secret is configured."""
+"""Deliver notifications by email or webhook. Webhook requests are signed if a secret is configured."""
 
 from __future__ import annotations
 
