@@ -1,4 +1,4 @@
-"""The file of rules: every problem at once, with its line and the nearest known word."""
+"""Tests for the autoscaler's configuration file. Errors give the line and suggest the nearest known field."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def read(tmp_path: Path, text: str) -> AutoscalerConfig:
     return read_autoscaler_config(path)
 
 
-def test_rules_are_read(tmp_path: Path) -> None:
+def test_valid_config_is_parsed(tmp_path: Path) -> None:
     rules = read(tmp_path, GOOD)
     assert rules.every == timedelta(seconds=0.5)
     jobs, images = rules.pools["jobs"], rules.pools["images"]
@@ -45,7 +45,7 @@ def test_rules_are_read(tmp_path: Path) -> None:
     assert (rule.minimum, rule.slots, rule.drain_within_s, rule.max_wait_s) == (1, 8, 30, 10)
 
 
-def test_the_example_is_right() -> None:
+def test_example_config_is_valid() -> None:
     assert read_autoscaler_config(Path(__file__).parents[3] / "examples" / "elastic.yaml").pools
 
 
@@ -74,12 +74,12 @@ def test_the_example_is_right() -> None:
         (GOOD, "pools: {}", "pools: must not be empty"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_named(tmp_path: Path, old: str, new: str, description: str) -> None:
+def test_invalid_config_error_describes_problem(tmp_path: Path, old: str, new: str, description: str) -> None:
     with pytest.raises(InvalidSettingsError) as caught:
         read(tmp_path, GOOD.replace(old, new))
     assert description in str(caught.value)
 
 
-def test_a_missing_file_is_named(tmp_path: Path) -> None:
+def test_error_names_missing_file(tmp_path: Path) -> None:
     with pytest.raises(InvalidSettingsError, match=r"nowhere\.yaml: cannot be read: No such file"):
         read_autoscaler_config(tmp_path / "nowhere.yaml")

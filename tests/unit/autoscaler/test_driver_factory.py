@@ -1,4 +1,4 @@
-"""From a pool's rule to its driver."""
+"""Tests for creating a pool's driver from its configuration."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener_services.autoscaler.config import PoolConfig, ProcessDriverConfig
 from warrener_services.autoscaler.drivers import create_driver
 
 
-def test_a_worker_of_several_kinds_needs_a_slot_for_each(tmp_path: Path) -> None:
+def test_multi_kind_worker_needs_one_slot_per_kind(tmp_path: Path) -> None:
     pool = PoolConfig(serves=("env", "stage", "job"), maximum=3, processes=ProcessDriverConfig())
     with pytest.raises(
         InvalidSettingsError, match=r"^pools\.work: a worker of 3 kinds needs as many slots, and has 2; "

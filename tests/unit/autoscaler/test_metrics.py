@@ -1,4 +1,4 @@
-"""What a pool sees of what schedulers and workers say."""
+"""Tests for computing a pool's metrics from scheduler demand reports and worker heartbeats."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def crew(*working: str, leaving: tuple[str, ...] = ()) -> PoolMembers:
     )  # fmt: skip
 
 
-def test_the_demand_of_all_schedulers_and_lanes_adds_up() -> None:
+def test_demand_is_summed_over_schedulers_and_task_queues() -> None:
     picture = DemandTracker(0.0)
     job = QueueDemand(in_flight=2, ready=8, queued=8, oldest_s=3, mean_s=1)
     picture.record_demand(
@@ -49,14 +49,14 @@ def test_the_demand_of_all_schedulers_and_lanes_adds_up() -> None:
     assert seen == PoolMetrics(queued=26, in_flight=4, mean_s=(20 * 1 + 10 * 4) / 30, oldest_s=9)
 
 
-def test_where_one_lane_is_unknown_so_is_the_mean() -> None:
+def test_mean_duration_is_unknown_if_unknown_for_any_task_queue() -> None:
     picture = DemandTracker(0.0)
     known = QueueDemand(in_flight=0, ready=1, queued=1, mean_s=1)
     picture.record_demand(make_demand(job=known, env=QueueDemand(in_flight=0, ready=1, queued=1)), 1)
     assert picture.get_pool_metrics(["job", "env"], "here", crew(), 2).mean_s == 0
 
 
-def test_what_is_bound_to_another_site_does_not_count() -> None:
+def test_tasks_pinned_to_another_site_are_not_counted() -> None:
     picture = DemandTracker(0.0)
     picture.record_demand(
         make_demand(job=QueueDemand(in_flight=0, ready=9, queued=9, sites={"there": 5, "here": 3})), 1
@@ -64,7 +64,7 @@ def test_what_is_bound_to_another_site_does_not_count() -> None:
     assert picture.get_pool_metrics(["job"], "here", crew(), 2).queued == 4
 
 
-def test_own_workers_and_others_are_told_apart() -> None:
+def test_pool_members_are_counted_separately_from_other_workers() -> None:
     picture = DemandTracker(0.0)
     picture.record_demand(make_demand(job=QueueDemand(in_flight=9, ready=0)), 1)
     picture.record_heartbeat(beat("own", held=3), 1)
@@ -75,11 +75,12 @@ def test_own_workers_and_others_are_told_apart() -> None:
     picture.record_heartbeat(beat("env-1", task_kind=TaskKind.ENV), 1)
     ours = crew("own", leaving=("going",))
     seen = picture.get_pool_metrics(["job"], "here", ours, 2)
-    assert (seen.in_flight, seen.other_slots, seen.busy) == (7, 6, 3)  # what runs on who leaves wants no new worker
+    # Attempts on a draining worker do not need a new worker.
+    assert (seen.in_flight, seen.other_slots, seen.busy) == (7, 6, 3)
     assert picture.get_member_load(ours) == {"own": 3, "going": 2}
 
 
-def test_a_driver_that_cannot_tell_counts_everybody_as_its_own() -> None:
+def test_driver_that_cannot_identify_members_owns_all_workers() -> None:
     picture = DemandTracker(0.0)
     picture.record_demand(make_demand(job=QueueDemand(in_flight=3, ready=0)), 1)
     picture.record_heartbeat(beat("a", held=3), 1)
@@ -87,7 +88,7 @@ def test_a_driver_that_cannot_tell_counts_everybody_as_its_own() -> None:
     assert (seen.other_slots, seen.busy) == (0, 3)
 
 
-def test_who_is_silent_or_leaves_is_forgotten() -> None:
+def test_workers_that_time_out_or_leave_are_forgotten() -> None:
     picture = DemandTracker(0.0)
     picture.record_demand(make_demand(), 100)
     picture.record_heartbeat(beat("a"), 100 - HEARTBEAT_TTL_S)
@@ -96,7 +97,7 @@ def test_who_is_silent_or_leaves_is_forgotten() -> None:
     assert picture.get_pool_metrics(["job"], "here", crew(), 100).other_slots == 0
 
 
-def test_the_silence_of_all_schedulers_is_told() -> None:
+def test_metrics_report_time_without_any_scheduler_report() -> None:
     picture = DemandTracker(100.0)
     assert picture.get_pool_metrics(["job"], "here", crew(), 107).silent_s == 7
     picture.record_demand(make_demand(), 110)

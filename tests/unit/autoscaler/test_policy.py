@@ -1,4 +1,4 @@
-"""How many workers a pool should have: bounds, cool-downs, bursts and calm."""
+"""Tests for the scaling policy: bounds, cooldowns, bursts and stability under steady load."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ pictures = st.builds(
 
 
 class Pool:
-    """A pool that does what is decided, at once."""
+    """A simulated pool that applies each scaling decision immediately."""
 
     def __init__(self, rule: ScalingPolicy, running: int = 0) -> None:
         self.rule, self.running, self.now_s = rule, running, 0.0
@@ -51,7 +51,7 @@ class Pool:
         return decision
 
 
-def test_a_burst_is_answered_at_once_within_the_bounds() -> None:
+def test_burst_scales_up_immediately_to_maximum() -> None:
     assert Pool(RULE).evaluate(PoolMetrics(queued=500)).count == 4
 
 
@@ -59,26 +59,26 @@ def test_a_burst_is_answered_at_once_within_the_bounds() -> None:
     ("seen", "workers"),
     [
         (PoolMetrics(), 0),
-        (PoolMetrics(queued=1), 1),  # something must run it
-        (PoolMetrics(queued=60, mean_s=1), 1),  # two slots drain sixty seconds of work in thirty
+        (PoolMetrics(queued=1), 1),  # A queued task needs at least one worker.
+        (PoolMetrics(queued=60, mean_s=1), 1),  # Two slots finish 60 s of work in 30 s.
         (PoolMetrics(queued=61, mean_s=1), 2),
-        (PoolMetrics(queued=3, mean_s=3600), 2),  # no more slots than there are tasks
-        (PoolMetrics(queued=3), 2),  # of unknown length: a slot each
+        (PoolMetrics(queued=3, mean_s=3600), 2),  # The pool needs no more slots than there are tasks.
+        (PoolMetrics(queued=3), 2),  # Each task of unknown duration gets its own slot.
         (PoolMetrics(queued=150, mean_s=1, other_slots=4), 1),
         (PoolMetrics(in_flight=2, mean_s=3600), 1),
     ],
 )
-def test_the_backlog_should_drain_in_time(seen: PoolMetrics, workers: int) -> None:
+def test_desired_count_drains_backlog_in_time(seen: PoolMetrics, workers: int) -> None:
     assert compute_desired_count(RULE, seen, running=0)[0] == workers
 
 
-def test_a_task_that_waits_too_long_brings_one_more() -> None:
+def test_task_waiting_too_long_adds_one_worker() -> None:
     rule = replace(RULE, max_wait_s=10)
     assert compute_desired_count(rule, PoolMetrics(queued=2, mean_s=1, oldest_s=11), running=1)[0] == 2
     assert compute_desired_count(rule, PoolMetrics(queued=0, in_flight=2, mean_s=1, oldest_s=11), running=1)[0] == 1
 
 
-def test_it_says_why() -> None:
+def test_decision_includes_reason() -> None:
     pool = Pool(RULE)
     assert pool.evaluate(PoolMetrics(queued=500, mean_s=1)).reason == (
         "500 queued and 0 in flight, 1.0 s each: 17 slots drain it within 30 s: 9 workers; at most 4"
@@ -89,7 +89,7 @@ def test_it_says_why() -> None:
     )
 
 
-def test_it_shrinks_when_fewer_were_enough_for_the_cool_down() -> None:
+def test_pool_scales_down_after_low_demand_for_whole_cooldown() -> None:
     pool = Pool(RULE)
     pool.evaluate(PoolMetrics(queued=500))
     while pool.running:
@@ -97,16 +97,16 @@ def test_it_shrinks_when_fewer_were_enough_for_the_cool_down() -> None:
     assert pool.changes == [(1.0, 4), (61.0, -4)]
 
 
-def test_a_pool_filled_to_the_brim_does_not_shrink() -> None:
+def test_fully_busy_pool_does_not_scale_down() -> None:
     pool = Pool(RULE, running=4)
     for _ in range(200):
         pool.evaluate(
             PoolMetrics(queued=5, in_flight=8, busy=8, mean_s=1)
-        )  # one worker would do, but the queue would grow
+        )  # One worker could drain the backlog in time, but the queue would then grow.
     assert pool.changes == []
 
 
-def test_without_schedulers_nothing_changes() -> None:
+def test_pool_size_is_unchanged_without_scheduler_reports() -> None:
     pool = Pool(RULE, running=3)
     for _ in range(200):
         decision = pool.evaluate(PoolMetrics(silent_s=20))
@@ -114,7 +114,7 @@ def test_without_schedulers_nothing_changes() -> None:
     assert "no scheduler was heard for 20 s" in decision.reason
 
 
-def test_after_a_silence_the_cool_down_begins_anew() -> None:
+def test_cooldown_restarts_when_scheduler_reports_resume() -> None:
     pool = Pool(RULE, running=4)
     for _ in range(50):
         pool.evaluate(PoolMetrics(queued=500))
@@ -126,7 +126,7 @@ def test_after_a_silence_the_cool_down_begins_anew() -> None:
     assert pool.changes == [(ended_s + RULE.down_after_s, -4)]
 
 
-def test_a_new_program_does_not_end_what_an_earlier_one_started() -> None:
+def test_restarted_autoscaler_does_not_stop_existing_workers_immediately() -> None:
     pool = Pool(RULE, running=4)
     for _ in range(59):
         pool.evaluate(PoolMetrics())
@@ -134,7 +134,9 @@ def test_a_new_program_does_not_end_what_an_earlier_one_started() -> None:
 
 
 @given(rules, st.lists(st.tuples(pictures, st.floats(0.1, 30)), max_size=40), st.integers(0, 40))
-def test_never_outside_the_bounds(rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]], running: int) -> None:
+def test_worker_count_stays_within_bounds(
+    rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]], running: int
+) -> None:
     pool = Pool(rule, running)
     for seen, after_s in times:
         decision = pool.evaluate(seen, after_s=after_s)
@@ -143,7 +145,7 @@ def test_never_outside_the_bounds(rule: ScalingPolicy, times: list[tuple[PoolMet
 
 
 @given(rules, st.lists(st.tuples(pictures, st.floats(0.1, 30)), max_size=60))
-def test_cool_downs_are_kept(rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]]) -> None:
+def test_cooldowns_are_respected(rule: ScalingPolicy, times: list[tuple[PoolMetrics, float]]) -> None:
     pool = Pool(rule, rule.minimum)
     for seen, after_s in times:
         pool.evaluate(seen, after_s=after_s)
@@ -155,7 +157,7 @@ def test_cool_downs_are_kept(rule: ScalingPolicy, times: list[tuple[PoolMetrics,
 
 
 @given(rules, pictures)
-def test_a_burst_is_answered_within_one_period(rule: ScalingPolicy, seen: PoolMetrics) -> None:
+def test_burst_scales_up_within_one_evaluation(rule: ScalingPolicy, seen: PoolMetrics) -> None:
     seen = replace(seen, silent_s=None)
     pool = Pool(rule, rule.minimum)
     pool.evaluate(PoolMetrics())
@@ -164,8 +166,8 @@ def test_a_burst_is_answered_within_one_period(rule: ScalingPolicy, seen: PoolMe
 
 
 @given(rules, st.lists(pictures, min_size=1, max_size=5))
-def test_what_comes_again_and_again_makes_it_come_to_rest(rule: ScalingPolicy, round_of: list[PoolMetrics]) -> None:
-    """A load that repeats itself within the cool-down changes nothing once the pool has grown for it."""
+def test_pool_size_stabilizes_under_periodic_load(rule: ScalingPolicy, round_of: list[PoolMetrics]) -> None:
+    """A load whose period is shorter than the cooldown causes no more changes once the pool has scaled up for it."""
     calm = [replace(seen, silent_s=None, oldest_s=0) for seen in round_of]
     pool = Pool(rule, rule.minimum)
     pause_s = rule.down_after_s / (len(calm) + 1)
@@ -186,10 +188,8 @@ def test_what_comes_again_and_again_makes_it_come_to_rest(rule: ScalingPolicy, r
 @given(
     load=st.floats(1, 40), mean_s=st.floats(0.5, 20), slots=st.integers(1, 4), drain_within_s=st.floats(5, 60),
 )  # fmt: skip
-def test_a_constant_load_does_not_make_workers_come_and_go(
-    load: float, mean_s: float, slots: int, drain_within_s: float
-) -> None:
-    """Tasks come evenly; `load` of them run at a time, on average."""
+def test_constant_load_does_not_cause_flapping(load: float, mean_s: float, slots: int, drain_within_s: float) -> None:
+    """Tasks arrive at a constant rate, such that `load` of them run concurrently on average."""
     rule = ScalingPolicy(minimum=0, maximum=400, slots=slots, drain_within_s=drain_within_s, down_after_s=30)
     pool = Pool(rule)
     came, queued, ends_s = 0.0, 0, list[float]()

@@ -1,4 +1,4 @@
-"""One pool, look after look: how it rests after trouble, and when all is well again."""
+"""Tests for how the pool controller backs off after driver errors, and when it considers an error resolved."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ RESTS_S = [5, 10, 20, 40, 60]
 
 
 class FakeDriver:
-    """A driver that counts how often it is asked. `fails`: what is wrong with it."""
+    """A driver that counts calls to `list_members`, and fails with the message in `fails` if one is set."""
 
     lock_name = "jobs"
 
@@ -43,7 +43,7 @@ class FakeDriver:
 
 
 class PoolTestbed:
-    """A pool, and time that goes by in seconds."""
+    """A pool controller with a fake driver and a clock that advances in whole seconds."""
 
     def __init__(self, tmp_path: Path) -> None:
         self.now_s = 0.0
@@ -56,7 +56,7 @@ class PoolTestbed:
         )  # fmt: skip
 
     async def wait(self, seconds: int) -> list[float]:
-        """Let time go by, with a look every second; return when the driver was asked."""
+        """Advance the clock, reconciling once per second, and return the times at which the driver was called."""
         request = []
         for _ in range(seconds):
             before, self.now_s = self.driver.list_count, self.now_s + 1
@@ -74,14 +74,14 @@ def testbed(tmp_path: Path) -> PoolTestbed:
     return PoolTestbed(tmp_path)
 
 
-async def test_it_rests_longer_each_time(testbed: PoolTestbed) -> None:
+async def test_backoff_grows_after_each_driver_error(testbed: PoolTestbed) -> None:
     testbed.driver.fails = "the pond is frozen"
     rests = [later - sooner for sooner, later in pairwise(await testbed.wait(300))]
     assert all(0.75 * rest_s <= seen_s <= 1.25 * rest_s + 1 for rest_s, seen_s in zip(RESTS_S, rests, strict=False))
     assert len(rests) >= len(RESTS_S)
 
 
-async def test_a_look_that_fails_unforeseen_is_trouble_and_not_the_end(testbed: PoolTestbed) -> None:
+async def test_unexpected_exception_is_reported_and_controller_continues(testbed: PoolTestbed) -> None:
     testbed.driver.breaks = True
     assert len(await testbed.wait(8)) == 2
     assert testbed.error == "cannot convert float infinity to integer"
@@ -90,8 +90,8 @@ async def test_a_look_that_fails_unforeseen_is_trouble_and_not_the_end(testbed: 
     assert testbed.error == ""
 
 
-async def test_trouble_that_comes_again_at_once_is_one_trouble(testbed: PoolTestbed) -> None:
-    """Workers that die at their start: they are started after every rest, and it looks well until they have died."""
+async def test_quickly_recurring_error_counts_as_one_incident(testbed: PoolTestbed) -> None:
+    """Workers that crash on startup are restarted after each backoff, and the pool seems healthy until they crash."""
     for _ in range(3):
         testbed.driver.fails = "jobs-here-1 ended with 2"
         await testbed.wait(1)
@@ -101,10 +101,10 @@ async def test_trouble_that_comes_again_at_once_is_one_trouble(testbed: PoolTest
     await testbed.wait(60)
     assert testbed.error == ""
     testbed.driver.fails = "something else"
-    assert len(await testbed.wait(8)) == 2  # the rests begin anew
+    assert len(await testbed.wait(8)) == 2  # The backoff starts from its first delay again.
 
 
-async def test_trouble_that_ends_while_it_is_told_is_told_to_be_over(testbed: PoolTestbed) -> None:
+async def test_error_that_ends_while_alert_is_sent_is_reported_as_resolved(testbed: PoolTestbed) -> None:
     testbed.driver.fails = "the pond is frozen"
     await testbed.wait(1)
     alert = testbed.controller.get_pending_alert()

@@ -1,4 +1,4 @@
-"""The benchmark of this checkout beside a commit: medians of both, and their ratios."""
+"""Tests for comparing this checkout's benchmark results with those of another commit."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
     return [[{"bench": "throughput", "tasks_per_s": value, "idle": 0, "steps": []}] for value in tasks_per_s]
 
 
-def test_the_ratio_is_that_of_the_medians_here_to_there() -> None:
+def test_ratio_is_median_of_checkout_over_median_of_commit() -> None:
     (line,) = compare_results(lines(10, 300, 200), lines(100, 90, 5_000))
     assert line["bench"] == "throughput"
     assert (line["here"], line["there"]) == ({"tasks_per_s": 200, "idle": 0}, {"tasks_per_s": 100, "idle": 0})
-    assert line["ratios"] == {"tasks_per_s": 2.0}  # and none to nothing
+    assert line["ratios"] == {"tasks_per_s": 2.0}  # `idle` has no ratio, because its baseline is zero.
 
 
-def test_every_line_of_a_benchmark_is_compared_with_its_own() -> None:
+def test_each_result_line_is_compared_with_its_counterpart() -> None:
     here = [[{"file": "a", "ratio": 1.0}, {"file": "b", "ratio": 4.0}]]
     there = [[{"file": "a", "ratio": 2.0}, {"file": "b", "ratio": 2.0}]]
     assert [(line["file"], line["ratios"]) for line in compare_results(here, there)] == [
@@ -31,7 +31,7 @@ def test_every_line_of_a_benchmark_is_compared_with_its_own() -> None:
 
 
 @pytest.mark.parametrize("given", [["--rounds", "4"], ["--against-commit"]])
-def test_too_few_rounds_and_no_commit_are_refused(
+def test_too_few_rounds_or_missing_commit_argument_is_rejected(
     given: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("sys.argv", ["bench", "latency", "--against-commit", "HEAD", *given])
@@ -40,7 +40,7 @@ def test_too_few_rounds_and_no_commit_are_refused(
     assert "error:" in capsys.readouterr().err
 
 
-def test_a_commit_that_is_not_there_is_said_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_commit_exits_with_one_line_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.argv", ["bench", "latency", "--against-commit", "no-such-commit"])
     with pytest.raises(SystemExit, match="there is no commit no-such-commit"):
         main()
@@ -52,7 +52,7 @@ def test_benchmarks_are_found_in_every_past_layout(tmp_path: Path, root: str, pa
     assert find_benchmark_package(tmp_path) == (package, tmp_path / root)
 
 
-def test_the_points_of_a_curve_are_compared_one_by_one() -> None:
+def test_curves_are_compared_point_by_point() -> None:
     here, there = ([[{"curve": [{"start_s": 1}, {"start_s": last}]}]] for last in (3, 2))
     assert compare_results(here, there)[0]["ratios"] == {"curve.0.start_s": 1.0, "curve.1.start_s": 1.5}
 

@@ -1,4 +1,4 @@
-"""The benchmark beside other systems: medians, ratios, the table, the plot, and the tally that workers keep."""
+"""Tests for the benchmark against other systems: medians, ratios, the table, the plot and the workers' counters."""
 
 from __future__ import annotations
 
@@ -32,46 +32,46 @@ THEIRS = SystemResult(OTHERS["celery"], 6_000, (figures(1000), figures(1000), fi
 FAILED = SystemResult(OTHERS["taskiq"], 10_000, problem="it ended; its log:\nNo module named a | b")
 
 
-def test_the_median_of_each_figure_is_over_all_rounds() -> None:
+def test_median_of_each_metric_covers_all_rounds() -> None:
     assert OURS.medians == figures(3000, 9)
     assert FAILED.medians is None
 
 
-def test_a_ratio_is_taken_within_the_round_before_the_median() -> None:
+def test_ratio_is_median_of_per_round_ratios() -> None:
     assert compute_ratio(THEIRS, OURS, "tasks_per_s") == pytest.approx(
         0.25
-    )  # of 0.25, 0.5 and 0.2; of the medians 0.33
+    )  # This is the median of 0.25, 0.5 and 0.2. The ratio of the medians would be 0.33.
 
 
-def test_a_ratio_takes_the_rounds_that_both_have() -> None:
+def test_ratio_uses_only_rounds_that_both_systems_completed() -> None:
     assert compute_ratio(replace(THEIRS, rounds=THEIRS.rounds[:2]), OURS, "tasks_per_s") == pytest.approx(0.375)
     assert compute_ratio(FAILED, OURS, "tasks_per_s") is None
 
 
-def test_a_ratio_to_nothing_is_none() -> None:
+def test_ratio_is_none_if_baseline_is_zero() -> None:
     idle = SystemResult(WARRENER, 100, (replace(figures(1), cpu_s_per_1000=0.0),))
     assert compute_ratio(THEIRS, idle, "cpu_s_per_1000") is None
 
 
-def test_the_table_says_what_each_keeps_and_compares_with_warrener() -> None:
+def test_table_shows_what_each_system_persists_and_ratio_to_warrener() -> None:
     lines = format_table([OURS, THEIRS]).splitlines()
     assert lines[2] == "| Warrener | every task, its moves and its result, in PostgreSQL | 3,000 | 0.50 | 9.0 | 18.0 |"
     assert lines[3] == "| Celery | nothing | 1,000 (0.25×) | 0.50 (1.00×) | 2.0 (0.22×) | 4.0 (0.22×) |"
     assert lines[-1].endswith("Medians of 3 rounds.")
 
 
-def test_every_line_of_the_table_has_its_six_cells_even_if_one_failed() -> None:
+def test_every_table_row_has_six_cells_even_for_failed_system() -> None:
     lines = format_table([OURS, THEIRS, FAILED]).splitlines()[:5]
     assert {len(re.split(r"(?<!\\)\|", line)) for line in lines} == {8}
     assert "| No module named a \\| b |" in lines[-1]
 
 
-def test_one_that_failed_later_keeps_its_figures_and_says_when() -> None:
+def test_system_that_failed_in_later_round_shows_results_and_round() -> None:
     row = replace(THEIRS, rounds=THEIRS.rounds[:1], problem="gone")
     assert "| Celery (failed in round 2) | nothing | 1,000" in format_table([OURS, row])
 
 
-def test_without_warrener_there_are_figures_and_no_ratios() -> None:
+def test_ratios_are_omitted_without_warrener_results() -> None:
     assert "×" not in format_table([THEIRS]).splitlines()[2]
     assert json.loads(to_json(THEIRS, [THEIRS]))["to_warrener"] == {}
     broken = replace(OURS, rounds=(), problem="no broker")
@@ -79,13 +79,14 @@ def test_without_warrener_there_are_figures_and_no_ratios() -> None:
 
 
 @pytest.mark.parametrize("row", [OURS, THEIRS, FAILED], ids=lambda row: row.system.name)
-def test_a_line_of_json_is_read_as_it_was_written(row: SystemResult) -> None:
+def test_result_round_trips_through_json(row: SystemResult) -> None:
     assert from_json(to_json(row, [OURS, THEIRS, FAILED])) == row
 
 
-def test_lines_printed_before_are_shown_again_and_drawn(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_saved_results_can_be_printed_again_and_plotted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     printed = "\n".join(to_json(row, [OURS, THEIRS]) for row in (OURS, THEIRS))
-    (tmp_path / "lines").write_text(f"{printed}\n\n{format_table([OURS, THEIRS])}\n")  # the whole output will do
+    # `--read` accepts the complete output, including the table.
+    (tmp_path / "lines").write_text(f"{printed}\n\n{format_table([OURS, THEIRS])}\n")
     args = ["--against", "--read", str(tmp_path / "lines"), "--plot", str(tmp_path / "plot.svg")]
     assert main(args) == 0
     assert capsys.readouterr().out == f"{printed}\n\n{format_table([OURS, THEIRS])}\n"
@@ -93,7 +94,9 @@ def test_lines_printed_before_are_shown_again_and_drawn(tmp_path: Path, capsys: 
 
 
 @pytest.mark.parametrize("args", [["--rounds", "0"], ["--tasks", "99"], ["--singles", "1"], ["--against", "cellery"]])
-def test_what_gives_no_figure_is_refused(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_arguments_that_cannot_produce_results_are_rejected(
+    args: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(["--against", *args])
     assert "error:" in capsys.readouterr().err
@@ -103,14 +106,14 @@ def texts_of(svg: str) -> list[str]:
     return [element.text or "" for element in ET.fromstring(svg).iter("{http://www.w3.org/2000/svg}text")]
 
 
-def test_the_plot_is_a_drawing_with_every_figure_and_who_it_belongs_to() -> None:
+def test_plot_shows_each_value_and_system_name() -> None:
     texts = texts_of(render_svg([THEIRS, OURS, FAILED]))
     assert texts[0] == "Warrener"
     assert {"Celery", "3,000", "1,000", "9.0 / 18.0", "2.0 / 4.0"} <= set(texts)
     assert "Taskiq" not in texts
 
 
-def test_bars_are_as_long_as_their_figures_and_stay_inside() -> None:
+def test_bars_are_proportional_to_values_and_fit_in_plot() -> None:
     drawing = ET.fromstring(render_svg([OURS, THEIRS]))
     bars = [bar for bar in drawing.iter("{http://www.w3.org/2000/svg}rect") if bar.get("class") in {"ours", "other"}]
     ours, theirs = (float(bar.get("width", "")) for bar in bars[:2])
@@ -118,7 +121,7 @@ def test_bars_are_as_long_as_their_figures_and_stay_inside() -> None:
     assert all(float(bar.get("x", "")) + float(bar.get("width", "")) < float(drawing.get("width", "")) for bar in bars)
 
 
-def test_the_plot_has_colours_for_dark_pages_for_everything_that_it_colours() -> None:
+def test_plot_styles_every_class_in_light_and_dark_mode() -> None:
     svg = render_svg([OURS, THEIRS])
     light, dark = svg[svg.index("<style>") : svg.index("</style>")].split("@media (prefers-color-scheme: dark)")
     used = set(re.findall(r'class="([\w-]+)"', svg))
@@ -126,32 +129,33 @@ def test_the_plot_has_colours_for_dark_pages_for_everything_that_it_colours() ->
         assert used <= set(re.findall(r"\.([\w-]+) \{", style))
 
 
-def test_a_plot_of_nothing_is_still_a_drawing() -> None:
+def test_plot_without_results_is_valid_svg() -> None:
     assert ET.fromstring(render_svg([FAILED])).tag.endswith("svg")
 
 
-def test_a_slow_system_has_fewer_tasks_in_whole_runs() -> None:
+def test_slow_system_gets_fewer_tasks_rounded_to_whole_runs() -> None:
     extent = RunLimits(rounds=1, tasks=10_000, singles=2, budget_s=1)
     assert extent.get_task_count(WARRENER) == 10_000
     assert extent.get_task_count(OTHERS["celery-postgresql"]) == 2_000
     assert replace(extent, tasks=100).get_task_count(OTHERS["celery-postgresql"]) == 100
 
 
-def test_every_system_has_its_settings_explained() -> None:
+def test_readme_documents_settings_of_every_system() -> None:
     text = README.read_text()
     assert [system.title for system in SYSTEMS if f"| {system.title}" not in text] == []
 
 
-def test_workers_of_all_processes_are_counted_together(tmp_path: Path) -> None:
+def test_counters_are_summed_over_worker_processes(tmp_path: Path) -> None:
     counts, counter = CounterReader(tmp_path), CounterWriter(tmp_path)
     assert (counts.done, counts.last_done_ns, counts.last_start_ns) == (0, 0, 0)
     counter.record_start()
     counter.record_done()
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of forking beside other threads
+    # Python warns about forking a process that has several threads.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         child = os.fork()
     if not child:
         try:
-            counter.record_done()  # in a file of its own, though the parent's was open
+            counter.record_done()  # The child writes to its own file, although it inherited the parent's open file.
         finally:
             os._exit(0)
     assert os.waitpid(child, 0)[1] == 0

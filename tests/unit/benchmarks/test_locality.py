@@ -1,11 +1,11 @@
-"""HEFT, by the example of its paper (Topcuoglu, Hariri and Wu, 2002, figure 3)."""
+"""Tests HEFT against the example in its paper (Topcuoglu, Hariri and Wu, 2002, figure 3)."""
 
 from __future__ import annotations
 
 from benchmarks.locality import compute_heft_makespan_s
 
 
-def test_the_example_of_the_paper_takes_80() -> None:
+def test_heft_makespan_matches_example_in_paper() -> None:
     seconds = [
         (14, 16, 9), (13, 19, 18), (11, 13, 19), (13, 8, 17), (12, 13, 10), (13, 16, 9), (7, 15, 11), (5, 11, 14),
         (18, 12, 20), (21, 7, 16),

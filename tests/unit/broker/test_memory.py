@@ -1,4 +1,4 @@
-"""What only the in-process broker promises: exact order, fair turns, and one broker per URL and process."""
+"""Tests for guarantees of the in-memory broker only: exact order, fairness, and one broker per URL and process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def order(text: str, priority: int = 0, key: str = "job") -> Message:
     return Message(DISPATCH_EXCHANGE, key, "orders/1", text.encode(), text, priority=priority)
 
 
-async def test_a_wake_up_that_a_cancelled_take_cannot_use_goes_to_the_next():
+async def test_message_goes_to_next_subscriber_if_receive_is_cancelled():
     broker = MemoryBroker()
     first, second = [await broker.subscribe([JOBS], prefetch=1) for _ in range(2)]
     cancelled, other = asyncio.create_task(first.receive(1)), asyncio.create_task(second.receive(1))
@@ -31,7 +31,7 @@ async def test_a_wake_up_that_a_cancelled_take_cannot_use_goes_to_the_next():
     assert got.body == b"a"
 
 
-async def test_a_wake_up_that_a_paused_subscription_cannot_use_goes_to_the_next():
+async def test_message_goes_to_next_subscriber_if_subscription_is_paused():
     broker = MemoryBroker()
     first, second = [await broker.subscribe([JOBS], prefetch=1) for _ in range(2)]
     paused, other = asyncio.create_task(first.receive(1)), asyncio.create_task(second.receive(1))
@@ -46,7 +46,7 @@ async def test_a_wake_up_that_a_paused_subscription_cannot_use_goes_to_the_next(
     assert got.body == b"b"
 
 
-async def test_waiting_subscriptions_take_turns():
+async def test_waiting_subscriptions_receive_round_robin():
     broker = MemoryBroker()
     subscriptions = [await broker.subscribe([JOBS], prefetch=10) for _ in range(3)]
     takes = [asyncio.create_task(subscription.receive(1)) for subscription in subscriptions]
@@ -85,7 +85,7 @@ async def test_publishing_in_a_loop_lets_others_run():
     assert others_turns > 10
 
 
-async def test_the_brokers_of_a_url_end_with_their_last_connection():
+async def test_broker_state_is_discarded_with_last_connection_to_url():
     broker = MemoryBroker.connect("memory://here")
     await broker.declare([QueueDeclaration("kept", [(DISPATCH_EXCHANGE, "kept")])])
     await MemoryBroker.connect("memory://here").publish(order("a", key="kept"))
@@ -97,8 +97,8 @@ async def test_the_brokers_of_a_url_end_with_their_last_connection():
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.sampled_from(["keep", "settle", "give back"]))))
-def test_whatever_is_given_back_the_order_stays(steps):
-    """Everything not settled comes out once, by priority and then by arrival."""
+def test_requeueing_preserves_message_order(steps):
+    """Each unacknowledged message is redelivered once, ordered by priority and then by arrival."""
 
     async def scenario() -> None:
         broker = MemoryBroker()
@@ -123,7 +123,7 @@ def test_whatever_is_given_back_the_order_stays(steps):
 
 
 @given(st.lists(st.sampled_from(["a", "b", "c"]), max_size=5))
-def test_a_topic_pattern_takes_itself_and_everything_takes_all(words):
+def test_topic_key_matches_itself_and_wildcards(words):
     key = ".".join(words)
     assert matches_topic("#", key)
     assert matches_topic(key, key)

@@ -1,4 +1,4 @@
-"""What holds for every command."""
+"""Tests for conventions that every CLI command must follow."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WITHOUT_JSON = {
 
 
 def _commands(group: TyperGroup | None = None, *above: str) -> Iterator[tuple[str, list[TyperArgument | TyperOption]]]:
-    """Go through all commands, each with what it takes."""
+    """Yield the full name and the parameters of every command."""
     group = group or cast("TyperGroup", typer.main.get_command(app))
     for name, command in group.commands.items():
         if isinstance(command, TyperGroup):
@@ -40,13 +40,13 @@ def _commands(group: TyperGroup | None = None, *above: str) -> Iterator[tuple[st
         yield " ".join((*above, name)), cast("list[TyperArgument | TyperOption]", command.params)
 
 
-def test_every_command_prints_json_or_has_a_reason_not_to() -> None:
+def test_every_command_has_json_option_or_listed_exemption() -> None:
     without = {name for name, params in _commands() if "--json" not in {one for param in params for one in param.opts}}
     assert without == WITHOUT_JSON.keys()
 
 
 def _checked() -> Iterator[str]:
-    """Every command with nonsense for a number, a moment or a choice."""
+    """Yield a command line with an invalid value for each parameter that takes a number, a timestamp or a choice."""
     for name, params in _commands():
         arguments = name
         for param in params:
@@ -57,27 +57,27 @@ def _checked() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("args", [*_checked(), "runs --limit=0", "submit --priority=10"])
-def test_values_that_cannot_be_are_refused_in_our_own_words(args: str) -> None:
+def test_invalid_values_are_rejected_without_raw_pydantic_messages(args: str) -> None:
     refused = CliRunner().invoke(app, args.split())
     assert refused.exit_code == 2
     assert re.search("expected|must be|is not one of", refused.stderr)
     assert not re.search("Input should|unable to|Value error", refused.stderr)
 
 
-def test_a_shell_completes_commands(tmp_path: Path) -> None:
+def test_shell_completion_completes_commands(tmp_path: Path) -> None:
     request = {"_WARRENER_COMPLETE": "complete_bash", "COMP_WORDS": "warrener sta", "COMP_CWORD": "1"}
     command = [str(Path(sys.executable).with_name("warrener"))]
     done = subprocess.run(command, env=os.environ | request, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.stdout.split() == ["status"]
 
 
-def test_the_package_is_the_command(tmp_path: Path) -> None:
+def test_package_runs_cli_with_python_m(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "warrener", "--version"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout.startswith("warrener ")
 
 
-def test_a_full_disk_behind_the_output_is_told_in_a_sentence() -> None:
+def test_full_disk_on_stdout_gives_one_line_error() -> None:
     command = [sys.executable, "-m", "warrener", "--version"]
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)

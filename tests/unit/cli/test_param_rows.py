@@ -1,4 +1,4 @@
-"""Rows of parameters, read one by one, each by the types of the workflow."""
+"""Tests for reading parameter rows from CSV and JSON Lines files, using the workflow's parameter types."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def rows(file: Path, text: str | bytes) -> list[ParamRow]:
     return list(read_param_rows(file, PARAMS))
 
 
-def test_cells_are_read_by_the_type_of_their_parameter(tmp_path: Path) -> None:
+def test_csv_cells_are_parsed_by_parameter_type(tmp_path: Path) -> None:
     table = (
         '\ufeffday, n ,rate,deep,sizes,any,table\r\n007,7,2,true,"[1, 2]",x,http://h\n\n"a\nb",,,,,,\n'
         "c, 8 ,1e3,no,3,4,\n"
@@ -42,12 +42,12 @@ def test_cells_are_read_by_the_type_of_their_parameter(tmp_path: Path) -> None:
     ]
 
 
-def test_files_with_byte_order_marks_may_be_joined(tmp_path: Path) -> None:
+def test_concatenated_files_with_byte_order_marks_are_read(tmp_path: Path) -> None:
     found = rows(tmp_path / "rows.jsonl", '\ufeff{"n": 1}\n\ufeff\n\ufeff{"n": 2}\n')
     assert found == [ParamRow(1, {"n": 1}), ParamRow(3, {"n": 2})]
 
 
-def test_lines_of_json_have_their_types(tmp_path: Path) -> None:
+def test_json_lines_keep_their_types_and_report_invalid_rows(tmp_path: Path) -> None:
     found = rows(tmp_path / "rows.jsonl", '{"n": 7}\n\n[1]\n{"n": \n{"day": "x"}')
     assert [(row.line, row.params, len(row.problems)) for row in found] == [
         (1, {"n": 7}, 0), (3, {}, 1), (4, {}, 1), (5, {"day": "x"}, 0),
@@ -63,17 +63,17 @@ def test_lines_of_json_have_their_types(tmp_path: Path) -> None:
         ("day\n" + "x" * (MAX_LINE_CHARS + 1), "rows.csv:2: the line is longer"),
     ],
 )  # fmt: skip
-def test_a_table_that_cannot_be_read_is_told_with_the_line(tmp_path: Path, text: str, description: str) -> None:
+def test_invalid_csv_error_includes_line_number(tmp_path: Path, text: str, description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         rows(tmp_path / "rows.csv", text)
 
 
-def test_a_row_of_another_length_is_told(tmp_path: Path) -> None:
+def test_row_with_wrong_cell_count_is_reported(tmp_path: Path) -> None:
     (row,) = rows(tmp_path / "rows.csv", "day,n\nx\n")
     assert row.problems == ["it has 1 cells, and the first line has 2"]
 
 
-def test_a_file_of_another_sort_is_refused(tmp_path: Path) -> None:
+def test_unsupported_or_unreadable_file_is_rejected(tmp_path: Path) -> None:
     for name, content, description in (
         ("rows.xlsx", b"", "name it .csv"), ("rows.csv", b"day\n\xff\xfe\n", "no text in UTF-8"),
     ):  # fmt: skip
@@ -83,16 +83,16 @@ def test_a_file_of_another_sort_is_refused(tmp_path: Path) -> None:
         list(read_param_rows(tmp_path / "none.csv", PARAMS))
 
 
-def test_a_file_without_end_is_read_row_by_row(tmp_path: Path) -> None:
+def test_large_file_is_read_lazily(tmp_path: Path) -> None:
     endless = tmp_path / "endless.jsonl"
     endless.write_text('{"n": 1}\n' * 200_000)
     assert len(list(islice(read_param_rows(endless, PARAMS), 3))) == 3
 
 
 @given(st.text(alphabet='ab1,"\n\r [{:}]*&!', max_size=60))
-def test_every_text_is_rows_or_a_sentence(tmp_path_factory: pytest.TempPathFactory, text: str) -> None:
+def test_any_text_yields_rows_or_validation_error(tmp_path_factory: pytest.TempPathFactory, text: str) -> None:
     for name in ("rows.csv", "rows.jsonl"):
         try:
             rows(tmp_path_factory.getbasetemp() / name, f"day,any\n{text}" if name == "rows.csv" else text)
         except InvalidWorkflowError as error:
-            assert error.problems  # noqa: PT017 - most texts are right
+            assert error.problems  # noqa: PT017 - most inputs are valid

@@ -1,4 +1,4 @@
-"""What people type becomes what is asked, or a sentence."""
+"""Tests for parsing command-line arguments and input files."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ DEFINITION = WorkflowDefinition.parse(
 )
 
 
-def test_a_task_is_named_behind_its_run() -> None:
+def test_run_and_task_are_split_at_slash() -> None:
     assert split_run_and_task("01h8xk2m/plot") == ("01h8xk2m", "plot")
     assert split_run_and_task("01h8xk2m") == ("01h8xk2m", None)
     assert split_run_and_task("01h8xk2m", "plot") == ("01h8xk2m", "plot")
@@ -33,12 +33,12 @@ def test_a_task_is_named_behind_its_run() -> None:
 
 
 @pytest.mark.parametrize("text", ["/plot", "01h8xk2m/", "/"])
-def test_half_a_name_is_refused(text: str) -> None:
+def test_empty_run_or_task_name_is_rejected(text: str) -> None:
     with pytest.raises(InvalidRequestError, match="RUN or RUN/TASK"):
         split_run_and_task(text)
 
 
-def test_values_are_read_as_the_type_of_their_parameter_says() -> None:
+def test_param_values_are_parsed_by_declared_type() -> None:
     pairs = ["day=2026-11-21", "n=5", "sizes=[1, 2]", "deep=false"]
     assert read_params(DEFINITION, pairs, None) == {
         "day": "2026-11-21", "n": 5, "sizes": [1, 2], "deep": False,
@@ -47,25 +47,25 @@ def test_values_are_read_as_the_type_of_their_parameter_says() -> None:
     assert read_params(DEFINITION, ["day=a=b"], None) == {"day": "a=b"}
 
 
-def test_what_is_typed_wins_over_the_file(tmp_path: Path) -> None:
+def test_command_line_params_override_params_file(tmp_path: Path) -> None:
     file = tmp_path / "params.yaml"
     file.write_text("day: monday\nn: 1\n")
     assert read_params(DEFINITION, ["n=2"], file) == {"day": "monday", "n": 2}
 
 
-def test_a_moment_has_an_offset_and_a_place_in_the_calendar() -> None:
+def test_timestamp_must_have_offset_and_be_in_range() -> None:
     assert parse_datetime("2026-12-23T07:00+01:00") == datetime(2026, 12, 23, 6, tzinfo=UTC)
     for wrong in ("2026-12-23T06:00", "tomorrow", "0001-01-01T00:00+14:00", ""):
         with pytest.raises(InvalidRequestError, match="is no moment"):
             parse_datetime(wrong)
 
 
-def test_a_parameter_without_a_value_is_refused() -> None:
+def test_param_without_value_is_rejected() -> None:
     with pytest.raises(InvalidRequestError, match="name=value"):
         read_params(DEFINITION, ["day"], None)
 
 
-def test_a_file_of_parameters_must_be_there_and_a_mapping(tmp_path: Path) -> None:
+def test_params_file_must_exist_and_contain_mapping(tmp_path: Path) -> None:
     with pytest.raises(InvalidRequestError, match="No such file"):
         read_params(DEFINITION, [], tmp_path / "nope.yaml")
     listed = tmp_path / "list.yaml"
@@ -74,19 +74,19 @@ def test_a_file_of_parameters_must_be_there_and_a_mapping(tmp_path: Path) -> Non
         read_params(DEFINITION, [], listed)
 
 
-def test_a_folder_is_no_workflow(tmp_path: Path) -> None:
+def test_directory_is_rejected_as_workflow_file(tmp_path: Path) -> None:
     with pytest.raises(InvalidWorkflowError, match="is a folder"):
         read_definition(str(tmp_path))
 
 
 @pytest.mark.parametrize("output", ["a\x85b \u2028 c", "\x7f", {"k" * 2_000: 1}, json.loads("[" * 70 + "]" * 70)])
-def test_a_rescue_file_is_read_as_it_was_written(tmp_path: Path, output: object) -> None:
+def test_rescue_file_round_trips_unusual_outputs(tmp_path: Path, output: object) -> None:
     file = tmp_path / "done"
     file.write_text(json.dumps({"output": output}, indent=1, ensure_ascii=False), encoding="utf-8")
     assert read_mapping(str(file), is_json=True) == {"output": output}
 
 
-def test_stdin_is_read_as_a_file_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stdin_is_decoded_like_file(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\\ud83d\\ude00"}'), "utf-8"))
     assert read_mapping("-", is_json=True) == {"a": "\N{GRINNING FACE}"}
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
@@ -94,7 +94,7 @@ def test_stdin_is_read_as_a_file_is(monkeypatch: pytest.MonkeyPatch) -> None:
         read_definition("-")
 
 
-def test_stdin_that_cannot_be_read_is_said_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_stdin_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     with os.fdopen(os.open(os.devnull, os.O_WRONLY), encoding="utf-8") as for_writing:
         for stdin in (None, for_writing):
             monkeypatch.setattr("sys.stdin", stdin)

@@ -1,4 +1,4 @@
-"""`warrener schedules preview`, with the schedules of other projects."""
+"""Tests for `warrener schedules preview`, using schedules taken from other projects."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def preview(*args: str) -> Any:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.get('cron')} {case.get('zone', '')}")
-def test_a_schedule_of_others_fires_as_they_meant_it(case: dict[str, Any]) -> None:
+def test_schedule_from_other_project_fires_at_intended_times(case: dict[str, Any]) -> None:
     lines = [case["cron"]] if isinstance(case.get("cron"), str) else case.get("cron", [])
     args = [f"--cron={line}" for line in lines] or [f"--every={case['every']}"]
     args += [f"--{name}={case[name]}" for name in ("zone", "days", "from", "to", "anchor") if name in case]
@@ -42,7 +42,7 @@ def test_a_schedule_of_others_fires_as_they_meant_it(case: dict[str, Any]) -> No
         assert {b - a for a, b in pairwise(map(datetime.fromisoformat, fires))} == {parse_duration(case["every"])}
 
 
-def test_a_file_is_previewed_in_its_zone_and_a_last_date_is_included(tmp_path: Path) -> None:
+def test_preview_uses_time_zone_of_file_and_includes_end_date(tmp_path: Path) -> None:
     file = tmp_path / "w.yaml"
     file.write_text("{workflow: w, schedule: {cron: 30 2 * * *, zone: Europe/Berlin}, tasks: {a: {job: {argv: [a]}}}}")
     assert preview(str(file), "--from=2026-03-28", "--to=2026-03-29").stdout.splitlines() == [
@@ -61,6 +61,6 @@ def test_a_file_is_previewed_in_its_zone_and_a_last_date_is_included(tmp_path: P
         (["--every=1h", "--zone=Europe/Berln"], "--zone: .* 'Europe/Berlin'"),
     ],
 )
-def test_wrong_options_are_explained(args: list[str], description: str) -> None:
+def test_invalid_options_are_rejected_with_reason(args: list[str], description: str) -> None:
     with pytest.raises(InvalidRequestError, match=description):
         preview(*args)

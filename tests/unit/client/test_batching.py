@@ -1,4 +1,4 @@
-"""Runs that are submitted one by one share requests, and each has its own answer."""
+"""Tests that individually submitted runs are batched into shared requests, and that each gets its own result."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WORKFLOW = '{"workflow":"w","tasks":{}}'
 
 
 class Gateway:
-    """Answers as a gateway: a run whose parameter is bad is refused by its place, and with it the whole request."""
+    """A fake gateway. If a run's key contains "bad", it rejects the whole request and reports that run's index."""
 
     def __init__(self) -> None:
         self.requests: list[list[str]] = []
@@ -39,7 +39,7 @@ async def submitted(together: SubmissionBatcher, *keys: str, workflow: str = WOR
     return await asyncio.gather(*request, return_exceptions=True)
 
 
-async def test_what_comes_while_a_request_is_under_way_goes_into_the_next_one() -> None:
+async def test_runs_submitted_during_request_are_batched_into_next_one() -> None:
     gateway = Gateway()
     together = SubmissionBatcher(gateway)
     first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="first")))
@@ -50,16 +50,16 @@ async def test_what_comes_while_a_request_is_under_way_goes_into_the_next_one() 
     assert gateway.requests == [["first"], [str(n) for n in range(50)]]
 
 
-async def test_a_run_that_is_refused_keeps_no_other_out() -> None:
+async def test_rejected_run_does_not_fail_rest_of_batch() -> None:
     gateway = Gateway()
     good, bad, other = await submitted(SubmissionBatcher(gateway), "a", "bad", "b")
     assert (good.id, other.id) == ("id-a", "id-b")
     assert isinstance(bad, InvalidWorkflowError)
-    assert bad.problems == ("params.x: no",)  # as if it had come alone
+    assert bad.problems == ("params.x: no",)  # The error has no batch index, as if the run had been submitted alone.
     assert gateway.requests == [["a", "bad", "b"], ["a", "b"]]
 
 
-async def test_an_error_of_the_whole_request_is_everybodys() -> None:
+async def test_request_error_is_raised_for_every_run_in_batch() -> None:
     async def unavailable(_ask: HttpRequest) -> Any:
         raise GatewayUnavailableError("away")
 
@@ -68,7 +68,7 @@ async def test_an_error_of_the_whole_request_is_everybodys() -> None:
     ] * 2
 
 
-async def test_long_runs_do_not_make_a_request_too_large() -> None:
+async def test_large_runs_are_split_over_several_requests() -> None:
     gateway = Gateway()
     together = SubmissionBatcher(gateway)
     runs = [RunRequest(key=str(n), params={"x": "x" * 100_000}) for n in range(5)]
@@ -76,7 +76,7 @@ async def test_long_runs_do_not_make_a_request_too_large() -> None:
     assert gateway.requests == [["0", "1"], ["2", "3"], ["4"]]
 
 
-async def test_whoever_waits_when_the_client_is_closed_does_not_wait_for_ever() -> None:
+async def test_closing_batcher_fails_pending_submissions() -> None:
     async def never(_ask: HttpRequest) -> Any:
         await asyncio.Event().wait()
 
@@ -84,18 +84,19 @@ async def test_whoever_waits_when_the_client_is_closed_does_not_wait_for_ever() 
     waiting = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="a")))
     await asyncio.sleep(0)
     await together.close()
-    with pytest.raises(GatewayUnavailableError, match="closed"):  # nobody cancelled whoever waits
+    # The caller was not cancelled, so it must not get a `CancelledError`.
+    with pytest.raises(GatewayUnavailableError, match="closed"):
         await waiting
 
 
-async def test_an_error_that_nobody_expected_is_raised_where_the_run_was_submitted() -> None:
+async def test_unexpected_error_is_raised_to_each_submitter() -> None:
     async def broken(_ask: HttpRequest) -> Any:
         raise RuntimeError("broken")
 
     assert [type(one) for one in await submitted(SubmissionBatcher(broken), "a", "b")] == [RuntimeError] * 2
 
 
-async def test_whoever_gives_up_before_its_run_was_sent_has_submitted_nothing() -> None:
+async def test_submission_cancelled_before_sending_is_not_sent() -> None:
     gateway = Gateway()
     together = SubmissionBatcher(gateway)
     first = asyncio.create_task(together.submit(WORKFLOW, "ada", RunRequest(key="first")))
@@ -109,7 +110,7 @@ async def test_whoever_gives_up_before_its_run_was_sent_has_submitted_nothing() 
 
 
 @pytest.mark.parametrize("value", ["\ud800", json.loads("[" * 240 + "]" * 240)], ids=["half a character", "depth"])
-async def test_a_run_that_no_json_can_hold_keeps_no_other_out(value: Any) -> None:
+async def test_unserializable_run_does_not_fail_rest_of_batch(value: Any) -> None:
     gateway = Gateway()
     together = SubmissionBatcher(gateway)
     runs = [RunRequest(key="a"), RunRequest.model_construct(key="b", params={"x": value})]
@@ -119,7 +120,7 @@ async def test_a_run_that_no_json_can_hold_keeps_no_other_out(value: Any) -> Non
     assert gateway.requests == [["a"]]
 
 
-async def test_a_strange_field_of_the_workflow_is_everybodys() -> None:
+async def test_workflow_error_that_resembles_run_index_fails_whole_batch() -> None:
     async def strict(_ask: HttpRequest) -> Any:
         raise InvalidWorkflowError(["runs[5]: unknown field 'runs[5]'"])
 

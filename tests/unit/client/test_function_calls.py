@@ -1,4 +1,4 @@
-"""Calls share requests, and go on over a gateway that is away for a while."""
+"""Tests that remote function calls share requests and survive a temporary gateway outage."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ ADD = RemoteFunction.create("sums.add")
 
 
 class Gateway:
-    """Answers as a gateway whose functions return their argument `n`, once they are let."""
+    """A fake gateway whose functions return their argument `n`, as soon as `n` is not in `held`."""
 
     def __init__(self) -> None:
         self.requests: list[str] = []
         self.runs: dict[str, Any] = {}
-        """The arguments of each run; the key is its id."""
+        """The arguments of each run, by run ID."""
         self.named: list[int] = []
-        """How many runs each wait for results names."""
+        """The number of runs in each request for results."""
         self.cancelled: list[str] = []
         self.held: set[Any] = set()
         self.outage = ""
-        """A path whose answers are lost, though the gateway does what was asked."""
+        """A request path for which the gateway processes requests but its responses are lost."""
 
     async def __call__(self, make_request: HttpRequest) -> Any:
         self.requests.append(make_request.path)
@@ -75,7 +75,7 @@ def calls_of(gateway: Gateway) -> FunctionCallManager:
     return FunctionCallManager(make_request, SubmissionBatcher(make_request), owner="ada", overload_timeout_s=30)
 
 
-async def test_calls_that_are_made_together_share_requests() -> None:
+async def test_concurrent_calls_share_requests() -> None:
     gateway = Gateway()
     calls = calls_of(gateway)
     assert await asyncio.gather(*(calls.call(ADD, {"n": n}) for n in range(500))) == list(range(500))
@@ -83,12 +83,12 @@ async def test_calls_that_are_made_together_share_requests() -> None:
     await calls.close()
 
 
-async def test_a_call_does_not_wait_for_those_before_it() -> None:
+async def test_call_does_not_wait_for_earlier_calls() -> None:
     gateway = Gateway()
     gateway.held = set(range(10))
     calls = calls_of(gateway)
     slow = []
-    for n in range(10):  # more than there are requests that wait
+    for n in range(10):  # This is more than the number of concurrent long-poll requests.
         slow.append(asyncio.create_task(calls.call(ADD, {"n": n})))
         assert await calls.call(ADD, {"n": 100 + n}) == 100 + n
     assert not any(task.done() for task in slow)
@@ -97,7 +97,7 @@ async def test_a_call_does_not_wait_for_those_before_it() -> None:
     await calls.close()
 
 
-async def test_more_calls_wait_than_requests_can_name(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_more_calls_can_be_pending_than_fit_in_result_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.client.function_calls.MAX_BULK_RUNS", 100)
     gateway = Gateway()
     gateway.held = set(range(1_000))
@@ -111,7 +111,7 @@ async def test_more_calls_wait_than_requests_can_name(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("lost", ["/runs", "/runs/results"])
-async def test_a_call_whose_answer_is_lost_is_made_once(lost: str) -> None:
+async def test_call_runs_once_even_if_response_is_lost(lost: str) -> None:
     gateway = Gateway()
     calls = calls_of(gateway)
     assert await calls.call(ADD, {"n": 0}) == 0
@@ -124,7 +124,7 @@ async def test_a_call_whose_answer_is_lost_is_made_once(lost: str) -> None:
     await calls.close()
 
 
-async def test_without_any_gateway_a_call_fails_at_once() -> None:
+async def test_call_fails_immediately_if_gateway_was_never_reached() -> None:
     gateway = Gateway()
     gateway.outage = "/runs"
     with pytest.raises(GatewayUnavailableError):
@@ -132,7 +132,7 @@ async def test_without_any_gateway_a_call_fails_at_once() -> None:
     assert gateway.requests == ["/runs"]
 
 
-async def test_a_call_that_is_cancelled_before_it_is_sent_never_is() -> None:
+async def test_call_cancelled_before_sending_is_not_sent() -> None:
     gateway = Gateway()
     calls = calls_of(gateway)
     first = asyncio.create_task(calls.call(ADD, {"n": 1}))
@@ -145,7 +145,7 @@ async def test_a_call_that_is_cancelled_before_it_is_sent_never_is() -> None:
     assert ([args["n"] for args in gateway.runs.values()], gateway.cancelled) == ([1], [])
 
 
-async def test_a_call_that_is_cancelled_at_any_moment_cancels_its_run() -> None:
+async def test_cancelling_call_at_any_point_cancels_its_run() -> None:
     for turns in range(12):
         gateway = Gateway()
         gateway.held = {1}
@@ -168,15 +168,13 @@ async def test_a_call_that_is_cancelled_at_any_moment_cancels_its_run() -> None:
         ({"state": "cancelled"}, FailureCause.CANCELLED, "it has been cancelled"),
     ],
 )
-def test_a_failure_says_which_function_failed_and_why(
-    result: dict[str, Any], error: FailureCause, sentence: str
-) -> None:
+def test_failure_names_function_and_cause(result: dict[str, Any], error: FailureCause, sentence: str) -> None:
     with pytest.raises(TaskFailedError, match=sentence) as raised:
         ADD.get_output(RunResult(run="r", **result))
     assert raised.value.cause is error
 
 
-def test_a_result_that_left_the_store_is_missed_by_name() -> None:
+def test_error_for_result_no_longer_in_database_names_run() -> None:
     with pytest.raises(NotFoundError, match="run r has left the store"):
         ADD.get_output(RunResult(run="r"))
 
@@ -189,13 +187,13 @@ def test_a_result_that_left_the_store_is_missed_by_name() -> None:
         ({}, "needs an argument to go over"),
     ],
 )
-def test_what_cannot_be_gone_over_is_refused(arguments: dict[str, Any], sentence: str) -> None:
+def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str, Any], sentence: str) -> None:
     with pytest.raises(TypeError, match=sentence):
         ADD.zip_arguments(arguments, 1)
 
 
 @pytest.mark.parametrize("name", ["a.b", "images.thumb_nail", "images.Plots._draw_", f"x.{'y' * 128}", "a.__"])
-def test_every_function_has_a_workflow(name: str) -> None:
+def test_every_valid_function_name_yields_valid_workflow(name: str) -> None:
     assert (
         WorkflowDefinition.parse_json(RemoteFunction.create(name, once=True, task={"retry": 2}).definition)
         .params["args"]
@@ -204,6 +202,6 @@ def test_every_function_has_a_workflow(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "add", ".", "../x", "A B.c"])
-def test_what_is_no_function_is_refused_with_an_example(name: str) -> None:
+def test_invalid_function_name_is_rejected_with_example(name: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"is no function such as images\.thumbnail"):
         WorkflowDefinition.parse_json(RemoteFunction.create(name).definition)

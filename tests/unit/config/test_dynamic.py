@@ -1,4 +1,4 @@
-"""Settings that change while programs run, and presets."""
+"""Tests for presets, and for settings that can be changed while services are running."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     set_overrides({})
 
 
-def test_what_is_configured_goes_before_a_programs_own_settings_until_it_is_not() -> None:
+def test_overrides_take_precedence_over_local_settings_until_cleared() -> None:
     settings = Settings(keep_runs="7d", load_from=5, state="/s")  # type: ignore[arg-type]
     assert get_effective_settings(settings) is settings
     assert set_overrides({"keep_runs": "30d", "slots": "99", "burrow": "deep"})
@@ -37,17 +37,17 @@ def test_what_is_configured_goes_before_a_programs_own_settings_until_it_is_not(
     assert get_effective_settings(settings) is settings
 
 
-def test_a_value_that_cannot_be_is_told_to_whoever_asks() -> None:
+def test_invalid_override_raises_when_settings_are_read() -> None:
     set_overrides({"load_from": "much"})
     with pytest.raises(ValidationError):
         get_effective_settings(Settings())
 
 
-def test_live_settings_are_settings() -> None:
+def test_every_dynamic_setting_is_settings_field() -> None:
     assert Settings.model_fields.keys() >= DYNAMIC_SETTINGS
 
 
-def test_a_preset_is_less_than_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_overrides_preset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_PRESET", "fleet")
     monkeypatch.setenv("WARRENER_LEASE", "5s")
     settings = Settings.read(backlog=7)
@@ -64,17 +64,17 @@ def test_runs_can_be_kept_forever_under_a_preset(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("name", sorted(DYNAMIC_SETTINGS))
-def test_no_live_setting_takes_a_number_that_no_database_can_hold(name: str) -> None:
+def test_dynamic_settings_reject_numbers_too_large_for_database(name: str) -> None:
     with pytest.raises(ValidationError):
         Settings.model_validate({name: "9" * 30})
 
 
-def test_an_order_has_time_to_be_claimed() -> None:
+def test_dispatch_timeout_must_be_at_least_one_second() -> None:
     with pytest.raises(ValidationError, match="1s or more"):
         Settings.model_validate({"order_timeout": "1ms"})
 
 
-def test_an_empty_variable_is_not_the_current_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_empty_path_variable_means_unset_not_current_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     paths = [name for name, field in Settings.model_fields.items() if field.annotation == Path | None]
     for name in paths:
         monkeypatch.setenv(f"WARRENER_{name.upper()}", "")
@@ -96,7 +96,7 @@ def test_an_empty_variable_is_not_the_current_folder(monkeypatch: pytest.MonkeyP
         ("keep_runs", "forever", "forever"),
     ],
 )
-def test_a_value_is_shown_exactly_but_without_its_secret(name: str, given: str, displayed: str) -> None:
+def test_value_is_formatted_exactly_with_secrets_redacted(name: str, given: str, displayed: str) -> None:
     assert format_value(name, getattr(Settings.model_validate({name: given}), name)) == displayed
 
 
@@ -108,7 +108,7 @@ def test_every_preset_can_be_read(monkeypatch: pytest.MonkeyPatch, preset: str) 
     assert changed - {"preset"} == PRESETS[settings.preset].keys()
 
 
-def test_a_preset_that_does_not_exist_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_preset_error_suggests_nearest_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_PRESET", "flet")
     with pytest.raises(InvalidSettingsError, match="did you mean 'fleet'"):
         Settings.read()
@@ -121,5 +121,5 @@ TUNED = (int, float, timedelta)
     "name", [name for name in Settings.model_fields if isinstance(getattr(Settings(), name), TUNED)
              and not isinstance(getattr(Settings(), name), bool)]
 )  # fmt: skip
-def test_every_number_says_what_more_of_it_costs(name: str) -> None:
+def test_every_numeric_setting_documents_its_trade_off(name: str) -> None:
     assert re.search(r"(More|Longer|Larger|Smaller): ", get_descriptions()[name])

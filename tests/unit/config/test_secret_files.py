@@ -1,4 +1,4 @@
-"""A setting may stand in a file, as containers are handed their secrets."""
+"""Tests for reading settings from files (`WARRENER_*_FILE`), which is how containers receive secrets."""
 
 from __future__ import annotations
 
@@ -25,9 +25,7 @@ def _written(path: Path, text: str, mode: int = 0o600) -> Path:
     return path
 
 
-def test_a_setting_is_read_from_its_file_without_what_surrounds_it(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_setting_is_read_from_file_with_whitespace_stripped(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "  abc\n")))
     monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_written(tmp_path / "shards", "8\n")))
     monkeypatch.setenv("WARRENER_STAGE_ROOTS_FILE", str(_written(tmp_path / "roots", "/a:/b\n")))
@@ -36,21 +34,21 @@ def test_a_setting_is_read_from_its_file_without_what_surrounds_it(
     assert settings.stage_roots == (Path("/a"), Path("/b"))
 
 
-def test_a_variable_and_its_file_exclude_each_other(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_variable_and_file_variable_are_mutually_exclusive(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc")))
     monkeypatch.setenv("WARRENER_TOKEN", "def")
     with pytest.raises(InvalidSettingsError, match=r"^WARRENER_TOKEN_FILE: WARRENER_TOKEN is set too"):
         Settings.read()
 
 
-def test_an_empty_variable_is_not_set(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_empty_variable_counts_as_unset(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc")))
     monkeypatch.setenv("WARRENER_TOKEN", "")
     monkeypatch.setenv("WARRENER_STORE_FILE", "")
     assert Settings.read().token == "abc"
 
 
-def test_what_is_given_needs_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_is_not_read_for_setting_passed_explicitly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_BROKER_FILE", "/nowhere")
     assert Settings.read(broker="memory://").broker == "memory://"
 
@@ -65,7 +63,7 @@ def test_what_is_given_needs_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
         ("x" * 70_000, 0o600, "{path} has more than one line"),
     ],
 )
-def test_a_file_that_will_not_do_is_refused(
+def test_world_readable_empty_or_multiline_file_is_rejected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, mode: int, sentence: str
 ) -> None:
     path = _written(tmp_path / "token", text, mode)
@@ -74,7 +72,9 @@ def test_a_file_that_will_not_do_is_refused(
         Settings.read()
 
 
-def test_no_file_no_text_and_a_folder_are_named_plainly(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_file_binary_file_and_directory_are_all_reported(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (tmp_path / "bytes").write_bytes(b"\xff\xfe")
     (tmp_path / "bytes").chmod(0o600)
     monkeypatch.setenv("WARRENER_BROKER_FILE", str(tmp_path / "nothing"))
@@ -89,7 +89,9 @@ def test_no_file_no_text_and_a_folder_are_named_plainly(monkeypatch: pytest.Monk
     ]
 
 
-def test_the_group_may_read_and_engines_mount_secrets_open(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_group_readable_file_and_world_readable_mounted_secret_are_accepted(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc", 0o640)))
     assert Settings.read().token == "abc"
     (tmp_path / "token").chmod(0o444)
@@ -97,13 +99,13 @@ def test_the_group_may_read_and_engines_mount_secrets_open(monkeypatch: pytest.M
     assert Settings.read().token == "abc"
 
 
-def test_a_wrong_value_names_the_variable_of_its_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_invalid_value_error_names_file_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_SHARDS_FILE", str(_written(tmp_path / "shards", "many")))
     with pytest.raises(InvalidSettingsError, match=r"^WARRENER_SHARDS_FILE: "):
         Settings.read()
 
 
-def test_a_file_of_no_setting_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_variable_for_unknown_setting_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_TOKN_FILE", "/x")
     with pytest.raises(
         InvalidSettingsError, match=r"WARRENER_TOKN_FILE: there is no such setting; did you mean .*_FILE\?"

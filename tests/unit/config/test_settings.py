@@ -1,4 +1,4 @@
-"""Settings come from variables, and their errors name them."""
+"""Tests for reading settings from environment variables. Errors name the offending variable."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _empty(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name)
 
 
-def test_everything_has_a_default_for_one_machine() -> None:
+def test_defaults_suit_single_machine() -> None:
     settings = Settings.read(state=Path("/s"))
     assert settings.store_url == "sqlite:////s/warrener.db"
     assert settings.broker == "memory://"
@@ -43,12 +43,12 @@ def test_variables_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     assert settings.stage_roots == (Path("/a"), Path("/b"))
 
 
-def test_a_state_folder_named_from_here_is_the_same_from_everywhere(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_relative_state_directory_is_made_absolute(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_STATE", "here")
     assert Settings.read().listen_url == f"unix:{Path.cwd()}/here/gateway.sock"
 
 
-def test_what_is_given_wins(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explicit_argument_overrides_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_SHARDS", "8")
     assert Settings.read(shards=4).shards == 4
 
@@ -72,13 +72,13 @@ def test_what_is_given_wins(monkeypatch: pytest.MonkeyPatch) -> None:
         ("BATCH_OPTIONS", "partition=long"),
     ],
 )
-def test_a_wrong_value_names_its_variable(monkeypatch: pytest.MonkeyPatch, variable: str, value: str) -> None:
+def test_invalid_value_error_names_variable(monkeypatch: pytest.MonkeyPatch, variable: str, value: str) -> None:
     monkeypatch.setenv(f"WARRENER_{variable}", value)
     with pytest.raises(InvalidSettingsError, match=rf"^WARRENER_{variable}:? "):
         Settings.read()
 
 
-def test_every_problem_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_invalid_settings_are_reported_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_SHARDS", "0")
     monkeypatch.setenv("WARRENER_SLOTS", "0")
     with pytest.raises(InvalidSettingsError) as caught:
@@ -89,6 +89,6 @@ def test_every_problem_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     }
 
 
-def test_settings_do_not_change() -> None:
+def test_settings_are_immutable() -> None:
     with pytest.raises(ValidationError, match="frozen"):
         Settings.read().shards = 3

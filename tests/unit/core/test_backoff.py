@@ -1,4 +1,4 @@
-"""How long a task rests between its tries."""
+"""Tests for exponential backoff between retries."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.worker_harness import run_in_virtual_time
 from warrener.core.backoff import Backoff
 
 
-def test_a_pause_is_twice_the_one_before_until_the_longest() -> None:
+def test_delay_doubles_up_to_maximum() -> None:
     async def main() -> None:
         pauses = Backoff(Random(1), initial_s=1, max_s=4)
         for about_s in (1, 2, 4, 4, 4):
@@ -18,7 +18,7 @@ def test_a_pause_is_twice_the_one_before_until_the_longest() -> None:
     run_in_virtual_time(main)
 
 
-def test_pauses_begin_anew_after_a_try_that_went_well_for_a_while() -> None:
+def test_delay_resets_after_period_without_failure() -> None:
     async def main() -> None:
         pauses = Backoff(Random(1), initial_s=1, max_s=4)
         for _ in range(5):

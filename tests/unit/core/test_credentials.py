@@ -1,4 +1,4 @@
-"""No part of a password in a URL reaches a log, an alert, a listing or another program."""
+"""Tests that no part of a password in a URL reaches a log, an alert, a settings listing or another service."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ def url_with(password: str, user: str = "doe") -> str:
 
 
 @pytest.mark.parametrize("password", [*ACCEPTED, "ses@ame", "80/a'me", "ses//ame"], ids=lambda password: password[:12])
-def test_a_log_and_an_alert_hide_it(password):
+def test_password_is_redacted_in_logs_and_alerts(password):
     text, displayed = (f"cannot reach {url_with(one)} as me@here" for one in (password, "***"))
     assert hide_passwords(None, "info", text) == displayed
     assert redact_secrets(text) == displayed
 
 
 @pytest.mark.parametrize("text", ["http://host:8080/users/me@here", "http://[::1]:80/a@b", "ssh://git@host:22/a"])
-def test_a_port_is_no_password(text):
+def test_port_is_not_mistaken_for_password(text):
     assert hide_passwords(None, "info", text) == text
 
 
 @pytest.mark.parametrize("password", [*ACCEPTED, *REFUSED, "80/ame", "ses//ame"], ids=lambda password: password[:12])
-def test_a_listing_hides_it_and_gossip_leaves_it_out(password):
+def test_password_is_redacted_in_listing_and_omitted_from_gossip(password):
     assert format_value("store", url_with(password)) == url_with("***")
     assert (
         get_installation_addresses(Settings.model_construct(store=url_with(password))).store
@@ -46,12 +46,12 @@ def test_a_listing_hides_it_and_gossip_leaves_it_out(password):
 
 
 @pytest.mark.parametrize("password", REFUSED)
-def test_one_whose_end_would_pass_for_the_host_is_refused(password):
+def test_password_with_unescaped_at_sign_is_rejected(password):
     with pytest.raises(InvalidSettingsError, match="write it as %40"):
         parse_database_url(url_with(password))
 
 
-def test_the_name_of_a_database_may_have_an_at_sign():
+def test_database_name_may_contain_at_sign():
     url = "postgresql://doe:sesame@db/runs@lab"
     assert parse_database_url(url).database == "runs@lab"
     assert get_installation_addresses(Settings.model_construct(store=url)).store == "postgresql://db/runs@lab"
@@ -59,23 +59,23 @@ def test_the_name_of_a_database_may_have_an_at_sign():
 
 @pytest.mark.parametrize("user", ["doe@lab", "doe[1]", "token_reader"])
 @pytest.mark.parametrize("password", ["sesame", "se/same==", "ses?ame"])
-def test_whatever_the_user_is_called(user, password):
+def test_password_is_redacted_for_unusual_user_names(user, password):
     url, displayed = url_with(password, user), url_with("***", user)
     assert hide_passwords(None, "info", url) == redact_secrets(url) == format_value("store", url) == displayed
     assert strip_credentials(url) == "postgresql://db:5432/warrener"
 
 
 @pytest.mark.parametrize("url", ["amqp://mq:5672/v@lab", "amqp://[::1]/v@lab", "https://gw/~me@lab/api"])
-def test_an_at_sign_in_the_path_of_another_server_ends_no_login(url):
+def test_at_sign_in_path_of_non_database_url_is_not_treated_as_credentials(url):
     assert strip_credentials(url) == url
 
 
-def test_a_broker_whose_login_cannot_be_read_is_not_told():
+def test_broker_url_with_unparsable_credentials_is_omitted():
     assert strip_credentials("amqp://doe:ses/ame@mq/") == ""
 
 
 @pytest.mark.parametrize("text", ['{"url":"http://h:80","dir":"/a","password":"%s"}', "http://h:80?password=%s"])
-def test_a_url_before_another_secret_does_not_cut_it(text):
+def test_secret_that_follows_url_is_fully_redacted(text):
     assert redact_secrets(text % "se/sa@me") == text % "***"
 
 

@@ -1,4 +1,4 @@
-"""Ids carry their shard, sort by time, and are safe to put anywhere."""
+"""Tests that run IDs encode their shard and sort by time, and that names contain only safe characters."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("moment", [datetime(1971, 1, 1, tzinfo=UTC), NOW, datetime(2100, 1, 1, tzinfo=UTC)])
-def test_a_run_id_gives_its_shard_back(moment: datetime) -> None:
+def test_run_id_encodes_shard(moment: datetime) -> None:
     rng = Random(1)
     for shard in range(MAX_SHARDS):
         run = new_run_id(moment, shard, rng)
@@ -35,7 +35,8 @@ def test_a_run_id_gives_its_shard_back(moment: datetime) -> None:
         assert get_run_shard(run) == shard
 
 
-@given(st.datetimes(datetime(1971, 1, 1), datetime(2100, 1, 1)), st.integers(1, 10**9), st.randoms())  # noqa: DTZ001 - made aware below
+# the test adds the time zone
+@given(st.datetimes(datetime(1971, 1, 1), datetime(2100, 1, 1)), st.integers(1, 10**9), st.randoms())  # noqa: DTZ001
 def test_run_ids_sort_by_time(moment: datetime, later_ms: int, rng: Random) -> None:
     moment = moment.replace(tzinfo=UTC)
     first = new_run_id(moment, rng.randrange(MAX_SHARDS), rng)
@@ -43,25 +44,25 @@ def test_run_ids_sort_by_time(moment: datetime, later_ms: int, rng: Random) -> N
     assert first < second
 
 
-def test_ids_of_one_millisecond_differ() -> None:
+def test_ids_created_in_same_millisecond_are_unique() -> None:
     rng = Random(2)
     assert len({new_run_id(NOW, 5, rng) for _ in range(1_000)}) == 1_000
     assert len({new_token(rng) for _ in range(1_000)}) == 1_000
 
 
 @given(st.text(max_size=50), st.text(max_size=50), st.integers(1, MAX_SHARDS))
-def test_the_same_owner_and_key_have_the_same_shard(owner: str, key: str, shards: int) -> None:
+def test_same_owner_and_key_map_to_same_shard(owner: str, key: str, shards: int) -> None:
     shard = choose_shard(RunKey(owner, key), shards)
     assert 0 <= shard < shards
     assert shard == choose_shard(RunKey(owner, key), shards)
 
 
-def test_a_key_of_another_project_is_another() -> None:
+def test_project_affects_shard_of_key() -> None:
     keys = [RunKey("me", str(number)) for number in range(64)]
     assert [choose_shard(key._replace(project="flora"), 64) for key in keys] != [choose_shard(key, 64) for key in keys]
 
 
-def test_a_project_is_never_taken_for_a_run() -> None:
+def test_project_name_cannot_look_like_run_id_or_path() -> None:
     assert is_project_name("flora")
     assert not is_project_name("0" * 16)
     assert not is_project_name("../x")
@@ -72,16 +73,16 @@ def test_keys_spread_over_all_shards() -> None:
 
 
 @pytest.mark.parametrize("text", ["a", "0", "node-1", "a" * 64, "a-b-c"])
-def test_a_name_may_have(text: str) -> None:
+def test_valid_name_is_accepted(text: str) -> None:
     assert is_valid_name(text)
 
 
 @pytest.mark.parametrize("text", ["", "-a", "a-", "A", "a_b", "a.b", "a" * 65, "a b", "a\n", "ä", "../x"])
-def test_a_name_may_not_be(text: str) -> None:
+def test_invalid_name_is_rejected(text: str) -> None:
     assert not is_valid_name(text)
 
 
-def test_references_are_read_by_people() -> None:
+def test_task_and_attempt_refs_have_readable_string_form() -> None:
     attempt = AttemptRef(RunId("0" * 16), 3, 2)
     assert attempt.task == TaskRef(RunId("0" * 16), 3)
     assert str(attempt) == f"{attempt.task}/2" == "0000000000000000/3/2"

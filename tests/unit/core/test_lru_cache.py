@@ -1,4 +1,4 @@
-"""What was read lately is kept, and no more of it than it may."""
+"""Tests for the LRU cache, which is bounded by the total length of its keys."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ def counted(characters: int) -> tuple[LruCache[int], list[str]]:
     return LruCache(make, capacity_chars=characters), made
 
 
-def test_the_same_text_is_made_once() -> None:
+def test_value_is_computed_once_per_key() -> None:
     recent, made = counted(100)
     assert [recent("abc"), recent("abc"), recent("de")] == [3, 3, 2]
     assert made == ["abc", "de"]
 
 
-def test_the_longest_unused_goes_when_the_texts_become_too_long() -> None:
+def test_least_recently_used_entry_is_evicted_at_capacity() -> None:
     recent, made = counted(10)
     for text in ("aaaa", "bbbb", "aaaa", "cccc", "aaaa", "bbbb"):
         recent(text)
     assert made == ["aaaa", "bbbb", "cccc", "bbbb"]
 
 
-def test_a_text_that_is_too_long_is_not_kept() -> None:
+def test_key_larger_than_capacity_is_not_cached() -> None:
     recent, made = counted(3)
     recent("abcd")
     recent("abcd")
     assert made == ["abcd", "abcd"]
 
 
-def test_what_cannot_be_made_is_tried_each_time() -> None:
+def test_errors_are_not_cached() -> None:
     recent, _ = counted(10)
     for _ in range(2):
         with pytest.raises(ValueError, match="bad"):

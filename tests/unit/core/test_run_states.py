@@ -1,4 +1,4 @@
-"""How runs move, and how they end: that follows from their tasks."""
+"""Tests for run state transitions, and for deriving a run's final state from its tasks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ACTIVE_STATES = frozenset(RunState) - FINAL_RUN_STATES
 
 @pytest.mark.parametrize("state", RunState)
 @pytest.mark.parametrize("what", RunTransition)
-def test_a_run_moves_as_the_table_says_and_no_other_way(state: RunState, what: RunTransition) -> None:
+def test_only_run_transitions_in_table_are_allowed(state: RunState, what: RunTransition) -> None:
     if (state, what) in RUN_TRANSITIONS:
         assert apply_run_transition(state, what) is RUN_TRANSITIONS[state, what]
     else:
@@ -33,7 +33,7 @@ def test_a_run_moves_as_the_table_says_and_no_other_way(state: RunState, what: R
             apply_run_transition(state, what)
 
 
-def test_only_a_wish_leaves_an_end() -> None:
+def test_only_reopen_replan_and_queue_leave_final_state() -> None:
     assert {what for (state, what) in RUN_TRANSITIONS if state in FINAL_RUN_STATES} == {
         RunTransition.REOPEN,
         RunTransition.REPLAN,
@@ -42,23 +42,25 @@ def test_only_a_wish_leaves_an_end() -> None:
 
 
 @given(failed=COUNTS, cancelled=COUNTS, state=st.sampled_from([RunState.RUNNING, RunState.CANCELLING]))
-def test_failure_outweighs_cancelling_and_that_success(failed: int, cancelled: int, state: RunState) -> None:
+def test_failed_takes_precedence_over_cancelled_and_cancelled_over_succeeded(
+    failed: int, cancelled: int, state: RunState
+) -> None:
     worst = RunState.FAILED if failed else RunState.CANCELLED if cancelled else RunState.SUCCEEDED
     assert apply_run_transition(state, choose_final_transition(failed=failed, cancelled=cancelled)) is worst
 
 
-def test_every_run_can_come_to_an_end() -> None:
+def test_every_run_state_can_reach_final_state() -> None:
     ends = set(FINAL_RUN_STATES)
     while more := {before for (before, _), after in RUN_TRANSITIONS.items() if after in ends} - ends:
         ends |= more
     assert ends == FINAL_RUN_STATES | ACTIVE_STATES
 
 
-def test_every_bad_end_counts_as_one_thing() -> None:
+def test_every_unsuccessful_task_state_counts_as_either_failed_or_cancelled() -> None:
     bad = FINAL_TASK_STATES - {
         TaskState.SUCCEEDED,
         TaskState.SKIPPED,
         TaskState.UPSTREAM_FAILED,
-    }  # the last one has a cause before it
+    }  # `UPSTREAM_FAILED` is not counted, because the upstream task that caused it is.
     assert bad == COUNTS_AS_FAILED | COUNTS_AS_CANCELLED
     assert not COUNTS_AS_FAILED & COUNTS_AS_CANCELLED

@@ -1,4 +1,4 @@
-"""The table of moves has no holes: what it allows is drawn, what it does not allow changes nothing."""
+"""Tests that the task transition table is complete, and that transitions outside it are rejected."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PAIRS = list(itertools.product(TaskState, Transition))
 
 
 @pytest.mark.parametrize(("state", "what"), PAIRS)
-def test_a_move_is_in_the_table_or_raises(state: TaskState, what: Transition) -> None:
+def test_only_transitions_in_table_are_allowed(state: TaskState, what: Transition) -> None:
     if can_transition(state, what):
         assert apply_transition(state, what) is TRANSITIONS[state, what]
     else:
@@ -41,22 +41,22 @@ def test_every_state_can_be_reached_from_waiting() -> None:
 
 
 @pytest.mark.parametrize("state", sorted(set(TaskState) - FINAL_TASK_STATES))
-def test_every_state_leads_to_an_end(state: TaskState) -> None:
+def test_every_state_can_reach_final_state(state: TaskState) -> None:
     assert _reachable(state) & FINAL_TASK_STATES
 
 
 @pytest.mark.parametrize("state", sorted(IN_FLIGHT_STATES))
-def test_an_attempt_that_is_out_can_be_cancelled_and_succeed(state: TaskState) -> None:
+def test_in_flight_attempt_can_succeed_or_be_cancelled(state: TaskState) -> None:
     assert can_transition(state, Transition.SUCCEED)
     assert state is TaskState.CANCELLING or can_transition(state, Transition.CANCEL)
 
 
-def test_what_is_held_is_in_flight() -> None:
+def test_leased_states_are_in_flight_and_not_final() -> None:
     assert LEASED_STATES < IN_FLIGHT_STATES
     assert not IN_FLIGHT_STATES & FINAL_TASK_STATES
 
 
-def test_every_move_is_used() -> None:
+def test_every_transition_appears_in_table() -> None:
     assert {what for _, what in TRANSITIONS} == set(Transition)
 
 

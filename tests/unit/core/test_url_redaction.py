@@ -1,4 +1,8 @@
-"""A URL that is not understood may hold a password all the same: no sentence quotes it, and no cause is kept."""
+"""Tests that errors about invalid URLs do not leak passwords.
+
+A URL that cannot be parsed may still contain a password, so neither the error message nor a chained exception may quote
+it.
+"""
 
 from __future__ import annotations
 
@@ -47,14 +51,15 @@ def gateway(url: str) -> None:
         (validate_webhook_url, "https://hare:sesame\N{CARE OF}@hook/x"),
     ],
 )
-def test_what_is_no_url_is_refused_without_its_password(read: Callable[[str], object], url: str) -> None:
+def test_invalid_url_is_rejected_without_leaking_password(read: Callable[[str], object], url: str) -> None:
     with pytest.raises((InvalidRequestError, ValueError)) as caught:
         read(url)
-    stored = [part for part in format_exception(caught.value) if not part.startswith("  File")]  # those quote this file
+    # Traceback frames are excluded because they quote this file's source code.
+    stored = [part for part in format_exception(caught.value) if not part.startswith("  File")]
     assert "sesame" not in "".join(stored)
 
 
-async def test_what_is_shown_of_a_url_that_is_understood_has_no_password() -> None:
+async def test_display_name_of_valid_url_has_no_password() -> None:
     database = PostgresqlDriver(parse_database_url("postgresql://hare:sesame@db/warrener?sslmode=require"))
     assert database.description == "the database postgresql://hare:***@db/warrener"
     await database.close()

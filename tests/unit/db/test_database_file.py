@@ -1,4 +1,4 @@
-"""The file of the database is deleted, replaced or damaged: nothing is accepted that would be lost."""
+"""Tests that the store accepts no write that would be lost when the SQLite file is deleted, replaced or corrupted."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 async def store(path: Path) -> AsyncIterator[Store]:
-    """Lend a store that works."""
+    """Provide a migrated SQLite store."""
     store = open_store(f"sqlite:///{path}")
     await store.migrate(shards=2)
     yield store
@@ -34,7 +34,7 @@ def beat(tx: Transaction) -> None:
     tx.schedulers.record_heartbeat("one", "life")
 
 
-async def test_nothing_is_written_to_a_deleted_database_and_it_may_come_back(store: Store, path: Path) -> None:
+async def test_store_is_unavailable_while_database_file_is_missing(store: Store, path: Path) -> None:
     moved = path.rename(path.with_suffix(".away"))
     for use in (store.transact(beat), store.read(lambda tx: tx.schedulers.list_all())):
         with pytest.raises(
@@ -45,20 +45,20 @@ async def test_nothing_is_written_to_a_deleted_database_and_it_may_come_back(sto
     await store.transact(beat)
 
 
-async def test_nothing_is_written_when_the_folder_of_the_database_was_renamed(store: Store, path: Path) -> None:
+async def test_write_fails_if_database_directory_was_renamed(store: Store, path: Path) -> None:
     path.parent.rename(path.parent.with_name("old"))
     with pytest.raises(StoreUnavailableError, match="was deleted or moved"):
         await store.transact(beat)
 
 
-async def test_a_backup_that_is_put_in_place_under_a_running_program_is_not_mixed_up(store: Store, path: Path) -> None:
+async def test_write_fails_if_database_file_was_replaced_by_backup(store: Store, path: Path) -> None:
     (path.parent / "backup").write_bytes(path.read_bytes())
     (path.parent / "backup").replace(path)
     with pytest.raises(StoreUnavailableError, match="was replaced by another file"):
         await store.transact(beat)
 
 
-async def test_a_damaged_letter_in_a_text_is_told_once_and_read_all_the_same(store: Store, path: Path) -> None:
+async def test_invalid_utf8_raises_once_and_is_then_read_with_replacement(store: Store, path: Path) -> None:
     await store.transact(beat)
     with closing(sqlite3.connect(path)) as other, other:
         other.execute("UPDATE schedulers SET life = CAST(x'6cff' AS TEXT)")
@@ -68,7 +68,7 @@ async def test_a_damaged_letter_in_a_text_is_told_once_and_read_all_the_same(sto
 
 
 @pytest.mark.parametrize("content", [b"hello, I am no database at all\n" * 200, None])
-async def test_a_damaged_database_is_refused_at_the_start_with_what_to_do(path: Path, content: bytes | None) -> None:
+async def test_corrupt_database_is_rejected_at_startup_with_advice(path: Path, content: bytes | None) -> None:
     whole = open_store(f"sqlite:///{path}")
     await whole.migrate(shards=2)
     await whole.close()
@@ -80,7 +80,7 @@ async def test_a_damaged_database_is_refused_at_the_start_with_what_to_do(path: 
     await store.close()
 
 
-async def test_the_stores_of_one_process_write_in_the_order_of_their_requests(tmp_path: Path) -> None:
+async def test_stores_in_one_process_write_in_request_order(tmp_path: Path) -> None:
     url, dispatch = f"sqlite:///{tmp_path / 'state.db'}", list[str]()
     async with open_store(url) as busy, open_store(url) as other:
         await busy.migrate(shards=1)
@@ -90,7 +90,7 @@ async def test_the_stores_of_one_process_write_in_the_order_of_their_requests(tm
         for name in names:
             store = busy if name == "busy" else other
             writes.append(asyncio.ensure_future(store.transact(lambda _, name=name: dispatch.append(name))))
-        await other.read(lambda _: None)  # meanwhile, all writes have been requested
+        await other.read(lambda _: None)  # By the time this read returns, all writes are queued.
         released.set()
         await asyncio.gather(*writes)
     assert dispatch == names

@@ -1,4 +1,4 @@
-"""A look at a database from outside."""
+"""Tests for database diagnostics."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SECOND = timedelta(seconds=1)
 
 
 @pytest.mark.parametrize("ahead_s", [0, 5, -5])
-def test_a_slow_answer_makes_no_clock_wrong(monkeypatch: pytest.MonkeyPatch, ahead_s: int) -> None:
+def test_query_latency_does_not_affect_measured_clock_skew(monkeypatch: pytest.MonkeyPatch, ahead_s: int) -> None:
     ours = iter([NOW, NOW + 4 * SECOND])
     monkeypatch.setattr(inspection, "datetime", SimpleNamespace(now=lambda _: next(ours)))
     answer = SimpleNamespace(scalar_one=lambda: NOW + (2 + ahead_s) * SECOND)

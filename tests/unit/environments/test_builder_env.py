@@ -1,4 +1,4 @@
-"""What a builder finds in its environment variables."""
+"""Tests for the environment variables that are passed to the package installer."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from warrener.environments.venv import build_installer_env
 
 @pytest.fixture
 def bare(tmp_path: Path) -> dict[str, str]:
-    """The variables of a user without any configuration of pip."""
+    """Provide the environment variables of a user who has no pip configuration."""
     return {"HOME": str(tmp_path), "PATH": "/usr/bin", "PIP_CONFIG_FILE": "/dev/null"}
 
 
-def test_variables_of_the_worker_and_of_other_environments_are_left_out(bare: dict[str, str]) -> None:
+def test_worker_and_other_virtualenv_variables_are_removed(bare: dict[str, str]) -> None:
     foreign = {
         "WARRENER_BROKER": "amqp://u:p@h/",
         "WARRENER_TOKEN": "t",
@@ -27,13 +27,13 @@ def test_variables_of_the_worker_and_of_other_environments_are_left_out(bare: di
     assert not build_installer_env(bare | foreign).keys() & foreign.keys()
 
 
-def test_certificates_of_the_system_are_used_and_no_python_is_downloaded(bare: dict[str, str]) -> None:
+def test_system_certificates_are_used_and_python_is_not_downloaded(bare: dict[str, str]) -> None:
     environ = build_installer_env(bare | {"UV_PYTHON_DOWNLOADS": "automatic"})
     assert environ["UV_SYSTEM_CERTS"] == "1"
     assert environ["UV_PYTHON_DOWNLOADS"] == "never"
 
 
-def test_what_pip_is_told_by_variables_is_said_to_uv(bare: dict[str, str]) -> None:
+def test_pip_variables_are_translated_for_uv(bare: dict[str, str]) -> None:
     environ = build_installer_env(
         bare
         | {
@@ -49,7 +49,7 @@ def test_what_pip_is_told_by_variables_is_said_to_uv(bare: dict[str, str]) -> No
     assert environ["PIP_INDEX_URL"] == "https://mirror/simple"
 
 
-def test_what_pip_is_told_by_files_is_said_to_uv_and_variables_win(bare: dict[str, str], tmp_path: Path) -> None:
+def test_pip_config_file_is_translated_for_uv_and_variables_override_it(bare: dict[str, str], tmp_path: Path) -> None:
     file = tmp_path / "pip.conf"
     file.write_text(
         "[global]\nindex-url = https://file/simple\nfind_links =\n    /wheels\n    /more\n[install]\nproxy = p:1\n"
@@ -61,14 +61,14 @@ def test_what_pip_is_told_by_files_is_said_to_uv_and_variables_win(bare: dict[st
 
 
 @pytest.mark.parametrize("name", ["UV_DEFAULT_INDEX", "UV_INDEX_URL"])
-def test_what_uv_is_told_itself_wins(bare: dict[str, str], name: str) -> None:
+def test_explicit_uv_index_overrides_pip_index(bare: dict[str, str], name: str) -> None:
     environ = build_installer_env(bare | {"PIP_INDEX_URL": "https://pip/simple", name: "https://uv/simple"})
     assert environ[name] == "https://uv/simple"
     assert "UV_INDEX_STRATEGY" not in environ
     assert "https://pip/simple" not in [environ.get("UV_DEFAULT_INDEX"), environ.get("UV_INDEX_URL")]
 
 
-def test_a_broken_file_of_pip_is_left_to_pip(bare: dict[str, str], tmp_path: Path) -> None:
+def test_invalid_pip_config_file_is_ignored(bare: dict[str, str], tmp_path: Path) -> None:
     file = tmp_path / "pip.conf"
     file.write_bytes(b"\xff no section")
     assert "UV_DEFAULT_INDEX" not in build_installer_env(bare | {"PIP_CONFIG_FILE": str(file)})

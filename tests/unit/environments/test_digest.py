@@ -1,4 +1,4 @@
-"""The names of environments."""
+"""Tests for the digest that identifies an environment."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ def digest(python: PythonInterpreter = PYTHON, **recipe: object) -> str:
     return compute_digest(EnvSpec.model_validate(recipe), python)
 
 
-def test_order_and_repetition_of_requirements_do_not_matter() -> None:
+def test_digest_ignores_order_and_duplicates_of_requirements() -> None:
     assert digest(requirements=["a==1", "b==2"]) == digest(requirements=["b==2", "a==1", "a==1 "])
 
 
-def test_packages_lock_and_platform_matter() -> None:
+def test_digest_depends_on_packages_lock_file_and_platform() -> None:
     digests = [
         digest(),
         digest(requirements=["a==1"]),
@@ -29,9 +29,9 @@ def test_packages_lock_and_platform_matter() -> None:
     assert len(set(digests)) == len(digests)
 
 
-def test_how_the_python_was_named_does_not_matter() -> None:
+def test_digest_ignores_how_python_was_specified() -> None:
     assert digest(python=PYTHON) == compute_digest(EnvSpec(python="3.11"), PYTHON)
 
 
-def test_a_lock_wins_over_requirements() -> None:
+def test_lock_file_takes_precedence_over_requirements() -> None:
     assert digest(lock="a==1\n") == digest(lock="a==1\n", requirements=["b"])

@@ -1,4 +1,4 @@
-"""The adapter `command`, with the scripts of the documentation and real processes."""
+"""Tests for the `command` adapter for external jobs, using real processes and the scripts from the documentation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def alive(directory: Path) -> list[bool]:
     return [bool(subprocess.call(["flock", "-n", file, "true"])) for file in directory.glob("*/alive")]
 
 
-def test_a_launch_that_is_repeated_after_a_loss_finds_its_job(tmp_path: Path) -> None:
+def test_launch_repeated_after_lost_attempt_finds_existing_job(tmp_path: Path) -> None:
     events_harness = naps(tmp_path)
     run = events_harness.submit_external({"seconds": 0})
     first = asyncio.run(events_harness.executor.execute(events_harness.claim_assignment()))
@@ -40,7 +40,7 @@ def test_a_launch_that_is_repeated_after_a_loss_finds_its_job(tmp_path: Path) ->
     )
 
 
-def test_an_argument_is_no_script_and_a_retry_is_another_job(tmp_path: Path) -> None:
+def test_arguments_are_not_shell_evaluated_and_retry_launches_new_job(tmp_path: Path) -> None:
     events_harness = naps(tmp_path)
     run = events_harness.submit_external({"seconds": "0; true"}, retry=1)
     first = events_harness.launch()
@@ -51,7 +51,7 @@ def test_an_argument_is_no_script_and_a_retry_is_another_job(tmp_path: Path) -> 
     assert "has failed: sleep: " in events_harness.get_task(run).message
 
 
-def test_the_timeout_of_the_task_kills_the_job(tmp_path: Path) -> None:
+def test_task_timeout_kills_job(tmp_path: Path) -> None:
     events_harness = naps(tmp_path)
     run = events_harness.submit_external({"seconds": 60}, timeout="1m")
     events_harness.launch()
@@ -67,7 +67,7 @@ def test_the_timeout_of_the_task_kills_the_job(tmp_path: Path) -> None:
     )
 
 
-def test_a_cancel_during_the_launch_kills_the_job(tmp_path: Path) -> None:
+def test_cancel_during_launch_kills_job(tmp_path: Path) -> None:
     events_harness = naps(tmp_path)
     run, assignment = events_harness.submit_external({"seconds": 60}), events_harness.claim_assignment()
     events_harness.send_command(run, "cancel")
@@ -85,7 +85,7 @@ def test_a_cancel_during_the_launch_kills_the_job(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("script", "within_s"), [("exit 75", 60), ("sleep 60", 0.05)])
-def test_a_launcher_that_is_down_costs_no_retry(
+def test_unavailable_launcher_does_not_use_up_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, within_s: float
 ) -> None:
     monkeypatch.setattr(executor, "LAUNCH_TIMEOUT_S", within_s)
@@ -95,7 +95,7 @@ def test_a_launcher_that_is_down_costs_no_retry(
     assert (events_harness.get_task(run).state, events_harness.get_task(run).tries) == ("waiting", 0)
 
 
-def test_a_failed_launch_tells_no_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_BROKER", "amqp://ours")
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("hush")
@@ -113,6 +113,6 @@ def test_a_failed_launch_tells_no_secret(tmp_path: Path, monkeypatch: pytest.Mon
         ("http", {"launch": "http://a", "look": "http://a"}, "its options: look and end are addresses of one job"),
     ],
 )
-def test_a_wrong_file_is_refused_with_its_place(tmp_path: Path, name: str, options: Any, description: str) -> None:
+def test_invalid_config_is_rejected_with_location(tmp_path: Path, name: str, options: Any, description: str) -> None:
     with pytest.raises(InvalidSettingsError, match=f"frameworks.yaml:1: frameworks.{name}: {description}"):
         ExternalJobHarness(tmp_path, name, options)

@@ -1,4 +1,4 @@
-"""The adapter `http`, against a real server."""
+"""Tests for the `http` adapter for external jobs, against a real HTTP server."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def served(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:
     )
 
 
-def test_one_job_is_polled_to_its_end_through_faults_of_its_service(tmp_path: Path, service: Any) -> None:
+def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp_path: Path, service: Any) -> None:
     events_harness, service.status = served(tmp_path, service), 503
     run = events_harness.submit_external({"n": "{{ 1 + 1 }}"})
     for _ in range(5):
@@ -74,7 +74,7 @@ def test_one_job_is_polled_to_its_end_through_faults_of_its_service(tmp_path: Pa
     )
 
 
-def test_a_callback_ends_a_job_that_cannot_be_polled(tmp_path: Path, service: Any) -> None:
+def test_callback_completes_job_that_cannot_be_polled(tmp_path: Path, service: Any) -> None:
     events_harness = served(tmp_path, service, look="")
     run = events_harness.submit_external()
     events_harness.launch()
@@ -84,7 +84,7 @@ def test_a_callback_ends_a_job_that_cannot_be_polled(tmp_path: Path, service: An
 
 
 @pytest.mark.parametrize("is_gone", [False, True])
-def test_a_cancel_deletes_the_job(tmp_path: Path, service: Any, is_gone: bool) -> None:
+def test_cancel_deletes_job(tmp_path: Path, service: Any, is_gone: bool) -> None:
     events_harness = served(tmp_path, service)
     run = events_harness.submit_external()
     assert events_harness.launch() == "0"
@@ -94,7 +94,7 @@ def test_a_cancel_deletes_the_job(tmp_path: Path, service: Any, is_gone: bool) -
     assert (events_harness.poll(run), service.jobs) == ("cancelled", {})
 
 
-def test_a_notification_may_come_before_the_launch_has_ended(tmp_path: Path, service: Any) -> None:
+def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: Any) -> None:
     events_harness = served(tmp_path, service)
     events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "http-lab"}}}})
     run = events_harness.submit_external()
@@ -104,7 +104,7 @@ def test_a_notification_may_come_before_the_launch_has_ended(tmp_path: Path, ser
     assert (events_harness.get_task(run).message, events_harness.client.get_dataset("logs/0").versions) == ("spilt", 1)
 
 
-def test_a_refusal_fails_the_task_and_tells_no_secret(tmp_path: Path, service: Any) -> None:
+def test_rejected_launch_fails_task_without_leaking_secrets(tmp_path: Path, service: Any) -> None:
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("Bearer hush")
     events_harness, service.status = served(tmp_path, service, headers={"Authorization": "secret://key"}), 403
@@ -116,7 +116,7 @@ def test_a_refusal_fails_the_task_and_tells_no_secret(tmp_path: Path, service: A
     )
 
 
-def test_a_private_address_has_to_be_allowed(tmp_path: Path, service: Any) -> None:
+def test_private_address_is_rejected_unless_allowed(tmp_path: Path, service: Any) -> None:
     events_harness = served(tmp_path, service, launch=f"http://localhost:{service.server_port}/jobs")
     run = events_harness.submit_external()
     events_harness.launch()

@@ -1,4 +1,4 @@
-"""The adapter and the converter of the documentation, installed with their entry points; the word `framework`."""
+"""Tests for the `framework` field, using the documentation's adapter and converter installed through entry points."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def parsed(**tasks: Any) -> WorkflowDefinition:
     return WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
 
 
-def test_a_reader_gets_the_output_of_the_converter(tmp_path: Path) -> None:
+def test_consumer_receives_converter_output(tmp_path: Path) -> None:
     events_harness, tables = (
         ExternalJobHarness(tmp_path, "spool", {"folder": str(tmp_path)}),
         FakeWorker("tables", app="tables"),
@@ -66,7 +66,7 @@ def test_a_reader_gets_the_output_of_the_converter(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("writer", "need"), [({}, "a"), ({"for_each": [1, 2]}, "a"), ({"for_each": [1, 2]}, {"task": "a", "each": True})]
 )
-def test_readers_share_a_converter_and_a_second_reading_changes_nothing(writer: Any, need: Any) -> None:
+def test_consumers_share_one_converter_and_parsing_is_idempotent(writer: Any, need: Any) -> None:
     found = parsed(a=SPOOL | writer, b={**SPOOL, "needs": [need]}, c=READER)
     assert [(one.name, one.needs) for one in found.task_templates] == [
         ("a", ()),
@@ -78,18 +78,18 @@ def test_readers_share_a_converter_and_a_second_reading_changes_nothing(writer: 
     assert WorkflowDefinition.parse(found.definition).digest == found.digest
 
 
-def test_an_inner_workflow_gets_its_converters() -> None:
+def test_converters_are_inserted_in_sub_workflows() -> None:
     inner = {"inner": {"tasks": {"a": SPOOL, "b": READER}}}
     found = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"t": {"workflow": "inner"}}})
     assert "a-as-json" in WorkflowDefinition.load_stored(json.dumps(found.definition)).children["inner"].task_names
 
 
-def test_tasks_that_fit_or_pass_no_data_get_no_converter() -> None:
+def test_no_converter_is_inserted_if_formats_match_or_no_data_is_passed() -> None:
     b, c = ({"framework": {"name": "spool", "reads": reads}, "needs": ["a"]} for reads in ([], ["json", "csv"]))
     assert len(parsed(a=SPOOL, b=b, c=c, d={**SPOOL, "needs": [{"task": "a", "on": "failed"}]}).task_templates) == 4
 
 
-def test_a_stored_definition_asks_no_plug_in(entry_points: Path) -> None:
+def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
     stored, events_harness = parsed(a=SPOOL, b=READER), EventsHarness()
     run = events_harness.start_run({"a": SPOOL, "more": call(adds=True)})
     entry_points.write_text("[warrener.frameworks]\nspool = gone:Spool\n")
@@ -116,17 +116,17 @@ def test_a_stored_definition_asks_no_plug_in(entry_points: Path) -> None:
         ({**SPOOL, **call()}, ": a task has exactly one of"),
     ],
 )
-def test_a_wrong_task_is_refused_with_its_place(task: Any, description: str) -> None:
+def test_invalid_external_task_is_rejected_with_location(task: Any, description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=re.escape(f"tasks.b{description}")):
         parsed(a=SPOOL, b=task, **{"a-as-json": call()})
 
 
-def test_a_workflow_in_python_keeps_the_framework_and_the_data_of_a_task() -> None:
+def test_python_builder_preserves_external_job_and_data_fields() -> None:
     fields = {**SPOOL, "defer": {"every": 5}, "cache": True, "produces": "x", "awaits": {"event": "go"}}
     assert Workflow("w").task("a", **fields).to_dict() == fields
 
 
-def test_notifications_end_jobs_and_announce_data_or_are_dead_without_any_effect(tmp_path: Path) -> None:
+def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_path: Path) -> None:
     events_harness = ExternalJobHarness(tmp_path, "spool-2", {"folder": str(tmp_path)})
     events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "spool-2"}}}})
     run = events_harness.submit_external()
@@ -149,7 +149,9 @@ def test_notifications_end_jobs_and_announce_data_or_are_dead_without_any_effect
 
 
 @pytest.mark.parametrize("part", ["filter", "notifications"])
-def test_an_adapter_that_hangs_is_left_behind_once(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
+    part: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     events_harness, free = EventsHarness(), Event()
     monkeypatch.setattr(registry, "ADAPTER_TIMEOUT_S", 0.3)
     monkeypatch.setattr(registry, "ADAPTER_COOLDOWN_S", 0)
@@ -169,7 +171,7 @@ def test_an_adapter_that_hangs_is_left_behind_once(part: str, monkeypatch: pytes
     assert events_harness.client.list_deliveries("source", "s", outcome="dead") == []
 
 
-def test_the_time_in_an_adapter_ends_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_spent_in_adapter_ends_event_processor_step(monkeypatch: pytest.MonkeyPatch) -> None:
     events_harness = EventsHarness()
     monkeypatch.setattr(registry, "monotonic", count(0, 0.2).__next__)
     events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "spool"}}}})

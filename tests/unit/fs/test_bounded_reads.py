@@ -1,4 +1,4 @@
-"""A user's file or stream is never read beyond a limit."""
+"""Tests that files and streams supplied by users are never read beyond a size limit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener_services.cli.parsing import read_definition, read_mapping
 
 
 class Endless(io.RawIOBase):
-    """A stream without an end and without a line feed, which fails the test if far too much is read."""
+    """An endless stream without newlines, which fails the test if far more than the limit is read."""
 
     size_bytes = 0
 
@@ -44,7 +44,7 @@ class Endless(io.RawIOBase):
         lambda: read_mapping("/dev/zero"),
     ],
 )
-def test_endless_input_is_refused(monkeypatch: pytest.MonkeyPatch, read: Callable[[], object]) -> None:
+def test_endless_input_is_rejected(monkeypatch: pytest.MonkeyPatch, read: Callable[[], object]) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless(), 1 << 20)))
     with pytest.raises((InvalidWorkflowError, InvalidRequestError), match="longer than the limit"):
         read()

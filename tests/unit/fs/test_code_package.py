@@ -1,4 +1,4 @@
-"""Packs of folders and commits, and the archives of strangers."""
+"""Tests for building code packages from directories and Git commits, and for reading untrusted archives."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def head(name: str, **fields: Any) -> bytes:
     return info.tobuf(tarfile.GNU_FORMAT)
 
 
-def test_the_same_files_give_the_same_digest_and_tar_reads_them(tmp_path: Path) -> None:
+def test_package_is_reproducible_and_readable_as_tar(tmp_path: Path) -> None:
     one, other = filled(tmp_path / "1", "a", "b/ü"), filled(tmp_path / "2", "b/ü", "a")
     os.utime(other / "a", (1, 1))
     (other / "a").chmod(0o600)
@@ -45,7 +45,7 @@ def test_the_same_files_give_the_same_digest_and_tar_reads_them(tmp_path: Path) 
         assert [(file.name, file.mode) for file in archive] == [("a", 0o755), ("b/ü", 0o644)]
 
 
-def test_secrets_and_ignored_files_stay_at_home(tmp_path: Path) -> None:
+def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
     filled(tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/orders.key", "state/db", "x/b.log", "out/c", "x/secret")
     (tmp_path / ".warrenerignore").write_text("*.log\n/out/\n.*ignore\n")
     (tmp_path / ".gitignore").write_text("secret\n")
@@ -68,13 +68,13 @@ def test_secrets_and_ignored_files_stay_at_home(tmp_path: Path) -> None:
         (lambda path: path.touch() or os.truncate(path, MAX_PACKAGE_BYTES), "with x, the pack has more than 64 MiB"),
     ],
 )
-def test_a_file_that_cannot_travel_is_named(tmp_path: Path, make: Any, description: str) -> None:
+def test_error_names_file_that_cannot_be_packaged(tmp_path: Path, make: Any, description: str) -> None:
     make(tmp_path / "x")
     with pytest.raises(InvalidRequestError, match=description):
         build_package(tmp_path)
 
 
-def test_hostile_archives_are_refused() -> None:
+def test_malicious_archives_are_rejected() -> None:
     for content in (
         *(head(name) for name in ("/etc/x", "../x", "a/../../x", "a//b", ".", "", PACKAGE_MARKER_FILE, "x" * 200)),
         *(head("x", type=bytes([kind]), linkname="/etc") for kind in b"123456xgS"),
@@ -90,7 +90,7 @@ def test_hostile_archives_are_refused() -> None:
     assert list_package_files(head("x", mode=0o6777) + bytes(1024))[0].mode == 0o755
 
 
-def test_a_commit_is_packed_as_it_was_by_any_of_its_names(tmp_path: Path) -> None:
+def test_commit_gives_same_package_by_hash_short_hash_or_tag(tmp_path: Path) -> None:
     digest, url = build_package(filled(tmp_path, "a")).digest, f"git+file://{tmp_path}"
     for args in ("init", "add a", "commit -m one", "tag -am one v1", "mv a b", "commit -m two"):
         git(tmp_path, *args.split())
@@ -107,7 +107,7 @@ def test_a_commit_is_packed_as_it_was_by_any_of_its_names(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("outer", ["submodule", "nested", "no repository"])
-def test_files_that_an_inner_repository_ignores_are_left_out(tmp_path: Path, outer: str) -> None:
+def test_files_ignored_by_nested_repository_are_excluded(tmp_path: Path, outer: str) -> None:
     inner = filled(tmp_path / "deep/lib", "a.py", "keys/prod.pem")
     (inner / ".gitignore").write_text("*.pem\n")
     for args in ("init", "add .", "commit -m one"):
@@ -123,13 +123,13 @@ def test_files_that_an_inner_repository_ignores_are_left_out(tmp_path: Path, out
 
 
 @pytest.mark.parametrize("packed", [".", "lib", "lib/jobs"])
-def test_nothing_is_packed_where_git_cannot_tell(tmp_path: Path, packed: str) -> None:
+def test_packaging_fails_if_git_cannot_list_ignored_files(tmp_path: Path, packed: str) -> None:
     filled(tmp_path, "lib/jobs/prod.pem", "lib/.git")
     with pytest.raises(InvalidRequestError, match="git cannot tell"):
         build_package(tmp_path / packed)
 
 
-def test_directory_that_git_ignores_entirely_is_not_packed(tmp_path: Path) -> None:
+def test_directory_that_git_ignores_entirely_is_not_packaged(tmp_path: Path) -> None:
     filled(tmp_path, "keys/prod.pem")
     (tmp_path / ".gitignore").write_text("keys\n")
     git(tmp_path, "init")

@@ -1,4 +1,4 @@
-"""What a function forks, and leaves behind, keeps no lock of the program that made it."""
+"""Tests that a process forked by a task function does not keep the locks of its parent."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _stay(begun: Event) -> None:
 
 @pytest.fixture
 def left() -> Iterator[Callable[[], None]]:
-    """Lend what forks a process that outlives whatever is held, and returns once that runs."""
+    """Provide a function that forks a child which outlives the lock, and returns once the child is running."""
     fork = get_context("fork")
     begun = fork.Event()
     child = fork.Process(target=_stay, args=(begun,))
@@ -49,7 +49,7 @@ def left() -> Iterator[Callable[[], None]]:
     ],
     ids=["up", "environment", "cleaning"],
 )
-def test_what_is_left_behind_keeps_no_lock(hold: Held, left: Callable[[], None], tmp_path: Path) -> None:
+def test_forked_child_does_not_keep_lock(hold: Held, left: Callable[[], None], tmp_path: Path) -> None:
     with hold(tmp_path) as held:
         assert held
         left()

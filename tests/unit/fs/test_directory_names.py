@@ -1,4 +1,4 @@
-"""Folders may have any name that the system takes."""
+"""Tests that state directories may have any name that the operating system allows."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMES = [
 ]  # fmt: skip
 
 
-async def test_each_folder_has_a_database_of_its_own(tmp_path: Path) -> None:
+async def test_each_directory_gets_its_own_database(tmp_path: Path) -> None:
     for number, name in enumerate(NAMES, start=1):
         state = tmp_path / os.fsdecode(name)
         store = open_store(Settings(state=state).store_url)
@@ -29,7 +29,7 @@ async def test_each_folder_has_a_database_of_its_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-async def test_an_agent_is_found_in_its_folder(tmp_path: Path, name: bytes) -> None:
+async def test_agent_url_preserves_directory_name(tmp_path: Path, name: bytes) -> None:
     directory = tmp_path / os.fsdecode(name)
     gossip = open_membership(f"agent://{directory}")
     with pytest.raises(MembershipUnavailableError) as raised:

@@ -1,4 +1,4 @@
-"""The files that jobs name: what may be found in their folders, and what is copied of it."""
+"""Tests for collecting, hashing and copying the input and output files that jobs declare."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def socket_at(path: Path) -> None:
         one.bind(str(path))
 
 
-def test_a_copy_has_the_same_names_bytes_modes_and_links(tmp_path: Path) -> None:
+def test_copy_preserves_names_contents_modes_and_symlinks(tmp_path: Path) -> None:
     there = tmp_path / "there"
     (there / "data/empty").mkdir(parents=True)
     (there / "data/empty").chmod(0o750)
@@ -39,7 +39,7 @@ def test_a_copy_has_the_same_names_bytes_modes_and_links(tmp_path: Path) -> None
     assert (found["data/run"].mode, found["data/empty"].mode, found["data/latest"].link) == (0o755, 0o750, "./run")
 
 
-def test_a_changed_copy_leaves_the_first_one_as_it_is(tmp_path: Path) -> None:
+def test_modifying_copy_does_not_change_original(tmp_path: Path) -> None:
     (tmp_path / "words").write_text("one")
     copy(tmp_path, ["words"], tmp_path / "copy")
     with (tmp_path / "copy/words").open("r+") as file:
@@ -47,7 +47,7 @@ def test_a_changed_copy_leaves_the_first_one_as_it_is(tmp_path: Path) -> None:
     assert (tmp_path / "words").read_text() == "one"
 
 
-def test_holes_stay_holes(tmp_path: Path) -> None:
+def test_sparse_files_stay_sparse(tmp_path: Path) -> None:
     with (tmp_path / "image").open("wb") as file:
         file.seek(2**30)
         file.write(b"end")
@@ -61,7 +61,7 @@ def test_holes_stay_holes(tmp_path: Path) -> None:
         assert file.read(4) == b"end\0"
 
 
-def test_where_files_cannot_share_their_bytes_they_are_copied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copy_falls_back_if_copy_file_range_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuses(*_: object) -> int:
         raise OSError(18, "Invalid cross-device link")
 
@@ -72,7 +72,7 @@ def test_where_files_cannot_share_their_bytes_they_are_copied(tmp_path: Path, mo
     assert (tmp_path / "copy/data").read_bytes() == data
 
 
-def test_a_file_that_changes_while_it_is_copied_is_refused(tmp_path: Path) -> None:
+def test_file_that_changes_during_copy_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("one")
     copying = job_files.copy_files(tmp_path, job_files.collect_files(tmp_path, ["log"]).values(), tmp_path / "copy")
     next(copying)
@@ -91,7 +91,7 @@ def test_a_file_that_changes_while_it_is_copied_is_refused(tmp_path: Path) -> No
     (lambda path: Path(os.fsdecode(bytes(path) + b"\xff")).touch(), "is no text in UTF-8"),
     (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; pack them"),
 ])  # fmt: skip
-def test_what_other_places_could_not_have_is_refused_by_its_name(
+def test_non_portable_files_are_rejected_by_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], description: str
 ) -> None:
     monkeypatch.setattr(job_files, "MAX_JOB_FILES", 20)
@@ -105,13 +105,13 @@ def test_what_other_places_could_not_have_is_refused_by_its_name(
     assert description in str(refused.value)
 
 
-def test_folders_within_folders_without_end_are_refused(tmp_path: Path) -> None:
+def test_too_deeply_nested_directories_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "/".join(["done"] * 110)).mkdir(parents=True)
     with pytest.raises(TaskFailedError, match="folders within folders"):
         job_files.collect_files(tmp_path, ["done"])
 
 
-def test_no_name_leads_through_a_link(tmp_path: Path) -> None:
+def test_glob_does_not_follow_symlinks_or_leave_directory(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     (tmp_path / "secret").mkdir()
     (tmp_path / "secret/key").touch()
@@ -131,7 +131,7 @@ def test_no_name_leads_through_a_link(tmp_path: Path) -> None:
     ("words/*", []),
     ("*a*a*a*a*a*a*a*a*a*a*a*a*b", []),
 ])  # fmt: skip
-def test_a_star_stands_for_any_letters_but_a_slash(tmp_path: Path, name: str, names: list[str]) -> None:
+def test_star_matches_any_characters_except_slash(tmp_path: Path, name: str, names: list[str]) -> None:
     (tmp_path / "plots").mkdir()
     for one in ("plots/a.png", "plots/b.png", "plots/.c.png", "words", "what?", ".hidden", "a" * 200):
         (tmp_path / one).touch()
@@ -141,13 +141,13 @@ def test_a_star_stands_for_any_letters_but_a_slash(tmp_path: Path, name: str, na
     assert job_files.filter_by_names(within, [name]) == within
 
 
-def test_a_file_belongs_to_its_name_and_to_its_folders() -> None:
+def test_filter_matches_file_by_its_name_or_parent_directory() -> None:
     files = [JobFile(name, "file") for name in ("done/deep/x", "done", "done2/x")]
     assert job_files.filter_by_names(files, ["done"]) == files[:2]
     assert job_files.filter_by_names(files, ["done/deep"]) == files[:1]
 
 
-def test_a_file_is_taken_from_elsewhere_only_if_it_is_the_same(tmp_path: Path) -> None:
+def test_local_file_is_reused_only_if_identical(tmp_path: Path) -> None:
     (tmp_path / "here").mkdir()
     (tmp_path / "here/x").write_text("right")
     right = job_files.hash_file(tmp_path / "here", JobFile("x", "file", 0o640))
@@ -156,10 +156,10 @@ def test_a_file_is_taken_from_elsewhere_only_if_it_is_the_same(tmp_path: Path) -
         assert job_files.copy_if_identical(tmp_path / "here", "x", tmp_path / "there", right) is is_same
 
 
-def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_is_hashed_again_only_after_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     read, digest, known = [], job_files._compute_digest, dict[job_files.StatSignature, str]()
     monkeypatch.setattr(job_files, "_compute_digest", lambda file: read.append(file) or digest(file))
-    monkeypatch.setattr(job_files, "_MIN_STABLE_AGE_S", -1)  # as if it had been written long ago
+    monkeypatch.setattr(job_files, "_MIN_STABLE_AGE_S", -1)  # Treat the file as if it had been written long ago.
     for text in ("one", "one", "two"):
         if not (tmp_path / "x").exists() or (tmp_path / "x").read_text() != text:
             (tmp_path / "x").write_text(text)
@@ -169,16 +169,16 @@ def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_the_digest_of_a_file_that_was_just_written_is_not_kept(tmp_path: Path) -> None:
+def test_digest_of_recently_written_file_is_not_cached(tmp_path: Path) -> None:
     (tmp_path / "x").touch()
     known: dict[job_files.StatSignature, str] = {}
     job_files.hash_file(tmp_path, JobFile("x", "file"), known)
     assert known == {}
 
 
-def test_a_file_does_not_settle_while_it_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_spent_hashing_does_not_count_towards_file_age(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def slowly(_: object) -> str:
-        monkeypatch.setattr(job_files, "_MIN_STABLE_AGE_S", -1)  # as if the reading took long
+        monkeypatch.setattr(job_files, "_MIN_STABLE_AGE_S", -1)  # Simulate a read that takes a long time.
         return "0" * 64
 
     (tmp_path / "x").touch()
@@ -188,7 +188,7 @@ def test_a_file_does_not_settle_while_it_is_read(tmp_path: Path, monkeypatch: py
     assert known == {}
 
 
-def test_a_star_is_compared_with_a_bounded_number_of_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_glob_scans_bounded_number_of_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_files, "_MAX_GLOB_ENTRIES", 3)
     for name in "abcd":
         (tmp_path / name).touch()
@@ -197,7 +197,7 @@ def test_a_star_is_compared_with_a_bounded_number_of_names(tmp_path: Path, monke
         job_files.expand_glob(tmp_path, "a*")
 
 
-def test_a_folder_that_is_named_often_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directory_listed_many_times_is_walked_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "data").mkdir()
     read, all_of = [], job_files._walk_entries
     monkeypatch.setattr(

@@ -1,4 +1,4 @@
-"""Removing folders that jobs filled: nothing outside is touched, and everything inside goes."""
+"""Tests that removing a job's directory deletes everything inside it and touches nothing outside it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener.maintenance.site_cleanup import CleanupStoppedError
 
 
 def nothing() -> None:
-    """Let the work go on."""
+    """Do nothing, so that the removal is never interrupted."""
 
 
 def remove(directory: Path, name: str) -> int:
@@ -23,7 +23,7 @@ def remove(directory: Path, name: str) -> int:
     return empty_trash(directory, nothing)
 
 
-def test_links_go_and_what_they_lead_to_stays(tmp_path: Path) -> None:
+def test_symlinks_are_removed_but_not_their_targets(tmp_path: Path) -> None:
     runs, precious = tmp_path / "runs", tmp_path / "precious"
     (runs / "one" / "deeper").mkdir(parents=True)
     precious.mkdir()
@@ -41,9 +41,10 @@ def test_links_go_and_what_they_lead_to_stays(tmp_path: Path) -> None:
     assert (precious / "thesis").read_text() == "years"
 
 
-def test_folders_within_folders_without_end_go(tmp_path: Path) -> None:
+def test_very_deeply_nested_directories_are_removed(tmp_path: Path) -> None:
     inside = os.open(tmp_path, os.O_RDONLY)
-    for _ in range(150):  # deeper than what is measured, and longer than a path may be
+    # The tree is deeper than `measure_disk_usage` descends, and its paths exceed the maximum path length.
+    for _ in range(150):
         os.mkdir("a" * 200, dir_fd=inside)
         above, inside = inside, os.open("a" * 200, os.O_RDONLY, dir_fd=inside)
         os.close(above)
@@ -54,7 +55,7 @@ def test_folders_within_folders_without_end_go(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_was_interrupted_is_finished_later(tmp_path: Path) -> None:
+def test_interrupted_removal_is_finished_later(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     for number in range(100):
         (tmp_path / "run" / str(number)).touch()
@@ -72,7 +73,7 @@ def test_what_was_interrupted_is_finished_later(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_folders_without_rights_go_too(tmp_path: Path) -> None:
+def test_directories_without_permissions_are_removed(tmp_path: Path) -> None:
     own = tmp_path / "own"
     own.mkdir()
     program = """
@@ -97,8 +98,8 @@ print(empty_trash(top, lambda: None), list(top.iterdir()))
     assert done.stdout == "0 []\n", done.stderr
 
 
-def test_a_mount_stays_with_what_is_in_it(tmp_path: Path) -> None:
-    """Also one of the same disk, which has the same device number."""
+def test_mount_point_and_its_contents_are_not_removed(tmp_path: Path) -> None:
+    """This includes a bind mount of the same disk, which has the same device number."""
     (tmp_path / "precious").mkdir()
     (tmp_path / "precious" / "thesis").write_text("years")
     (tmp_path / "runs" / "one" / "deep" / "mount").mkdir(parents=True)

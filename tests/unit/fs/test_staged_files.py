@@ -1,4 +1,4 @@
-"""A stage task that runs again removes the files that it no longer brings."""
+"""Tests that rerunning a stage task removes the files that it no longer stages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Staging:
         return "".join(sorted(path.name for path in self.run.glob("in/*")))
 
     async def stage(self, names: str, *, n: int = 0, attempt: int = 1, iteration: int = 1) -> None:
-        """Stage a directory that has one file for each letter of `names`."""
+        """Stage a directory that has one file for each character of `names`."""
         shutil.rmtree(self._source, ignore_errors=True)
         self._source.mkdir()
         for name in names:

@@ -1,4 +1,4 @@
-"""Blocking work that is waited for."""
+"""Tests for running blocking work in a thread, in particular when the caller is cancelled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.fs.threads import acquire_in_thread, run_in_thread
 
 
 class Gate:
-    """Work that says when it has begun, and ends when it is let."""
+    """Blocking work that signals when it has started, and finishes when `may_end` is set."""
 
     def __init__(self) -> None:
         self.begun = threading.Event()
@@ -25,7 +25,7 @@ class Gate:
         return "thing"
 
 
-async def test_a_cancelled_caller_leaves_only_after_the_work() -> None:
+async def test_cancelled_caller_waits_for_thread_to_finish() -> None:
     gate = Gate()
     working = asyncio.create_task(run_in_thread(gate.work))
     await asyncio.to_thread(gate.begun.wait)
@@ -39,7 +39,7 @@ async def test_a_cancelled_caller_leaves_only_after_the_work() -> None:
     assert gate.ended
 
 
-async def test_what_was_acquired_while_being_cancelled_is_released() -> None:
+async def test_resource_acquired_during_cancellation_is_released() -> None:
     gate, released = Gate(), []
 
     async def hold() -> None:
@@ -55,7 +55,7 @@ async def test_what_was_acquired_while_being_cancelled_is_released() -> None:
     assert released == ["thing"]
 
 
-async def test_what_fails_in_the_thread_fails_here() -> None:
+async def test_exception_in_thread_propagates_to_caller() -> None:
     def fail() -> None:
         raise OSError("no")
 

@@ -1,4 +1,4 @@
-"""The way of outputs into the run's folder, with a worker that is killed at each step of it."""
+"""Tests for committing an attempt's outputs to the run directory, including a worker crash at every step."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NEW = {
 
 
 class WorkDirTestbed:
-    """A run's folder with older files, and an attempt that has succeeded."""
+    """A run directory with existing files, and an attempt that has succeeded but has not committed its outputs."""
 
     def __init__(self, directory: Path) -> None:
         self.run, self.work = directory / "run", directory / "work"
@@ -68,7 +68,7 @@ def moves_some(testbed: WorkDirTestbed) -> None:
 def killed_at_each_step(
     directory: Path, work: Callable[[WorkDirTestbed], None], before: Callable[[WorkDirTestbed], None] = lambda _: None
 ) -> Iterator[WorkDirTestbed]:
-    """Yield a place for each step at which a process that does this work was killed."""
+    """Run `work` in a child process that is killed at each file operation in turn, and yield each resulting testbed."""
     for last in count():
         place = WorkDirTestbed(directory / str(last))
         before(place)
@@ -95,19 +95,19 @@ def dying(step: Callable[..., object], left: Iterator[int]) -> Callable[..., obj
     return act
 
 
-def test_a_worker_that_was_killed_finishes_what_it_began(tmp_path: Path) -> None:
+def test_restarted_worker_finishes_interrupted_commit(tmp_path: Path) -> None:
     for place in killed_at_each_step(tmp_path, moves):
         moves(place)
         assert place.files == NEW
 
 
-def test_without_a_next_life_all_outputs_are_there_or_none(tmp_path: Path) -> None:
+def test_rollback_of_interrupted_commit_leaves_all_outputs_or_none(tmp_path: Path) -> None:
     for place in killed_at_each_step(tmp_path, moves):
         place.own(1).roll_back_outputs(place.run)
         assert place.files in (OLD, NEW)
 
 
-def test_undoing_can_be_killed_as_well(tmp_path: Path) -> None:
+def test_interrupted_rollback_can_be_repeated(tmp_path: Path) -> None:
     for place in killed_at_each_step(
         tmp_path, lambda place: place.own(1).roll_back_outputs(place.run), before=moves_some
     ):
@@ -115,7 +115,7 @@ def test_undoing_can_be_killed_as_well(tmp_path: Path) -> None:
         assert place.files == OLD
 
 
-def test_another_attempt_undoes_what_was_half_done_and_the_first_one_changes_nothing_any_more(tmp_path: Path) -> None:
+def test_next_attempt_rolls_back_partial_commit_and_fences_first_attempt(tmp_path: Path) -> None:
     for place in killed_at_each_step(tmp_path, lambda place: place.own(2).prepare(place.run), before=moves_some):
         place.own(2).prepare(place.run)
         with pytest.raises(TaskFailedError) as late:
@@ -126,24 +126,24 @@ def test_another_attempt_undoes_what_was_half_done_and_the_first_one_changes_not
         assert list(place.work.iterdir()) == []
 
 
-def test_an_attempt_that_was_lost_does_not_begin_behind_its_successor(testbed: WorkDirTestbed) -> None:
+def test_lost_attempt_cannot_start_after_its_successor(testbed: WorkDirTestbed) -> None:
     testbed.own(3).prepare(testbed.run)
     with pytest.raises(TaskFailedError, match="another attempt of the task has begun"):
         testbed.own(2).prepare(testbed.run)
 
 
-def test_without_one_of_its_outputs_none_appears(testbed: WorkDirTestbed) -> None:
+def test_no_output_is_committed_if_one_is_missing(testbed: WorkDirTestbed) -> None:
     with pytest.raises(TaskFailedError, match="its output forgotten is not there"):
         testbed.own(1).commit_outputs([*OUTPUTS, "forgotten"], testbed.run)
     assert testbed.files == OLD
 
 
-def test_an_output_within_another_one_goes_with_it(testbed: WorkDirTestbed) -> None:
+def test_output_nested_in_another_is_committed_with_it(testbed: WorkDirTestbed) -> None:
     testbed.own(1).commit_outputs(["done/x", "done", "*ble"], testbed.run)
     assert testbed.files == {"done": None, "done/x": "new", "table": "new", "other": "old"}
 
 
-def test_an_attempt_begins_without_removing_what_others_have_left(testbed: WorkDirTestbed) -> None:
+def test_starting_attempt_does_not_empty_trash_of_other_attempts(testbed: WorkDirTestbed) -> None:
     testbed.own(1).prepare(testbed.run)
     gone = {path.name for path in testbed.work.glob(".gone-*")}
     AttemptWorkDirectory(testbed.work, AttemptRef(RUN, 4, 1)).prepare(testbed.run)
@@ -235,7 +235,7 @@ def test_removing_stale_outputs_restores_inputs_that_were_changed_in_place(testb
 
 
 def iterate(testbed: WorkDirTestbed, attempt: int, iteration: int) -> None:
-    """Run an iteration that changes `table` in place and adds a file of its own."""
+    """Run an iteration that changes `table` in place and adds one new file."""
     own, name = testbed.own(attempt), f"parts/{iteration}"
     own.prepare(testbed.run, iteration)
     write(own.files_dir, {"table": f"iteration {iteration}", name: "new"})

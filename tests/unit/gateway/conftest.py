@@ -1,4 +1,4 @@
-"""The routes of a gateway over the store of a rig, whose scheduler ticks when the test says so."""
+"""A gateway context that shares its store with a `SchedulerHarness`, so that each test controls the scheduler's ticks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A gateway on a host whose clock is wrong: what it accepts has the moments of the database's clock."""
+"""Tests that the gateway timestamps runs with the database's clock, even if its host's clock is wrong."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 
 
 class WrongClock:
-    """A host's clock that is off by as much."""
+    """A host clock that is off by `ahead`."""
 
     def __init__(self, ahead: timedelta) -> None:
         self._ahead = ahead
@@ -41,7 +41,7 @@ def store() -> Iterator[SqlStore]:
 
 
 @pytest.mark.parametrize("ahead", [timedelta(days=-800), timedelta(hours=-1), timedelta(days=1)], ids=str)
-async def test_a_run_is_accepted_at_the_time_of_the_database(store: SqlStore, ahead: timedelta) -> None:
+async def test_run_is_accepted_with_database_time(store: SqlStore, ahead: timedelta) -> None:
     gateway = GatewayContext(
         store, MemoryBroker(), DatabaseSyncedClock(WrongClock(ahead), store.now), Random(1), "gateway-1"
     )

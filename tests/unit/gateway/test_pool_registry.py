@@ -1,4 +1,4 @@
-"""What elastic programs say of their pools."""
+"""Tests for the gateway's registry of the pools that autoscalers report."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ def make_status(**fields: Any) -> AutoscalerStatus:
     return AutoscalerStatus(**(whole | fields))
 
 
-def test_who_does_not_act_is_not_shown() -> None:
+def test_report_from_standby_autoscaler_is_not_listed() -> None:
     pools = PoolRegistry()
     pools.record_report(make_status(), NOW)
     pools.record_report(make_status(who="b", acting=False, wanted=4), NOW)
     assert [pool.wanted for pool in pools.list(NOW)] == [2]
 
 
-def test_one_pool_on_two_hosts_is_two() -> None:
+def test_same_pool_name_on_two_hosts_is_listed_twice() -> None:
     pools = PoolRegistry()
     pools.record_report(make_status(), NOW)
     pools.record_report(make_status(host="i", turn="jobs.i"), NOW)
     assert [(pool.name, pool.host) for pool in pools.list(NOW)] == [("jobs", "h"), ("jobs", "i")]
 
 
-def test_silence_is_told_and_then_forgotten() -> None:
+def test_pool_without_reports_is_flagged_and_later_removed() -> None:
     pools = PoolRegistry()
     pools.record_report(make_status(), NOW)
     assert [pool.silent for pool in pools.list(NOW + POOL_SILENT_AFTER + timedelta(seconds=1))] == [True]

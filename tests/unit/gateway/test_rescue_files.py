@@ -1,4 +1,4 @@
-"""Rescue files: which tasks are still done in another version of a workflow."""
+"""Tests for rescue files, which determine the completed tasks that a new version of a workflow can reuse."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def rescue() -> dict[str, Json]:
         ({**TASKS, "a": {**TASKS["a"], "priority": 9, "retry": 3}}, 1, "abcd"),
     ],
 )
-def test_a_task_is_done_as_long_as_it_and_its_needs_say_the_same(tasks: dict[str, Any], x: int, left: str) -> None:
+def test_task_is_reused_if_it_and_its_dependencies_are_unchanged(tasks: dict[str, Any], x: int, left: str) -> None:
     assert get_reusable_outputs(plan(tasks, x), rescue()) == {name: name for name in left}
 
 
@@ -60,12 +60,12 @@ def test_a_task_is_done_as_long_as_it_and_its_needs_say_the_same(tasks: dict[str
         {"workflow": "w", "tasks": TASKS}, {"workflow": "w", "tasks": {"a": None}},
     ],
 )  # fmt: skip
-def test_another_file_is_refused(wrong: dict[str, Json]) -> None:
+def test_invalid_or_foreign_rescue_file_is_rejected(wrong: dict[str, Json]) -> None:
     with pytest.raises(InvalidWorkflowError, match="rescue: "):
         get_reusable_outputs(plan(TASKS), wrong)
 
 
-def test_a_long_chain_has_digests() -> None:
+def test_digests_are_computed_for_long_dependency_chain() -> None:
     call = {"call": {"function": "demo.f"}}
     assert (
         len(
@@ -77,26 +77,26 @@ def test_a_long_chain_has_digests() -> None:
     )
 
 
-def test_a_map_behind_another_says_the_same_wherever_it_stands() -> None:
+def test_digest_of_per_item_successor_is_independent_of_task_position() -> None:
     call = {"call": {"function": "demo.f"}}
     maps = {"one": {**call, "for_each": [1]}, "two": {**call, "needs": [{"task": "one", "each": True}]}}
     assert compute_task_digests(plan(maps)).items() <= compute_task_digests(plan({"new": call, **maps})).items()
 
 
-def test_an_output_is_no_longer_than_that_of_a_worker() -> None:
+def test_output_over_worker_size_limit_is_rejected() -> None:
     known = compute_task_digests(plan(TASKS))
     given: dict[str, Json] = {"a": {"digest": known["a"], "output": "x" * 70_000}}
     with pytest.raises(InvalidWorkflowError, match="output: it has 70,002 bytes as JSON, and 65,536 at most"):
         get_reusable_outputs(plan(TASKS), {"workflow": "w", "tasks": given})
 
 
-def test_an_output_is_as_long_as_a_worker_counts_it() -> None:
+def test_output_size_is_measured_in_same_way_as_by_workers() -> None:
     given: dict[str, Json] = {"a": {"digest": compute_task_digests(plan(TASKS))["a"], "output": "é" * 30_000}}
     assert get_reusable_outputs(plan(TASKS), {"workflow": "w", "tasks": given}) == {"a": "é" * 30_000}
 
 
 @pytest.mark.parametrize("output", ["two", None, ["one"], {}])
-def test_a_switch_chooses_anew_if_its_output_is_none_of_its_cases(output: Json) -> None:
+def test_switch_runs_again_if_saved_output_matches_no_case(output: Json) -> None:
     switch = {"switch": {"on": "params.x", "cases": {"1": "one"}}}
     its = plan({"s": switch, "b": {**CALL, "needs": [{"task": "s", "case": "one"}]}, "c": CALL})
 
@@ -126,13 +126,13 @@ MADE = {
         ({"cut": TaskState.FAILED}, {"make", "use", "drop", "other"}),
     ],
 )
-def test_what_was_cleaned_up_is_not_done(ends: dict[str, TaskState], left: set[str]) -> None:
+def test_cleaned_up_task_is_not_reused_if_its_consumer_failed(ends: dict[str, TaskState], left: set[str]) -> None:
     states = {**dict.fromkeys(MADE, TaskState.SUCCEEDED), **ends}
     began = {name for name, state in states.items() if state is not TaskState.SKIPPED}
     assert list_completed_tasks(plan(MADE), states, began) == left
 
 
-def test_a_map_is_done_again_for_those_that_follow_its_items() -> None:
+def test_map_runs_again_if_its_per_item_successor_changed() -> None:
     known = compute_task_digests(plan(MADE))
     stored = {"workflow": "w", "tasks": {name: {"digest": known[name]} for name in MADE if name != "tell"}}
     mended = {**MADE, "cut": {**MADE["cut"], "call": {"function": "demo.g"}}}
@@ -142,7 +142,11 @@ def test_a_map_is_done_again_for_those_that_follow_its_items() -> None:
 
 
 def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any = None, **top: Any) -> tuple[str, str]:
-    """Return the tasks of the run that follows a failed one, and those of them that are done."""
+    """Plan the rescue of a run in which the task `failed` has failed.
+
+    Returns:
+        The names of the new run's tasks and the names of its reused tasks, each concatenated into one string.
+    """
 
     def planned(definition: WorkflowDefinition) -> RunPlan:
         return definition.plan({}, run=RunContext("r1", "me"))
@@ -160,17 +164,17 @@ ADDING = {"a": {**CALL, "adds": True}, "b": {**CALL, "needs": [{"task": "a", "wi
 ADDED = {"a": {"tasks": {"x": {**CALL, "needs": ["c"]}, "y": ADDING["a"]}}, "y": {"tasks": {"z": CALL}}}
 
 
-def test_the_new_run_has_the_tasks_that_done_ones_added() -> None:
+def test_rescue_includes_tasks_generated_by_completed_tasks() -> None:
     assert after(ADDING, "x", outputs=ADDED) == ("abcxyz", "acyz")
     assert after(ADDING, "y", outputs=ADDED) == ("abcxy", "acx")
 
 
-def test_an_added_map_keeps_the_outputs_of_all_its_items() -> None:
+def test_generated_map_keeps_outputs_of_all_items() -> None:
     outputs = {"a": {"tasks": {"x": {**CALL, "for_each": [1, 2]}}}, "x": ["x" * 40_000] * 2}
     assert after(ADDING, "b", outputs=outputs) == ("abcx", "acx")
 
 
-def test_a_task_adds_anew_if_it_is_mended_or_its_tasks_fit_no_more() -> None:
+def test_generator_runs_again_if_it_changed_or_its_tasks_are_now_invalid() -> None:
     mended = {**ADDING, "a": {"adds": True, "call": {"function": "demo.g"}}}
     assert after(ADDING, "x", mended, ADDED) == ("abc", "c")
     assert after(ADDING, "x", {"a": ADDING["a"], "b": ADDING["b"]}, ADDED) == ("ab", "")
@@ -201,9 +205,9 @@ DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
         ({"a": job(), "b": CALL, "z": {**CALL, "for_each": {"lines": "t", "made_by": "a"}}}, "b"),
     ],
 )
-def test_a_task_runs_again_if_the_rest_may_need_its_files(tasks: dict[str, Any], done: str) -> None:
+def test_task_runs_again_if_remaining_tasks_may_need_its_files(tasks: dict[str, Any], done: str) -> None:
     assert after(tasks, "z")[1] == done
 
 
-def test_a_closing_task_may_need_the_files_of_any_other() -> None:
+def test_finally_task_may_need_files_of_any_task() -> None:
     assert after({"a": WRITES, "b": CALL, "z": DELIVERS}, "z", **{"finally": ["z"]})[1] == "b"

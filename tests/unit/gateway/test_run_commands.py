@@ -1,4 +1,4 @@
-"""The gateway answers an intervention with what the scheduler has made of this very intent."""
+"""Tests that the gateway responds to each run command with the scheduler's result for that particular command."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 
 
 async def answers(harness: SchedulerHarness, *requests: Awaitable[Any]) -> list[Any]:
-    """Let the scheduler look at intents until all requests have their answers, or their errors."""
+    """Make the scheduler poll for commands until all requests have finished, and return their results or exceptions."""
     requester = asyncio.gather(*requests, return_exceptions=True)
     while not requester.done():
         await asyncio.wait([requester], timeout=0.01)
@@ -44,7 +44,7 @@ def status(harness: SchedulerHarness, run: RunId) -> RunDetailView:
     return harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))
 
 
-async def test_each_refusal_of_the_scheduler_is_the_answer(
+async def test_scheduler_rejection_is_returned_as_conflict_error(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, CHAIN)
@@ -61,7 +61,7 @@ async def test_each_refusal_of_the_scheduler_is_the_answer(
     assert [*map(str, reported)] == [f"run {run} stays as it is: {problem}" for problem in problems]
 
 
-async def test_equal_requests_at_the_same_moment_get_each_their_own_answer(
+async def test_identical_concurrent_commands_get_separate_results(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, CHAIN)
@@ -74,7 +74,7 @@ async def test_equal_requests_at_the_same_moment_get_each_their_own_answer(
 
 
 @pytest.mark.parametrize("what", ["retry", "rerun", "skip"])
-async def test_a_run_is_not_over_while_an_intent_waits_that_lets_it_go_on(
+async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
     harness: SchedulerHarness,
     call_worker: FakeWorker,
     gateway: GatewayContext,
@@ -96,7 +96,9 @@ async def test_a_run_is_not_over_while_an_intent_waits_that_lets_it_go_on(
     assert (status(harness, run).state, status(harness, run).goes_on) == ("running", False)
 
 
-async def test_without_a_scheduler_the_answer_comes_at_once(harness: SchedulerHarness, gateway: GatewayContext) -> None:
+async def test_command_returns_pending_immediately_if_run_has_no_scheduler(
+    harness: SchedulerHarness, gateway: GatewayContext
+) -> None:
     run = submit_run(harness, CHAIN)
     harness.transact(lambda tx: tx.shards.release(harness.epochs))
     async with asyncio.timeout(0):
@@ -104,7 +106,7 @@ async def test_without_a_scheduler_the_answer_comes_at_once(harness: SchedulerHa
     assert "the run has no scheduler now" in answer.pending
 
 
-async def test_a_stored_intent_is_not_asked_for_again_when_the_store_goes_away(
+async def test_stored_command_is_reported_as_pending_if_store_becomes_unavailable(
     harness: SchedulerHarness, gateway: GatewayContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def unavailable(*_: object) -> None:
@@ -115,7 +117,7 @@ async def test_a_stored_intent_is_not_asked_for_again_when_the_store_goes_away(
     assert (await pause(submit_run(harness, CHAIN), RunCommandRequest(), gateway)).pending
 
 
-async def test_a_change_keeps_the_old_fields_and_the_name_as_claimed(
+async def test_change_records_previous_values_and_claimed_name(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, CHAIN)

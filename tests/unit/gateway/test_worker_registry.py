@@ -1,4 +1,4 @@
-"""The roll: the last heartbeat of every worker, and what silence means."""
+"""Tests for `WorkerDirectory`, the gateway's list of workers, built from heartbeats and membership updates."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def beat(**fields: Any) -> Heartbeat:
     return Heartbeat(**(whole | fields))
 
 
-def test_a_worker_is_silent_when_it_was_not_heard_for_long() -> None:
+def test_worker_is_silent_after_heartbeat_timeout() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(), NOW)
     (fresh,) = roll.list_workers(NOW + HEARTBEAT_TTL)
@@ -31,14 +31,14 @@ def test_a_worker_is_silent_when_it_was_not_heard_for_long() -> None:
     assert (silent.state, silent.free) == ("silent", 0)
 
 
-def test_a_worker_that_says_goodbye_is_gone_and_later_forgotten() -> None:
+def test_leaving_worker_is_listed_as_gone_and_later_removed() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(state="leaving"), NOW)
     assert roll.list_workers(NOW)[0].state == "gone"
     assert roll.list_workers(NOW + WORKER_EXPIRES_AFTER + timedelta(seconds=1)) == []
 
 
-def test_workers_that_come_and_go_are_forgotten_though_nobody_asks() -> None:
+def test_expired_workers_are_removed_even_if_list_is_never_read() -> None:
     roll = WorkerDirectory()
     for n in range(5):
         roll.record_heartbeat(beat(worker="stays", seq=n), NOW + n * WORKER_EXPIRES_AFTER / 2)
@@ -49,7 +49,7 @@ def test_workers_that_come_and_go_are_forgotten_though_nobody_asks() -> None:
     assert list(roll._attributes) == ["container-2", "container-3", "container-4"]
 
 
-def test_how_many_workers_are_known_can_change() -> None:
+def test_worker_limit_can_change_at_runtime() -> None:
     maximum = [1]
     roll = WorkerDirectory(lambda: maximum[0])
     for name in ("a", "b"):
@@ -60,7 +60,7 @@ def test_how_many_workers_are_known_can_change() -> None:
     assert [one.name for one in roll.list_workers(NOW)] == ["a", "b"]
 
 
-def test_an_older_heartbeat_of_the_same_boot_changes_nothing() -> None:
+def test_older_heartbeat_of_same_instance_is_ignored() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(), NOW)
     roll.record_heartbeat(beat(seq=4, free=0), NOW)
@@ -69,8 +69,8 @@ def test_an_older_heartbeat_of_the_same_boot_changes_nothing() -> None:
     assert roll.list_workers(NOW)[0].free == 1
 
 
-def test_a_heartbeat_from_far_ahead_hides_the_next_ones_for_no_time() -> None:
-    """Anybody may number one as they like; the worker's own come every few seconds."""
+def test_heartbeat_with_huge_sequence_number_does_not_hide_later_ones() -> None:
+    """A forged heartbeat can have any sequence number, and must not mask the real ones that arrive every few seconds."""
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(seq=2**53, free=0), NOW)
     roll.record_heartbeat(beat(seq=6, free=2), NOW)
@@ -84,7 +84,7 @@ def test_workers_are_listed_by_kind_and_name() -> None:
     assert [worker.name for worker in roll.list_workers(NOW)] == ["z", "a", "b"]
 
 
-# ── gossip and attributes ────────────────────────────────────────────────────────────────────────────────────────
+# ── Membership and host attributes ──
 
 
 HAS = HostAttributes(cores=8, software=["git"])
@@ -100,7 +100,7 @@ def tag_of(instance_id: str = "b1", digest: str = HAS.digest) -> str:
     )
 
 
-def test_what_gossip_thinks_of_the_host_is_shown_beside_the_worker_with_its_moment() -> None:
+def test_worker_shows_member_status_and_time_of_last_change() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(member="hare-1"), NOW)
     roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
@@ -115,14 +115,14 @@ def test_what_gossip_thinks_of_the_host_is_shown_beside_the_worker_with_its_mome
     assert (failed.gossip, failed.gossip_since, failed.state) == ("failed", later, "up")
 
 
-def test_a_tag_of_an_earlier_life_says_nothing_of_this_one() -> None:
+def test_tag_of_previous_worker_instance_is_ignored() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(member="hare-1", boot="b2"), NOW)
     roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(instance_id="b1")})]), NOW)
     assert roll.list_workers(NOW)[0].tag is None
 
 
-def test_members_that_failed_or_left_are_shown_for_a_while_with_their_workers() -> None:
+def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:
     roll = WorkerDirectory()
     roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
     roll.record_members(MembershipUpdate(members=[seen("failed")]), NOW)
@@ -133,14 +133,14 @@ def test_members_that_failed_or_left_are_shown_for_a_while_with_their_workers() 
     assert roll.list_members(NOW) == []
 
 
-def test_a_member_that_only_asks_is_shown_as_that() -> None:
+def test_query_only_member_is_flagged() -> None:
     roll = WorkerDirectory()
     seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"asks": "1"})]
     roll.record_members(MembershipUpdate(members=seen, full=True), NOW)
     assert [(member.name, member.asks) for member in roll.list_members(NOW)] == [("a", False), ("find-b", True)]
 
 
-def test_attributes_are_asked_for_when_they_are_unknown_or_others() -> None:
+def test_attributes_are_requested_if_unknown_or_changed() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(digest=HAS.digest), NOW)
     assert roll.take_workers_to_describe(NOW) == ["job-a"]
@@ -153,14 +153,14 @@ def test_attributes_are_asked_for_when_they_are_unknown_or_others() -> None:
     assert roll.take_workers_to_describe(NOW + 3 * DESCRIBE_RETRY_AFTER) == ["job-a"]
 
 
-def test_a_digest_that_gossip_tells_of_first_is_asked_for_too() -> None:
+def test_attributes_are_requested_if_gossip_shows_new_digest() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(digest=HAS.digest, attributes=HAS, member="hare-1"), NOW)
     roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(digest="newer")})]), NOW)
     assert roll.take_workers_to_describe(NOW) == ["job-a"]
 
 
-def test_workers_without_attributes_and_those_that_leave_are_not_asked() -> None:
+def test_attributes_are_not_requested_from_leaving_workers_or_without_digest() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(), NOW)
     roll.record_heartbeat(beat(worker="job-b", state="leaving", digest="d"), NOW)

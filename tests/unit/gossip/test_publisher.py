@@ -1,4 +1,4 @@
-"""The program `gossip` on an in-process broker: what it publishes, and when; what it does when something is away."""
+"""Tests for what the gossip service publishes and when, and for how it handles Serf and broker outages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ B_FAILED = Member("b", MemberStatus.FAILED, "10.0.0.2:7946", {"free": "1"})
 
 
 class ScriptedMembership:
-    """Gossip that says what a test puts in; an exception is raised from `changes`."""
+    """A membership source whose `watch_changes` yields the changes, or raises the exceptions, that are put in `script`."""
 
     def __init__(self) -> None:
         self.script: asyncio.Queue[MembershipChange | Exception] = asyncio.Queue()
@@ -56,7 +56,7 @@ class ScriptedMembership:
 
 
 class FlakyBroker(MemoryBroker):
-    """A broker that is away as often as a test wants."""
+    """An in-memory broker that fails a configurable number of publish and subscribe calls."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -80,7 +80,7 @@ class FlakyBroker(MemoryBroker):
 
 
 class RecordingListener(NullHealthListener):
-    """Remembers what it hears of parts."""
+    """Records each notification that a component became unavailable or available."""
 
     def __init__(self) -> None:
         self.received: list[str] = []
@@ -94,7 +94,7 @@ class RecordingListener(NullHealthListener):
 
 @dataclass
 class GossipTestbed:
-    """A running service, and a scheduler's ear."""
+    """A running `MembershipPublisher`, and a subscription that receives its messages as a scheduler would."""
 
     gossip: ScriptedMembership = field(default_factory=ScriptedMembership)
     broker: FlakyBroker = field(default_factory=FlakyBroker)
@@ -140,7 +140,7 @@ def names(message: MembershipUpdate) -> dict[str, str]:
     return {member.name: member.status for member in message.members}
 
 
-async def test_a_full_picture_is_published_as_one(world):
+async def test_snapshot_is_published_as_full_update(world):
     world.emit_change(A, B, full=True)
     message = await world.next_message()
     assert message.full
@@ -150,7 +150,7 @@ async def test_a_full_picture_is_published_as_one(world):
     ]
 
 
-async def test_a_change_is_published_at_once_and_alone(world):
+async def test_change_is_published_immediately_with_only_changed_member(world):
     world.emit_change(A, B, full=True)
     await world.next_message()
     world.emit_change(B_FAILED)
@@ -159,7 +159,7 @@ async def test_a_change_is_published_at_once_and_alone(world):
     assert names(message) == {"b": "failed"}
 
 
-async def test_what_is_no_news_is_not_published(world):
+async def test_unchanged_member_is_not_published(world):
     world.emit_change(A, B, full=True)
     await world.next_message()
     world.emit_change(A)
@@ -167,14 +167,14 @@ async def test_what_is_no_news_is_not_published(world):
     assert names(await world.next_message()) == {"b": "failed"}
 
 
-async def test_each_full_picture_is_published_although_nothing_changed(world):
+async def test_snapshot_is_published_even_if_nothing_changed(world):
     world.emit_change(A, full=True)
     first = await world.next_message()
     world.emit_change(A, full=True)
     assert await world.next_message() == first
 
 
-async def test_a_roll_call_is_answered_with_the_full_picture(world):
+async def test_heartbeat_request_is_answered_with_snapshot(world):
     world.emit_change(A, B, full=True)
     await world.next_message()
     world.emit_change(B_FAILED)
@@ -185,19 +185,20 @@ async def test_a_roll_call_is_answered_with_the_full_picture(world):
     assert names(message) == {"a": "alive", "b": "failed"}
 
 
-async def test_changes_are_hints_that_need_no_reader_and_no_disk(world):
+async def test_publishing_without_subscribers_is_not_an_error(world):
     world.emit_change(A, full=True)
     (delivery,) = await world.subscription.receive(1)
     assert (delivery.exchange, delivery.routing_key) == (CONTROL_EXCHANGE, "member")
     await world.subscription.close()
-    world.emit_change(A, full=True)  # nobody listens: nothing is returned, nothing raised
+    # There is no subscriber now. The message must be dropped without being returned or raising an error.
+    world.emit_change(A, full=True)
     world.subscription = await world.broker.subscribe([get_control_queue("scheduler-2", "member")], prefetch=10)
     world.emit_change(B_FAILED)
     while names(await world.next_message()).get("b") != "failed":
         pass
 
 
-async def test_gossip_that_is_away_is_said_once_and_tried_again():
+async def test_membership_outage_is_logged_once_and_retried():
     with capture_logs() as logs:
         async with GossipTestbed().running() as world:
             for _ in range(4):
@@ -210,7 +211,7 @@ async def test_gossip_that_is_away_is_said_once_and_tried_again():
     assert about[0]["reason"] == "the agent cannot be reached"
 
 
-async def test_a_roll_call_while_gossip_is_away_is_not_answered_with_an_old_picture(world):
+async def test_heartbeat_request_during_membership_outage_gets_no_stale_snapshot(world):
     world.emit_change(A, B, full=True)
     await world.next_message()
     world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
@@ -222,7 +223,7 @@ async def test_a_roll_call_while_gossip_is_away_is_not_answered_with_an_old_pict
     assert names(await world.next_message()) == {"a": "alive"}
 
 
-async def test_what_happened_while_gossip_was_away_is_logged(world):
+async def test_changes_during_membership_outage_are_logged(world):
     world.emit_change(A, B, full=True)
     await world.next_message()
     with capture_logs() as logs:
@@ -232,7 +233,7 @@ async def test_what_happened_while_gossip_was_away_is_logged(world):
     assert [(line["member"], line["news"]) for line in logs if "news" in line] == [("b", "failed")]
 
 
-async def test_a_broker_that_is_away_is_said_once_and_gets_the_full_picture_when_it_is_back():
+async def test_broker_outage_is_logged_once_and_followed_by_snapshot():
     with capture_logs() as logs:
         async with GossipTestbed().running() as world:
             world.emit_change(A, B, full=True)
@@ -243,12 +244,12 @@ async def test_a_broker_that_is_away_is_said_once_and_gets_the_full_picture_when
             assert message.full
             assert names(message) == {"a": "alive", "b": "failed"}
             world.emit_change(B)
-            await world.next_message()  # by now the return was logged
+            await world.next_message()  # By now, the broker's recovery has been logged.
     about = [line for line in logs if line.get("part") == "broker"]
     assert [line["log_level"] for line in about] == ["warning", "info"]
 
 
-async def test_a_broker_that_came_back_while_gossip_was_away_is_not_missed_for_ever():
+async def test_broker_outage_is_cleared_when_there_is_nothing_to_publish():
     with capture_logs() as logs:
         async with GossipTestbed().running() as world:
             world.emit_change(A, B, full=True)
@@ -258,15 +259,15 @@ async def test_a_broker_that_came_back_while_gossip_was_away_is_not_missed_for_e
             await world.broker.refused.acquire()
             world.gossip.script.put_nowait(
                 MembershipUnavailableError("gone")
-            )  # from now on there is nothing to publish
+            )  # From now on there is nothing to publish.
             await wait_until(lambda: len([line for line in logs if line.get("part") == "broker"]) >= 2)
             await wait_until(lambda: world.gossip.begun >= 2)
     assert [line["log_level"] for line in logs if line.get("part") == "broker"] == ["warning", "info"]
 
 
-def test_a_part_is_back_when_nobody_misses_it_who_still_has_to_do_with_it():
+def test_component_is_available_once_no_active_caller_is_failing():
     absence = OutageTracker("broker", listener := RecordingListener())
-    absence.clear_caller("publishing")  # it was never met
+    absence.clear_caller("publishing")  # This caller has not reported anything yet.
     assert listener.received == []
     absence.record_failure("publishing", BrokerUnavailableError("x"))
     absence.record_failure("listening", BrokerUnavailableError("x"))
@@ -276,7 +277,7 @@ def test_a_part_is_back_when_nobody_misses_it_who_still_has_to_do_with_it():
     assert listener.received == ["away", "away", "back"]
 
 
-async def test_a_broker_that_is_away_at_start_is_tried_again():
+async def test_broker_unavailable_at_startup_is_retried():
     world = GossipTestbed()
     world.broker.refuse_subscribing = 3
     async with world.running():
@@ -289,7 +290,7 @@ async def test_a_broker_that_is_away_at_start_is_tried_again():
         assert (await world.next_message()).full
 
 
-async def test_news_add_up_while_the_broker_is_slow():
+async def test_changes_are_coalesced_while_broker_is_slow():
     publisher = MembershipUpdateBuffer()
     publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
     assert await publisher.wait_for_update() == PendingUpdate((A, B), is_snapshot=True)
@@ -299,7 +300,7 @@ async def test_news_add_up_while_the_broker_is_slow():
     assert await publisher.wait_for_update() == PendingUpdate((B,), is_snapshot=False)
 
 
-async def test_an_old_picture_does_not_pass_for_a_new_one():
+async def test_stale_snapshot_is_not_published():
     publisher = MembershipUpdateBuffer()
     publisher.apply_change(MembershipChange([A], is_snapshot=True))
     publisher.mark_stale()
@@ -311,7 +312,7 @@ async def test_an_old_picture_does_not_pass_for_a_new_one():
     assert await waiting == PendingUpdate((A, B), is_snapshot=True)
 
 
-def test_a_picture_too_large_for_one_message_travels_in_several_that_do_not_claim_to_be_full():
+def test_oversized_snapshot_is_split_into_partial_updates():
     members = [Member(f"m{n}", MemberStatus.ALIVE, "", {"note": "x" * 480}) for n in range(3000)]
     bodies = list(encode_update(PendingUpdate(members, is_snapshot=True)))
     read = [decode(MembershipUpdate.KIND, body, MembershipUpdate) for body in bodies]

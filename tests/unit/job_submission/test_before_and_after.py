@@ -1,4 +1,4 @@
-"""Which part of a job decides."""
+"""Tests for which step of a job (`before`, the main command or `after`) determines its result."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LATE = "`after` ran longer than its timeout of 300 s and was ended"
 
 
 def decided(*parts, always=False, decides=False):
-    """Judge the exits of parts in their order; a text is the trouble of one."""
+    """Return the result of a job whose steps ended as given. Each step has an exit code or an error message."""
     after = {"argv": ["c"], "always": always, "decides": decides}
     spec = JobSpec.model_validate({"argv": ["b"], "before": {"argv": ["a"], "skip_exit": 5}, "after": after})
     ends = [JobStepResult(name, -15, end) if isinstance(end, str) else JobStepResult(name, end) for name, end in parts]
@@ -46,12 +46,12 @@ def decided(*parts, always=False, decides=False):
         ),
     ],
 )  # fmt: skip
-def test_one_part_decides_and_all_exits_are_told(parts, how, result):
+def test_one_step_determines_result_and_summary_lists_all_exits(parts, how, result):
     assert decided(*parts, **how) == result
 
 
 @pytest.mark.parametrize(
     "ended", [JobFinished(3, 1.0), JobFinished(-15, 1.0, "cancelled", parts=[JobStepResult("main", -15)])]
 )
-def test_a_job_of_one_command_or_a_stopped_one_has_only_its_own_end(ended):
+def test_single_command_or_stopped_job_keeps_its_own_status(ended):
     assert select_deciding_step(ended, JobSpec(argv=("a",))) == DecidingStep(ended)

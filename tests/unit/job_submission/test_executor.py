@@ -1,4 +1,4 @@
-"""What many jobs that wait cost their target."""
+"""Tests that the job executor limits the load that many queued jobs put on their target."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener_services.job_submission import executor
 
 
 class Queue:
-    """A target that takes jobs when a test says so. They wait there until they are ended."""
+    """A target that accepts jobs once `takes` is set. The jobs then stay queued until they are killed."""
 
     def __init__(self, end: JobLost = NEVER_STARTED) -> None:
         self.takes = asyncio.Event()
@@ -37,7 +37,7 @@ class Queue:
         return self.record
 
 
-async def test_starts_take_turns_and_one_that_is_stopped_meanwhile_never_reaches_the_target(
+async def test_starts_are_limited_and_job_cancelled_while_waiting_is_never_submitted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor, "MAX_CONCURRENT_STARTS", 2)
@@ -62,9 +62,7 @@ async def test_starts_take_turns_and_one_that_is_stopped_meanwhile_never_reaches
 
 
 @pytest.mark.parametrize(("end", "is_read"), [(NEVER_STARTED, False), (JobLost("its node has failed"), True)])
-async def test_the_record_of_a_cancelled_job_is_read_unless_it_never_began(
-    end: JobLost, is_read: bool, tmp_path: Path
-) -> None:
+async def test_output_of_cancelled_job_is_read_only_if_job_started(end: JobLost, is_read: bool, tmp_path: Path) -> None:
     queue = Queue(end)
     worker = JobExecutorHarness(tmp_path, target=queue)
     assignment = worker.make_assignment()

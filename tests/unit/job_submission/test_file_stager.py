@@ -1,4 +1,4 @@
-"""The files of jobs on another host, which may be in strange hands."""
+"""Tests for staging job files to and from a remote host, which may be compromised."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def offered(name: str, **fields: Any) -> JobFile:
 
 
 class HostileHost:
-    """A host that offers files of its own choice."""
+    """A remote host that offers arbitrary files as a job's outputs."""
 
     def __init__(self, *files: JobFile) -> None:
         self.files, self.read = files, list[str]()
@@ -58,7 +58,7 @@ async def brought_back(site: SiteLayout, host: HostileHost, names: list[str]) ->
     await carried.commit_outputs(ORDER, names)
 
 
-async def test_only_the_outputs_that_a_job_names_come_back(site: SiteLayout) -> None:
+async def test_only_declared_outputs_are_downloaded(site: SiteLayout) -> None:
     names = ("done/a", "input", str(site.root / "x"), "../x")
     await brought_back(site, HostileHost(*map(offered, names)), ["done"])
     internal = {site.work_dir, site.root / "replaced"}
@@ -79,7 +79,7 @@ async def test_only_the_outputs_that_a_job_names_come_back(site: SiteLayout) -> 
     [offered(f"done/{number}") for number in range(5)],
     [],
 ])  # fmt: skip
-async def test_what_a_strange_host_offers_fails_its_job_and_does_nothing_else(
+async def test_malicious_outputs_fail_job_and_leave_run_directory_empty(
     site: SiteLayout, monkeypatch: pytest.MonkeyPatch, files: list[JobFile]
 ) -> None:
     monkeypatch.setattr("warrener.fs.job_files.MAX_JOB_FILES", 4)
@@ -88,7 +88,7 @@ async def test_what_a_strange_host_offers_fails_its_job_and_does_nothing_else(
     assert list(site.get_run_dir(ORDER.run).iterdir()) == []
 
 
-async def test_an_output_that_is_here_already_does_not_travel(site: SiteLayout) -> None:
+async def test_output_that_already_exists_locally_is_not_downloaded(site: SiteLayout) -> None:
     run = site.get_run_dir(ORDER.run)
     (run / "data").mkdir()
     (run / "data/same").write_bytes(DATA)
@@ -99,11 +99,11 @@ async def test_an_output_that_is_here_already_does_not_travel(site: SiteLayout) 
     assert {path.name: path.read_bytes() for path in (run / "data").iterdir()} == {"same": DATA, "other": DATA}
 
 
-async def test_a_host_that_misses_what_nobody_has_gets_nothing(site: SiteLayout) -> None:
+async def test_request_for_unknown_digest_uploads_nothing(site: SiteLayout) -> None:
     (site.get_run_dir(ORDER.run) / "x").write_bytes(DATA)
     await JobFileStager(HostileHost(), site, SiteLayout("there", Path("/there"))).stage_inputs(ORDER, ["x"])  # type: ignore[arg-type]
 
 
-async def test_a_missing_input_is_named(site: SiteLayout) -> None:
+async def test_error_names_missing_input(site: SiteLayout) -> None:
     with pytest.raises(TaskFailedError, match="its input words is not in the run's folder"):
         await JobFileStager(None, site).stage_inputs(ORDER, ["words"])  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""The whole of what a job printed, kept at its site."""
+"""Tests for the complete job logs that are stored at a site."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REF = AttemptRef(RunId("0123456789abcdef"), 2, 1)
 
 
 class FakeOutputReader:
-    """A record that a test wrote."""
+    """An output reader that returns the given chunks, one per call."""
 
     def __init__(self, *pieces: OutputChunk) -> None:
         self._pieces = list(pieces)
@@ -37,7 +37,7 @@ def everything(logs: FullLogStore, ref=REF) -> list[tuple[str, str]]:
     return found
 
 
-def test_comes_back_in_pages_in_its_order_and_without_secrets(tmp_path):
+def test_log_is_read_in_ordered_pages_with_secrets_redacted(tmp_path):
     logs = FullLogStore(tmp_path / "printed", lambda: MINUTE)
     big = "ä" * 300_000
     record = FakeOutputReader(
@@ -60,7 +60,7 @@ def test_comes_back_in_pages_in_its_order_and_without_secrets(tmp_path):
     assert found[-1] == ("stderr", "end")
 
 
-def test_of_another_attempt_there_is_nothing(tmp_path):
+def test_attempt_without_saved_log_has_no_page(tmp_path):
     logs = FullLogStore(tmp_path / "printed", lambda: MINUTE)
     assert logs.read_page(REF, 0) is None
     logs.save(REF, FakeOutputReader(OutputChunk("stdout", b"x")), SecretRedactor([]))
@@ -68,14 +68,14 @@ def test_of_another_attempt_there_is_nothing(tmp_path):
 
 
 @pytest.mark.parametrize("start", [1, 3, 2**40])
-def test_from_a_wrong_place_there_is_nothing_or_an_end(tmp_path, start):
+def test_invalid_offset_returns_no_data(tmp_path, start):
     logs = FullLogStore(tmp_path / "printed", lambda: MINUTE)
     logs.save(REF, FakeOutputReader(OutputChunk("stdout", b"x" * 10)), SecretRedactor([]))
     page = logs.read_page(REF, start)
     assert page is None or (page.pieces, page.next) == ([], None)
 
 
-def test_the_old_and_the_oldest_of_too_much_go(tmp_path, monkeypatch):
+def test_expired_logs_and_oldest_logs_over_size_limit_are_deleted(tmp_path, monkeypatch):
     monkeypatch.setattr(whole_logs, "MAX_TOTAL_LOG_BYTES", 2500)
     logs = FullLogStore(tmp_path / "printed", lambda: MINUTE)
     refs = [AttemptRef(REF.run, n, 1) for n in range(5)]
@@ -87,7 +87,7 @@ def test_the_old_and_the_oldest_of_too_much_go(tmp_path, monkeypatch):
     assert [logs.read_page(ref, 0) is not None for ref in refs] == [False, False, False, True, True]
 
 
-def test_a_folder_that_a_job_made_there_keeps_nothing_old(tmp_path):
+def test_directory_created_by_job_does_not_prevent_cleanup(tmp_path):
     old = tmp_path / "printed" / "old"
     (tmp_path / "printed" / "folder").mkdir(parents=True)
     old.touch()
@@ -98,7 +98,7 @@ def test_a_folder_that_a_job_made_there_keeps_nothing_old(tmp_path):
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_how_long_they_are_kept_can_change(tmp_path):
+def test_retention_can_change_at_runtime(tmp_path):
     stored = [2 * MINUTE]
     logs, later = FullLogStore(tmp_path / "printed", lambda: stored[0]), REF._replace(attempt=2)
     logs.save(REF, FakeOutputReader(OutputChunk("stdout", b"x")), SecretRedactor([]))
@@ -111,7 +111,7 @@ def test_how_long_they_are_kept_can_change(tmp_path):
     assert logs.read_page(REF, 0) is None
 
 
-def test_empty_pieces_without_end_come_to_an_end(tmp_path, monkeypatch):
+def test_endless_empty_chunks_stop_at_size_limit(tmp_path, monkeypatch):
     class Endless:
         def read(self, maximum):
             return [OutputChunk("stdout", b"", 1)]

@@ -1,4 +1,4 @@
-"""What a job finds when it starts."""
+"""Tests for the environment variables and secrets that a job starts with."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def job_of(tmp_path, **body):
     return build_job(of, assignment(of).parse_spec(JobSpec), tmp_path, BASE, tmp_path)
 
 
-def test_a_job_knows_its_run_task_and_attempt(tmp_path):
+def test_job_env_has_run_task_and_attempt(tmp_path):
     job = job_of(tmp_path, env={"A": "b"})
     assert job.env == BASE | {
         "A": "b",
@@ -54,13 +54,13 @@ def test_a_job_knows_its_run_task_and_attempt(tmp_path):
     assert job.timeout_s == 9
 
 
-def test_an_environment_comes_first_on_the_path(tmp_path):
+def test_virtual_environment_comes_first_on_path(tmp_path):
     job = job_of(tmp_path, environment=BUILT, env={"PATH": "/mine"})
     assert job.env["PATH"] == "/site/envs/abc/bin:/mine"
     assert job.env["VIRTUAL_ENV"] == "/site/envs/abc"
 
 
-def test_secrets_are_apart_from_the_rest(tmp_path):
+def test_secrets_are_kept_separate_from_env(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")
     job = job_of(tmp_path, secrets={"PASSWORD": "secret://db"}, env={"TITLE": "secret://db"})
@@ -69,7 +69,7 @@ def test_secrets_are_apart_from_the_rest(tmp_path):
     assert job.env["TITLE"] == "secret://db"
 
 
-def test_a_secret_does_not_replace_what_warrener_says(tmp_path):
+def test_secret_cannot_override_warrener_variables(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")
     job = job_of(tmp_path, secrets={"WARRENER_RUN": "secret://db"})
@@ -77,12 +77,12 @@ def test_a_secret_does_not_replace_what_warrener_says(tmp_path):
     assert job.secrets == {}
 
 
-def test_a_program_gives_its_jobs_nothing_that_may_be_secret(monkeypatch):
+def test_jobs_inherit_only_allowlisted_variables_from_worker(monkeypatch):
     monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
     assert get_base_env().keys() <= {"PATH", "HOME", "LANG", "TMPDIR"}
 
 
-def test_a_wrong_section_is_refused_with_its_place():
+def test_invalid_job_spec_is_rejected_with_location():
     with pytest.raises(TaskFailedError, match="the job of task fit: nonsense") as failed:
         assignment(order(nonsense=1)).parse_spec(JobSpec)
     assert failed.value.cause is FailureCause.REFUSED

@@ -1,4 +1,4 @@
-"""What the end of a job means."""
+"""Tests for turning a finished job's exit status and output file into a task output or an error."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ def failure(directory, ended=None, last_lines=""):
     return failed.value
 
 
-def test_without_an_output_it_is_the_exit_code(tmp_path):
+def test_output_defaults_to_exit_code(tmp_path):
     assert outcome(tmp_path) == {"exit_code": 0}
 
 
-def test_a_job_without_a_timeout_can_run_out_of_time_at_its_place(tmp_path):
+def test_job_without_timeout_can_exceed_time_limit_of_target(tmp_path):
     with pytest.raises(TaskFailedError, match="longer than its place allows") as failed:
         get_job_output(JobFinished(-9, 0.0, "timeout"), LocalOutputReader(tmp_path), "", NOTHING_SECRET, timeout_s=None)
     assert failed.value.cause == FailureCause.TIMEOUT
 
 
-def test_the_output_is_what_the_command_wrote(tmp_path):
+def test_output_is_read_from_output_file(tmp_path):
     output_file(tmp_path).write_text('{"rows": [1, 2.5, null, "ü", "\\u0000"]}')
     assert outcome(tmp_path) == {"rows": [1, 2.5, None, "ü", "\0"]}
 
@@ -69,7 +69,7 @@ def test_the_output_is_what_the_command_wrote(tmp_path):
         (JobLost("the runner died"), FailureCause.ERROR, "the runner died"),
     ],
 )
-def test_a_failure_says_why_and_ends_with_what_was_printed(tmp_path, ended, cause, args):
+def test_failure_message_has_cause_and_last_log_lines(tmp_path, ended, cause, args):
     failed = failure(tmp_path, ended, "Traceback: boom")
     assert failed.cause is cause
     assert failed.exit_code == (-9 if isinstance(ended, JobLost) else ended.exit_code)
@@ -89,14 +89,14 @@ def test_a_failure_says_why_and_ends_with_what_was_printed(tmp_path, ended, caus
         (b"", "line 1, column 1"),
     ],
 )
-def test_a_bad_output_is_an_error_that_says_where(tmp_path, raw, args):
+def test_invalid_output_error_describes_problem(tmp_path, raw, args):
     output_file(tmp_path).write_bytes(raw)
     failed = failure(tmp_path)
     assert failed.cause is FailureCause.ERROR
     assert args in str(failed)
 
 
-def test_an_output_that_is_no_file_does_not_hang(tmp_path):
+def test_output_that_is_not_regular_file_fails_without_hanging(tmp_path):
     os.mkfifo(output_file(tmp_path))
     assert "it is not a file" in str(failure(tmp_path))
     output_file(tmp_path).unlink()
@@ -104,6 +104,6 @@ def test_an_output_that_is_no_file_does_not_hang(tmp_path):
     assert "it is not a file" in str(failure(tmp_path))
 
 
-def test_an_output_that_is_a_link_is_not_followed(tmp_path):
+def test_output_symlink_is_not_followed(tmp_path):
     output_file(tmp_path).symlink_to("/etc/hostname")
     assert "cannot be read" in str(failure(tmp_path))

@@ -1,4 +1,4 @@
-"""The watch over the jobs of a target."""
+"""Tests for `JobStatusPoller`, which polls a target for the status of all its jobs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def without_batching(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Site:
-    """A target of which only the looks are asked for; `states` is what it says."""
+    """A target that implements only `poll`, and reports the job states in `states`."""
 
     def __init__(self) -> None:
         self.states = {}
@@ -49,7 +49,7 @@ async def waiting(watch: JobStatusPoller, *numbers: int) -> list[asyncio.Task]:
     return tasks
 
 
-async def test_one_question_serves_all():
+async def test_one_poll_covers_all_jobs():
     site = Site()
     first, second, third = await waiting(JobStatusPoller(site), 1, 2, 3)
     await site.set_states(j2=JobFinished(0, 1.0))
@@ -59,7 +59,7 @@ async def test_one_question_serves_all():
     assert [first.result().exit_code, third.result().exit_code] == [1, 3]
 
 
-async def test_a_later_job_is_asked_for_at_once():
+async def test_new_job_is_polled_immediately():
     site = Site()
     watch = JobStatusPoller(site)
     await waiting(watch, 1)
@@ -67,7 +67,7 @@ async def test_a_later_job_is_asked_for_at_once():
     assert site.polled[-1] == {1, 2}
 
 
-async def test_no_answer_is_no_end():
+async def test_unknown_status_does_not_end_job():
     site = Site()
     [task] = await waiting(JobStatusPoller(site), 1)
     await site.set_states(j1=JobStatusUnknown("no route to the host"))
@@ -76,7 +76,7 @@ async def test_no_answer_is_no_end():
     assert task.result() == JobFinished(0, 1.0)
 
 
-async def test_two_may_wait_for_one_and_give_up():
+async def test_cancelling_one_waiter_does_not_affect_another():
     site = Site()
     watch = JobStatusPoller(site)
     first, second = await waiting(watch, 1, 1)
@@ -85,7 +85,7 @@ async def test_two_may_wait_for_one_and_give_up():
     assert second.result() == JobFinished(0, 1.0)
 
 
-async def test_a_look_that_breaks_is_told_to_all_who_wait():
+async def test_poll_exception_is_raised_to_all_waiters():
     class Broken(Site):
         async def poll(self, jobs, within_s):
             raise AttributeError("there is nobody to ask")
@@ -95,7 +95,7 @@ async def test_a_look_that_breaks_is_told_to_all_who_wait():
             await task
 
 
-async def test_a_job_that_cannot_be_looked_at_harms_no_other():
+async def test_job_that_cannot_be_polled_does_not_affect_others():
     class Sore(Site):
         async def poll(self, jobs, within_s):
             if any(job.ref.n == 1 for job in jobs):

@@ -1,4 +1,4 @@
-"""Secrets are fetched with care, and nothing that a job says lets them out."""
+"""Tests that secrets are read safely, and are redacted from everything that a job outputs."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def secrets(tmp_path):
     return tmp_path
 
 
-def test_a_secret_is_its_file_without_the_last_newline(secrets):
+def test_secret_is_file_content_without_trailing_newline(secrets):
     assert read_secret("secret://good", secrets) == "canary"
 
 
 @pytest.mark.parametrize(
     "name", ["open", "empty", "nul", "link", "folder", "missing", "../good", "", ".good", "a/b", "x" * 65, "a\n"]
 )
-def test_a_secret_that_is_not_safe_is_refused_without_its_value(secrets, name):
+def test_unsafe_secret_is_rejected_without_leaking_value(secrets, name):
     with pytest.raises(TaskFailedError) as failed:
         read_secret(f"secret://{name}", secrets)
     assert failed.value.cause is FailureCause.REFUSED
@@ -41,7 +41,7 @@ def test_a_secret_that_is_not_safe_is_refused_without_its_value(secrets, name):
 
 
 @given(st.data())
-def test_no_way_of_cutting_a_stream_lets_a_secret_out(data):
+def test_secret_is_redacted_however_stream_is_split(data):
     raw = b"before hunter2 and hunter2hunter2 then p\xc3\xa4ss \xff after hunt"
     cuts = sorted(data.draw(st.lists(st.integers(0, len(raw)), max_size=8)))
     text = StreamRedactor(SecretRedactor(["hunter2", "päss"]))
@@ -50,7 +50,7 @@ def test_no_way_of_cutting_a_stream_lets_a_secret_out(data):
     assert output == "before *** and ****** then *** \ufffd after hunt"
 
 
-def test_an_output_is_redacted_in_every_place():
+def test_secrets_are_redacted_in_json_keys_and_values():
     redaction = SecretRedactor(["canary", "12345"])
     output = {"a": ["x canary y", 12345, 1, None, True], "canary": {"b": "canarycanary"}}
     assert redaction.redact_json(output) == {"a": ["x *** y", "***", 1, None, True], "***": {"b": "******"}}
@@ -61,11 +61,11 @@ def test_without_secrets_nothing_changes():
     assert StreamRedactor(SecretRedactor([])).feed(b"abc") == "abc"
 
 
-def test_the_longer_of_two_secrets_is_hidden_whole():
+def test_longer_of_two_overlapping_secrets_is_fully_redacted():
     assert SecretRedactor(["abc", "abcdef"]).redact_text("abcdef abc") == "*** ***"
 
 
-def test_nul_is_no_text():
+def test_nul_byte_is_replaced():
     assert StreamRedactor(SecretRedactor([])).feed(b"a\0b") == "a\ufffdb"
 
 

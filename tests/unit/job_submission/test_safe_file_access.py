@@ -1,4 +1,7 @@
-"""Nothing that a job can reach is opened but by the ways that cannot be led astray."""
+"""Checks that files within a job's reach are opened only through the safe helper functions.
+
+A job could replace such a file with a symlink or a FIFO. `ALLOWED` lists the functions that may open files directly.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,15 @@ import warrener_services.job_submission
 
 OPENING = {"open", "fdopen", "read_text", "read_bytes", "write_text", "write_bytes", "touch", "mkstemp", "copyfile"}
 ALLOWED = {
-    "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},  # a lock, /proc, and a new file
-    "attempt_dir.py": {"open_secrets_file"},  # in memory
-    "lifecycle.py": {"_open_lock_file"},  # a lock file, opened for reading and writing, which never blocks
-    # /proc and the cgroup file system, where nobody can create a link or a pipe
+    # These open a lock file, /proc and a newly created file.
+    "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
+    "attempt_dir.py": {"open_secrets_file"},  # The file exists only in memory.
+    "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
+    # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
     "cgroups.py": {"_read_cgroup_mounts", "_find_delegated_cgroup", "find_cgroups", "_write_setting"},
-    # /proc, a lock, and a signal
+    # These open /proc, a lock file and a marker file for a signal.
     "processes.py": {"_is_leftover", "get_boot_id", "_read_start_time", "_try_lock", "_send_signal_once"},
-    "runner.py": {  # cannot import the safe functions
+    "runner.py": {  # The runner cannot import the safe helper functions.
         "read_bytes",
         "create_file",
         "write_atomically",
@@ -30,10 +34,11 @@ ALLOWED = {
         "write_reserved",
         "_raise_oom_score",
         "main",
-        "_write_end_event",  # next to the attempt directories, in a directory whose name jobs do not know
+        "_write_end_event",  # This writes next to the attempt directories, in a directory whose name jobs do not know.
         "enter_cgroups",
     },
-    "fork_server.py": {"become_runner", "set_process_title"},  # the same as the runner, and /proc
+    # These have the same reason as the runner, or open /proc.
+    "fork_server.py": {"become_runner", "set_process_title"},
 }
 PACKAGES = (
     warrener.environments,
@@ -47,7 +52,7 @@ MODULES = [path for package in PACKAGES for path in sorted(Path(package.__file__
 
 
 def openings(tree: ast.AST, function: str = "") -> set[str]:
-    """Return the functions of a module that open something by themselves."""
+    """Return the names of the functions in `tree` that open a file directly."""
     found = set()
     for node in ast.iter_child_nodes(tree):
         inside = node.name if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) else function
@@ -60,10 +65,10 @@ def openings(tree: ast.AST, function: str = "") -> set[str]:
 
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: path.name)
-def test_a_module_opens_files_by_warrener_regular_alone(path):
+def test_module_opens_files_only_through_safe_helpers(path):
     assert openings(ast.parse(path.read_text())) <= ALLOWED.get(path.name, set())
 
 
-def test_an_opening_is_found():
+def test_direct_open_call_is_detected():
     assert openings(ast.parse("def f(path):\n    with path.open() as x:\n        pass")) == {"f"}
     assert openings(ast.parse("x = os.open('a', 0)")) == {""}

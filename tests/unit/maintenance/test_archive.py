@@ -1,4 +1,4 @@
-"""Archives: whole after any interruption, and readable from beginning to end."""
+"""Tests that run archives stay readable after interrupted writes and file corruption."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ def files(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir())
 
 
-def test_a_file_for_each_day_and_writer(tmp_path: Path) -> None:
+def test_each_day_and_writer_has_its_own_file(tmp_path: Path) -> None:
     ArchiveWriter(tmp_path / "new", "one").append([row(n=0), row(n=1, at=NOON + timedelta(days=1))])
     ArchiveWriter(tmp_path / "new", "two").append([row(n=2)])
     assert files(tmp_path / "new") == ["2026-03-01.one.jsonl.gz", "2026-03-01.two.jsonl.gz", "2026-03-02.one.jsonl.gz"]
     assert [found["n"] for found in rows(tmp_path / "new")] == [0, 2, 1]
 
 
-def test_a_run_comes_back_with_its_definition_and_once(tmp_path: Path) -> None:
+def test_run_is_read_with_its_definition_and_without_duplicates(tmp_path: Path) -> None:
     archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(n=0, state="failed")])
     archive.append([row("workflows", digest="d", definition="{}"), row("workflows", digest="other")])
@@ -67,7 +67,7 @@ def test_a_run_comes_back_with_its_definition_and_once(tmp_path: Path) -> None:
     assert ArchiveReader(tmp_path).read_run("c" * 16) == []
 
 
-def test_nothing_behind_damage_is_lost(tmp_path: Path) -> None:
+def test_records_after_corrupt_member_are_still_read(tmp_path: Path) -> None:
     archive = ArchiveWriter(tmp_path, "one")
     for n in range(10):
         archive.append([row(n=n, text="\u2028 \x85 \x0b \r\n")])
@@ -84,7 +84,7 @@ def test_nothing_behind_damage_is_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("torn_bytes", [1, 5, 12, 40])
-def test_the_next_life_begins_a_new_file_behind_half_a_member(tmp_path: Path, torn_bytes: int) -> None:
+def test_restarted_writer_starts_new_file_after_truncated_member(tmp_path: Path, torn_bytes: int) -> None:
     ArchiveWriter(tmp_path, "one").append([row(n=0)])
     (path,) = tmp_path.iterdir()
     with path.open("ab") as file:
@@ -97,7 +97,7 @@ def test_the_next_life_begins_a_new_file_behind_half_a_member(tmp_path: Path, to
     assert [damage.path for damage in archived.damages] == [path]
 
 
-def test_a_full_file_is_followed_by_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writer_starts_new_file_at_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.maintenance.archive._MAX_FILE_BYTES", 1)
     archive = ArchiveWriter(tmp_path, "one")
     for n in range(12):
@@ -106,7 +106,7 @@ def test_a_full_file_is_followed_by_another(tmp_path: Path, monkeypatch: pytest.
     assert [found["n"] for found in rows(tmp_path)] == list(range(12))
 
 
-def test_old_files_leave_by_their_day(tmp_path: Path) -> None:
+def test_expired_files_are_deleted_by_date(tmp_path: Path) -> None:
     for writer in ("one", "one-more"):
         ArchiveWriter(tmp_path, writer).append([row(n=day, at=NOON + timedelta(days=day)) for day in range(3)])
     for path in files(tmp_path):
@@ -117,15 +117,15 @@ def test_old_files_leave_by_their_day(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("ahead", [timedelta(0), timedelta(days=30)], ids=["same clock", "the disk's is behind"])
-def test_a_file_that_a_run_has_just_come_into_stays(tmp_path: Path, ahead: timedelta) -> None:
-    """However long ago the run ended: it may have been in the store until now, or brought back from the archive."""
+def test_recently_written_file_is_kept_even_if_its_date_is_old(tmp_path: Path, ahead: timedelta) -> None:
+    """A run that finished long ago may have stayed in the store until now, or may have been restored from the archive."""
     archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(at=NOON - timedelta(days=400))])
     assert archive.delete_expired(datetime.now(UTC) + ahead, timedelta(days=7)) == []
     assert len(files(tmp_path)) == 1
 
 
-def test_two_writers_of_one_name_do_not_hurt_one_another(tmp_path: Path) -> None:
+def test_concurrent_writers_with_same_name_do_not_corrupt_file(tmp_path: Path) -> None:
     def write(first: int) -> None:
         archive = ArchiveWriter(tmp_path, "one")
         for n in range(first, first + 50):
@@ -140,7 +140,7 @@ def test_two_writers_of_one_name_do_not_hurt_one_another(tmp_path: Path) -> None
 
 
 def damage(content: bytes, what: str, at: int, length: int) -> bytes:
-    """Do to a file what disks, copies and people do."""
+    """Return `content` corrupted in one of the ways that disks, copy tools and people corrupt files."""
     return {
         "flip": flipped(content, at),
         "cut": content[:at],
@@ -161,7 +161,7 @@ WHOLE = [
     st.integers(0, sum(map(len, WHOLE)) - 1),
     st.integers(1, 400),
 )
-def test_whatever_happens_to_a_file_the_rest_is_read_and_kept(what: str, at: int, length: int) -> None:
+def test_intact_members_of_corrupt_file_are_read_and_preserved(what: str, at: int, length: int) -> None:
     with TemporaryDirectory() as name:
         directory = Path(name)
         path = directory / "2026-03-01.one.jsonl.gz"
@@ -176,7 +176,7 @@ def test_whatever_happens_to_a_file_the_rest_is_read_and_kept(what: str, at: int
         assert archived.damages or len(found) == len(WHOLE) + 1 or what in ("cut", "lose", "double")
 
 
-def test_what_is_no_archive_is_told_of(tmp_path: Path) -> None:
+def test_files_that_are_not_archives_are_reported(tmp_path: Path) -> None:
     ArchiveWriter(tmp_path, "one").append([row(n=0)])
     (tmp_path / "folder.jsonl.gz").mkdir()
     (tmp_path / "empty.jsonl.gz").write_bytes(b"")
@@ -187,7 +187,7 @@ def test_what_is_no_archive_is_told_of(tmp_path: Path) -> None:
     assert sorted(damage.path.name.split(".")[0] for damage in archived.damages) == ["folder", "other", "text"]
 
 
-def test_the_command_reads_what_is_whole_and_says_what_is_not(tmp_path: Path) -> None:
+def test_cli_prints_intact_runs_and_reports_corruption(tmp_path: Path) -> None:
     run = row("runs", workflow="w", owner="o", state="failed", finished_at="2026-03-01")
     ArchiveWriter(tmp_path, "one").append([run])
     (path,) = tmp_path.iterdir()
@@ -200,7 +200,7 @@ def test_the_command_reads_what_is_whole_and_says_what_is_not(tmp_path: Path) ->
         assert "Traceback" not in result.output
 
 
-def test_the_list_says_how_long_ago_a_run_ended(tmp_path: Path) -> None:
+def test_archive_list_shows_time_since_run_finished(tmp_path: Path) -> None:
     finished = datetime.now(UTC) - timedelta(days=2, hours=3, minutes=1)
     written = f"{finished:%Y-%m-%dT%H:%M:%S}"
     ArchiveWriter(tmp_path, "one").append([row("runs", workflow="w", owner="o", state="failed", finished_at=written)])
@@ -208,7 +208,7 @@ def test_the_list_says_how_long_ago_a_run_ended(tmp_path: Path) -> None:
     assert listed.stdout.splitlines()[-1].endswith("2 d 3 h ago")
 
 
-def test_a_full_disk_leaves_no_half_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_leaves_no_partial_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(n=0)])
 

@@ -1,4 +1,4 @@
-"""A backup, a key file and an ignore file are read within a size limit."""
+"""Tests that backup manifests, key files and ignore files are validated and read with a size limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What goes from a site, whatever ages, sizes and needs there are."""
+"""Tests for selecting the files to remove from a site, based on their age, their size and whether they are in use."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ KEEPING = st.builds(
 
 
 @given(THERE, KEEPING, SIZES)
-def test_only_what_nothing_needs_goes_and_no_more_than_there_is_a_reason_for(
+def test_only_unused_candidates_are_removed_and_only_as_policy_requires(
     there: list[CleanupCandidate], keeping: RetentionPolicy, free_bytes: int
 ) -> None:
     active = select_removals(there, keeping, free_bytes)
@@ -62,7 +62,7 @@ def test_only_what_nothing_needs_goes_and_no_more_than_there_is_a_reason_for(
         assert keeping.free_bytes is None or free_bytes >= keeping.free_bytes
 
 
-def test_by_itself_a_site_loses_only_what_is_a_month_old_and_only_for_room() -> None:
+def test_default_policy_removes_month_old_runs_only_if_disk_is_low() -> None:
     old, young = (CleanupCandidate("run", name, 10**9, days * DAY) for name, days in (("old", 31), ("young", 29)))
     keeping = get_default_retention(None, disk_bytes=50 * 10**9)
     assert select_removals([old, young], keeping, free_bytes=6 * 10**9) == []

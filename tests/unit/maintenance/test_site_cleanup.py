@@ -1,4 +1,4 @@
-"""One cleaning of a site: what is needed stays, whoever begins to need it meanwhile."""
+"""Tests that site cleanup keeps files that are in use, even if they come into use while it is running."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ALL = RetentionPolicy(older_than_s=0)
 
 
 class Store:
-    """What is known of runs."""
+    """A fake store that reports whether and when runs finished."""
 
     def __init__(self) -> None:
         self.ends = {
@@ -54,7 +54,7 @@ def site(tmp_path: Path) -> SiteLayout:
 
 
 def later(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """Let time pass on the disk."""
+    """Advance the file system's clock, as the cleaner sees it, by `seconds`."""
     now = module.get_filesystem_time_s
     monkeypatch.setattr(module, "get_filesystem_time_s", lambda directory: now(directory) + seconds)
 
@@ -72,7 +72,7 @@ def names(directory: Path) -> set[str]:
     return {path.name for path in directory.iterdir()}
 
 
-def test_all_that_runs_left_goes_when_they_are_over(site: SiteLayout) -> None:
+def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
     cleaning = SiteCleaner(site, Store().get_run_ends)
     found = {one.name: one for one in cleaning.scan(RetentionPolicy(max_bytes=0))}
     assert found[RUNNING].idle_s is None
@@ -103,14 +103,14 @@ def test_runs_of_all_projects_are_cleaned(site: SiteLayout) -> None:
     assert names(site.runs_dir) == {RUNNING, UNKNOWN, "notes", "flora", "elsewhere", "closed"}
 
 
-def test_a_run_whose_files_somebody_changed_counts_from_the_last_change(site: SiteLayout) -> None:
+def test_age_of_run_counts_from_last_file_modification(site: SiteLayout) -> None:
     found = SiteCleaner(site, Store().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
     assert {one.name for one in found} == {SUCCEEDED, FAILED, UNKNOWN}
     assert select_removals(found, RetentionPolicy(older_than_s=DAY), 0) == []
 
 
 @pytest.mark.parametrize("keeping", [ALL, RetentionPolicy(max_bytes=0), RetentionPolicy(free_bytes=10**18)])
-def test_a_run_that_is_not_in_the_store_stays_until_nothing_changed_for_a_week(
+def test_unknown_run_is_kept_until_unmodified_for_one_week(
     site: SiteLayout, monkeypatch: pytest.MonkeyPatch, keeping: RetentionPolicy
 ) -> None:
     def active() -> set[str]:
@@ -125,7 +125,7 @@ def test_a_run_that_is_not_in_the_store_stays_until_nothing_changed_for_a_week(
     assert UNKNOWN in active()
 
 
-def test_nothing_goes_when_the_store_may_be_of_another_deployment(
+def test_nothing_is_removed_if_store_may_belong_to_other_installation(
     site: SiteLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     environment(site, RUNNING)
@@ -137,7 +137,7 @@ def test_nothing_goes_when_the_store_may_be_of_another_deployment(
     assert names(site.environments_dir / f".{OLD}.uses") == {RUNNING}
 
 
-def test_a_run_that_is_not_known_any_more_stays(site: SiteLayout) -> None:
+def test_run_that_becomes_unknown_after_scan_is_kept(site: SiteLayout) -> None:
     store = Store()
     cleaning = SiteCleaner(site, store.get_run_ends)
     active = select_removals(cleaning.scan(ALL), ALL, 0)
@@ -145,7 +145,7 @@ def test_a_run_that_is_not_known_any_more_stays(site: SiteLayout) -> None:
     assert cleaning.remove(active).removed == []
 
 
-def test_a_run_that_is_retried_meanwhile_keeps_its_files(site: SiteLayout) -> None:
+def test_run_retried_after_scan_keeps_its_files(site: SiteLayout) -> None:
     store = Store()
     cleaning = SiteCleaner(site, store.get_run_ends)
     active = select_removals(cleaning.scan(ALL), ALL, 0)
@@ -154,7 +154,7 @@ def test_a_run_that_is_retried_meanwhile_keeps_its_files(site: SiteLayout) -> No
     assert names(site.runs_dir) == {RUNNING, FAILED, UNKNOWN, "notes"}
 
 
-def test_a_run_whose_job_goes_on_here_keeps_its_files(site: SiteLayout) -> None:
+def test_run_with_job_running_on_this_host_keeps_its_files(site: SiteLayout) -> None:
     directory = site.attempts_dir / f"{SUCCEEDED}-0-1"
     with subprocess.Popen(["sleep", "60"], cwd=directory) as runner:
         (directory / "runner").write_text(f"{runner.pid} {read_start_time(runner.pid)} {get_boot_id()}\n")
@@ -165,7 +165,7 @@ def test_a_run_whose_job_goes_on_here_keeps_its_files(site: SiteLayout) -> None:
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_a_run_whose_job_goes_on_at_another_host_keeps_its_files(site: SiteLayout) -> None:
+def test_run_with_job_running_on_other_host_keeps_its_files(site: SiteLayout) -> None:
     goes_on, silent = (site.attempts_dir / f"{run}-0-1" / "runner" for run in (SUCCEEDED, FAILED))
     for runner in (goes_on, silent):
         runner.write_text("1 1 another-boot\n")
@@ -175,7 +175,7 @@ def test_a_run_whose_job_goes_on_at_another_host_keeps_its_files(site: SiteLayou
     assert names(site.runs_dir) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
-def test_nothing_goes_while_nobody_says_which_runs_are_over(site: SiteLayout) -> None:
+def test_nothing_is_removed_if_run_status_is_unavailable(site: SiteLayout) -> None:
     cleaning = SiteCleaner(site, Store().get_run_ends)
     active = select_removals(cleaning.scan(ALL), ALL, 0)
 
@@ -195,7 +195,7 @@ def scan_environments(site: SiteLayout, store: Store) -> tuple[SiteCleaner, Clea
     return cleaning, next(one for one in cleaning.scan(RetentionPolicy(max_bytes=0)) if one.kind == "environment")
 
 
-def test_an_environment_stays_while_a_run_that_was_given_it_goes_on(site: SiteLayout) -> None:
+def test_environment_is_kept_while_active_run_uses_it(site: SiteLayout) -> None:
     directory = environment(site, SUCCEEDED, RUNNING)
     store = Store()
     assert scan_environments(site, store)[1].idle_s is None
@@ -207,7 +207,7 @@ def test_an_environment_stays_while_a_run_that_was_given_it_goes_on(site: SiteLa
     assert names(site.environments_dir) == {f".{OLD}.lock"}
 
 
-def test_an_environment_stays_that_is_used_again_before_it_goes(site: SiteLayout) -> None:
+def test_environment_used_again_after_scan_is_kept(site: SiteLayout) -> None:
     directory = environment(site, SUCCEEDED)
     cleaning, found = scan_environments(site, Store())
     record_use(directory, RUNNING)
@@ -215,7 +215,7 @@ def test_an_environment_stays_that_is_used_again_before_it_goes(site: SiteLayout
     assert (directory / ".complete").read_text() == OLD
 
 
-def test_an_environment_without_marks_stays_for_a_week_from_the_first_look(
+def test_environment_without_usage_markers_is_kept_for_week_after_first_scan(
     site: SiteLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     directory = environment(site)
@@ -226,7 +226,7 @@ def test_an_environment_without_marks_stays_for_a_week_from_the_first_look(
     assert scan_environments(site, Store())[1].idle_s == pytest.approx(8 * DAY, abs=600)
 
 
-def test_marks_of_uses_that_tell_nothing_go(site: SiteLayout) -> None:
+def test_redundant_usage_markers_are_removed(site: SiteLayout) -> None:
     last = RunId("t" * 16)
     directory = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)
     store = Store()
@@ -236,7 +236,7 @@ def test_marks_of_uses_that_tell_nothing_go(site: SiteLayout) -> None:
     assert names(directory.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}
 
 
-def test_kept_inputs_go_by_their_last_use(site: SiteLayout, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_inputs_expire_by_last_use(site: SiteLayout, monkeypatch: pytest.MonkeyPatch) -> None:
     site.input_cache_dir.mkdir()
     for name in ("a" * 64, ".0123456789abcdef.part", "notes"):
         (site.input_cache_dir / name).write_text("x")
@@ -251,7 +251,7 @@ def test_kept_inputs_go_by_their_last_use(site: SiteLayout, monkeypatch: pytest.
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_the_clock_of_its_host_makes_no_folder_older(site: SiteLayout) -> None:
+def test_wrong_host_clock_does_not_age_directories(site: SiteLayout) -> None:
     environment(site, UNKNOWN)
     site.input_cache_dir.mkdir()
     (site.input_cache_dir / ("b" * 64)).touch()
@@ -263,9 +263,10 @@ def test_the_clock_of_its_host_makes_no_folder_older(site: SiteLayout) -> None:
 
 
 @pytest.mark.usefixtures("wrong_clock")
-def test_no_folder_seems_older_at_a_site_that_may_not_be_touched(
+def test_wrong_host_clock_does_not_age_directories_at_read_only_site(
     site: SiteLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))  # root may touch everything
+    # The error is mocked because root can touch any file.
+    monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))
     week = RetentionPolicy(older_than_s=7 * DAY)
     assert not select_removals(SiteCleaner(site, Store().get_run_ends).scan(week), week, 0)

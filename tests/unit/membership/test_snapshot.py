@@ -1,4 +1,7 @@
-"""The picture of the members: the order and repetition of news do not matter, a full picture heals everything."""
+"""Tests for applying changes to a membership snapshot.
+
+Repeated or reordered partial changes are harmless, because a full snapshot replaces whatever came before it.
+"""
 
 from __future__ import annotations
 
@@ -40,14 +43,14 @@ def member(status: MemberStatus, **tags: str) -> Member:
 
 
 @given(changes=st.lists(partials, max_size=6), full=fulls, shuffled=st.randoms())
-def test_any_order_and_repetition_of_partial_changes_then_a_full_one_equals_the_full_one(changes, full, shuffled):
+def test_full_snapshot_overrides_any_sequence_of_partial_changes(changes, full, shuffled):
     repeated = [*changes, *changes]
     shuffled.shuffle(repeated)
     assert apply_changes(*repeated, full) == apply_changes(full)
 
 
 @given(history=histories, change=partials | fulls)
-def test_the_same_change_again_is_no_news(history, change):
+def test_repeated_change_yields_no_events(history, change):
     picture = apply_changes(*history, change)
     again, notices = apply_membership_change(picture, change)
     assert again == picture
@@ -55,7 +58,7 @@ def test_the_same_change_again_is_no_news(history, change):
 
 
 @given(history=histories, change=partials | fulls)
-def test_the_notices_alone_lead_from_the_old_picture_to_the_new_one(history, change):
+def test_events_are_sufficient_to_rebuild_new_snapshot(history, change):
     old = apply_changes(*history)
     new, notices = apply_membership_change(old, change)
     led, _ = apply_membership_change(old, MembershipChange([notice.member for notice in notices], is_snapshot=False))
@@ -64,14 +67,14 @@ def test_the_notices_alone_lead_from_the_old_picture_to_the_new_one(history, cha
 
 
 @given(history=histories, change=partials | fulls)
-def test_a_member_has_at_most_one_notice_for_a_change(history, change):
+def test_change_yields_at_most_one_event_per_member(history, change):
     _, notices = apply_membership_change(apply_changes(*history), change)
     names = [notice.member.name for notice in notices]
     assert len(names) == len(set(names))
 
 
 @given(history=histories, change=partials | fulls)
-def test_a_change_leaves_the_picture_before_it_as_it_was(history, change):
+def test_applying_change_does_not_mutate_old_snapshot(history, change):
     old = apply_changes(*history)
     stored = dict(old.members)
     apply_membership_change(old, change)
@@ -98,13 +101,13 @@ def test_a_change_leaves_the_picture_before_it_as_it_was(history, change):
         (MemberStatus.LEFT, MemberStatus.FAILED, MembershipEventType.FAILED),
     ],
 )
-def test_news_of_a_status(before, now, updates):
+def test_status_change_yields_matching_event(before, now, updates):
     picture = apply_changes(MembershipChange([member(before)], is_snapshot=True)) if before else MembershipSnapshot()
     _, notices = apply_membership_change(picture, MembershipChange([member(now)], is_snapshot=False))
     assert notices == ((MembershipEvent(updates, member(now)),) if updates else ())
 
 
-def test_other_tags_are_news():
+def test_tag_change_yields_updated_event():
     picture = apply_changes(MembershipChange([member(MemberStatus.ALIVE, free="1")], is_snapshot=True))
     now = member(MemberStatus.ALIVE, free="0")
     assert apply_membership_change(picture, MembershipChange([now], is_snapshot=False))[1] == (
@@ -113,13 +116,13 @@ def test_other_tags_are_news():
 
 
 @pytest.mark.parametrize("status", list(MemberStatus))
-def test_a_member_missing_in_a_full_picture_is_forgotten(status):
+def test_member_missing_from_full_snapshot_is_forgotten(status):
     picture = apply_changes(MembershipChange([member(status)], is_snapshot=True))
     new, notices = apply_membership_change(picture, MembershipChange([], is_snapshot=True))
     assert new == MembershipSnapshot()
     assert notices == (MembershipEvent(MembershipEventType.FORGOTTEN, member(MemberStatus.LEFT)),)
 
 
-def test_one_that_is_leaving_is_still_here():
+def test_leaving_member_counts_as_alive():
     assert apply_changes(MembershipChange([member(MemberStatus.LEAVING)], is_snapshot=True)).alive_names == {"a"}
     assert apply_changes(MembershipChange([member(MemberStatus.FAILED)], is_snapshot=True)).alive_names == set()

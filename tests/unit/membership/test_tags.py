@@ -1,4 +1,4 @@
-"""What a worker's tag says, and that it stays small."""
+"""Tests for the format and size of the Serf tags that describe workers."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ BOOT = new_instance_id(datetime(2026, 11, 21, tzinfo=UTC), Random(1))
 TAG = WorkerTag(TaskKind.JOB, "up", BOOT, 3, 4, site="local", load=0.5, digest=HostAttributes(cores=2).digest)
 
 
-def test_what_is_written_is_read() -> None:
+def test_worker_tag_round_trips() -> None:
     assert tags.parse_worker_tag(tags.format_worker_tag(TAG)) == TAG
 
 
-def test_a_short_tag_leaves_out_what_others_can_do_without() -> None:
+def test_short_tag_omits_optional_fields() -> None:
     assert tags.parse_worker_tag(tags.format_worker_tag(TAG, short=True)) == WorkerTag(TaskKind.JOB, "up", BOOT, 3, 4)
 
 
 @pytest.mark.parametrize("kind", sorted({*TaskKind} - WORKERLESS_KINDS))
 @pytest.mark.parametrize("state", ["up", "draining", "leaving"])
-def test_every_kind_and_state_has_a_letter_of_its_own(kind: TaskKind, state: str) -> None:
+def test_every_kind_and_state_has_distinct_encoding(kind: TaskKind, state: str) -> None:
     read = tags.parse_worker_tag(tags.format_worker_tag(WorkerTag(kind, state, BOOT, 0, 1)))
     assert read is not None
     assert (read.kind, read.state) == (kind, state)
@@ -53,16 +53,16 @@ def test_every_kind_and_state_has_a_letter_of_its_own(kind: TaskKind, state: str
         "ju local b 1/2 inf d",
     ],
 )
-def test_what_others_wrote_is_passed_over(text: str) -> None:
+def test_malformed_tag_is_ignored(text: str) -> None:
     assert tags.parse_worker_tag(text) is None
 
 
 @given(free=st.characters(categories=["N"]), slots=st.characters(categories=["N"]))
-def test_whatever_others_take_for_a_number_breaks_nothing(free: str, slots: str) -> None:
+def test_unicode_digits_in_tag_do_not_raise(free: str, slots: str) -> None:
     tags.parse_worker_tag(f"ju - b {free}/{slots} - -")
 
 
-def test_seven_workers_beside_one_agent_fit_and_ten_short_ones() -> None:
+def test_seven_full_or_ten_short_worker_tags_fit_in_one_agent() -> None:
     def size(workers: int, *, short: bool) -> int:
         agents = {tags.SITE_TAG: "local", "cfg": "12"}
         written = agents | {
@@ -74,7 +74,7 @@ def test_seven_workers_beside_one_agent_fit_and_ten_short_ones() -> None:
     assert size(10, short=True) <= MAX_TAGS_BYTES
 
 
-def test_a_members_site_is_its_own_or_that_of_a_worker_beside_it() -> None:
+def test_member_site_comes_from_site_tag_or_else_from_worker_tag() -> None:
     worker = {
         "w:job-a": tags.format_worker_tag(TAG, short=True),
         "w:job-b": tags.format_worker_tag(TAG),
@@ -85,7 +85,7 @@ def test_a_members_site_is_its_own_or_that_of_a_worker_beside_it() -> None:
     assert tags.get_site_from_tags({"cfg": "1", "w:job-a": worker["w:job-a"]}) == ""
 
 
-def test_equal_attributes_have_equal_digests_and_others_have_others() -> None:
+def test_digests_are_equal_exactly_if_attributes_are_equal() -> None:
     one = HostAttributes(cores=2, labels={"a": "1", "b": "2"})
     assert HostAttributes(cores=2, labels={"b": "2", "a": "1"}).digest == one.digest
     assert len({one.digest, HostAttributes(cores=3).digest, HostAttributes().digest}) == 3

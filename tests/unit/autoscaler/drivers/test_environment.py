@@ -1,4 +1,4 @@
-"""What the processes of a pool find in their environment."""
+"""Tests for the environment variables that the autoscaler passes to the worker processes of a pool."""
 
 from __future__ import annotations
 
@@ -23,26 +23,26 @@ RULED = {"WARRENER_SLOTS": "3", "WARRENER_SITE": "east"}
 
 
 @pytest.mark.parametrize("suffix", ["", "_FILE"])
-def test_what_is_of_the_program_itself_is_not_passed_on(suffix: str) -> None:
+def test_settings_specific_to_autoscaler_process_are_not_inherited(suffix: str) -> None:
     own = ("AGENT", "AGENT_ADVERTISE", "SEEDS", "JOIN", "HEALTH", "WORKER")
     inherited = {"PATH": "/bin", "WARRENER_KEYS": "/keys", **{f"WARRENER_{name}{suffix}": "x" for name in own}}
     assert made(inherited) == {"PATH": "/bin", "WARRENER_KEYS": "/keys", **RULED}
 
 
-def test_a_setting_takes_the_place_of_the_same_one_in_a_file() -> None:
+def test_setting_replaces_inherited_one_in_both_plain_and_file_form() -> None:
     inherited = {"WARRENER_SITE_FILE": "/site", "WARRENER_SLOTS_FILE": "/slots", "WARRENER_LOG": "info", "A_FILE": "a"}
     assert made(inherited, environment={"WARRENER_LOG_FILE": "/log", "A": "b"}) == {
         **RULED, "WARRENER_LOG_FILE": "/log", "A_FILE": "a", "A": "b",
     }  # fmt: skip
 
 
-def test_the_agent_of_elastic_is_theirs() -> None:
+def test_workers_share_serf_agent_of_autoscaler() -> None:
     inherited = {"WARRENER_GOSSIP_FILE": "/gossip", "WARRENER_AGENT": "10.0.0.1"}
     assert made(inherited, agent="10.0.0.1", gossip="agent:///a") == {**RULED, "WARRENER_GOSSIP": "agent:///a"}
     assert made({"WARRENER_GOSSIP_FILE": "/gossip"}) == {**RULED, "WARRENER_GOSSIP_FILE": "/gossip"}
 
 
-def test_what_gossip_found_is_passed_on_where_nothing_else_is_set() -> None:
+def test_discovered_urls_are_passed_on_unless_already_set() -> None:
     found = {"join": "10.0.0.1", "gossip": "agent:///a", "broker": "amqp://u:p@one", "gateway": "http://one:1"}
     assert made({"WARRENER_JOIN": "10.0.0.1", "WARRENER_GATEWAY_FILE": "/gateway"}, **found) == {
         **RULED, "WARRENER_GOSSIP": "agent:///a", "WARRENER_BROKER": "amqp://u:p@one",
@@ -50,7 +50,7 @@ def test_what_gossip_found_is_passed_on_where_nothing_else_is_set() -> None:
     }  # fmt: skip
 
 
-def test_the_rule_has_the_last_word() -> None:
+def test_pool_environment_overrides_all_other_settings() -> None:
     assert made({}, environment={"WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1"}) == {
         **RULED, "WARRENER_AGENT": "10.0.0.9", "WARRENER_SLOTS": "1",
     }  # fmt: skip

@@ -1,4 +1,4 @@
-"""The names of workers that are processes."""
+"""Tests for the names of the workers and processes that the process driver starts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def name_on(host: str) -> str:
     return driver._get_worker_name(1)
 
 
-def test_hosts_whose_names_begin_alike_have_workers_of_other_names() -> None:
+def test_hosts_with_common_prefix_get_distinct_worker_names() -> None:
     assert name_on("rack-17-of-the-institute-node-1") != name_on("rack-17-of-the-institute-node-2")
 
 
@@ -31,13 +31,14 @@ def test_hosts_whose_names_begin_alike_have_workers_of_other_names() -> None:
         ("rack-17-node-204-chassis-3", "jobs-rack-17-node-204-9a15a0-1"),
     ],
 )
-def test_a_name_of_a_worker_is_plain_and_short(host: str, name: str) -> None:
+def test_worker_name_is_normalized_and_shortened(host: str, name: str) -> None:
     assert name_on(host) == name
     assert is_valid_name(name)
 
 
-def test_a_process_may_have_any_name(tmp_path: Path) -> None:
-    program = tmp_path / "auswertung-groß"  # the kernel cuts names after 15 bytes, here within a letter
+def test_start_time_is_read_for_process_with_non_ascii_name(tmp_path: Path) -> None:
+    # The kernel truncates process names to 15 bytes, which splits the last character of this name.
+    program = tmp_path / "auswertung-groß"
     program.symlink_to(str(shutil.which("sleep")))
     with subprocess.Popen([program, "60"]) as process:
         try:

@@ -1,4 +1,4 @@
-"""Tasks end also when a library swallows their first cancellation."""
+"""Tests that asyncio tasks stop even if a library swallows their first cancellation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def deaf_once(begun: asyncio.Event) -> None:
     await asyncio.Event().wait()
 
 
-async def test_a_task_that_did_not_hear_is_told_again() -> None:
+async def test_task_that_swallows_cancellation_is_cancelled_again() -> None:
     begun = asyncio.Event()
     task = asyncio.create_task(deaf_once(begun))
     await begun.wait()
@@ -26,7 +26,7 @@ async def test_a_task_that_did_not_hear_is_told_again() -> None:
     assert task.cancelled()
 
 
-async def test_a_task_that_did_not_hear_can_find_out() -> None:
+async def test_task_can_detect_swallowed_cancellation() -> None:
     async def requests() -> None:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
@@ -37,4 +37,4 @@ async def test_a_task_that_did_not_hear_can_find_out() -> None:
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    raise_if_cancelled()  # this one was not
+    raise_if_cancelled()  # This does not raise, because the current task was not cancelled.

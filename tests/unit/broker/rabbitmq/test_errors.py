@@ -1,4 +1,4 @@
-"""Why there is no connection to the broker, in plain words."""
+"""Tests for the descriptions of broker connection errors."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener.broker.rabbitmq.errors import describe_error
     ("number", "why"),
     [(errno.ECONNREFUSED, "nothing listens there"), (errno.EHOSTUNREACH, "no route to that host: is it up")],
 )
-def test_a_host_without_a_route_is_not_said_to_refuse(number: int, why: str) -> None:
+def test_unreachable_host_is_distinguished_from_refused_connection(number: int, why: str) -> None:
     below = OSError(number, "Connect call failed ('10.0.0.9', 5672)")
     error = AMQPConnectionError(*below.args)
     error.__cause__ = below

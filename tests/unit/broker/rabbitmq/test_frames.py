@@ -1,4 +1,4 @@
-"""Frames that do not go through the AMQP library: they say the same as those that it writes and reads."""
+"""Tests that the frame fast path, which bypasses the AMQP library, encodes and decodes frames as the library does."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TAKEN, OTHER = 1, 2
 SHORT_TEXTS = st.text(max_size=60)
 MAYBE = st.none() | SHORT_TEXTS
 NAMES = st.text(max_size=32)
-"""Of headers: the library cuts them at 128 bytes."""
+"""Header names. They are short because the library truncates them to 128 bytes."""
 
 
 def content(properties: spec.Basic.Properties, body: bytes, channel: int, maximum: int = 10) -> bytes:
@@ -41,7 +41,7 @@ def delivery(number: int, body: bytes, channel: int = TAKEN) -> bytes:
 
 
 async def sifted(pieces: list[bytes], taker: ChannelFrameHandler) -> bytes:
-    """Return what the library reads of a stream that arrives in these pieces."""
+    """Feed `pieces` through the frame filter, and return the bytes that reach the AMQP library."""
     stream = asyncio.StreamReader()
     connection = AmqpConnection("amqp://localhost/")
     connection.frame_handlers[TAKEN] = taker
@@ -73,7 +73,7 @@ async def sifted(pieces: list[bytes], taker: ChannelFrameHandler) -> bytes:
 )  # fmt: skip
 @example(body=b"", expires=1001, headers={}, durable=True, kind="k", message_id="m", reply_to=None,
          correlation_id=None, priority=4)  # fmt: skip
-def test_what_is_written_says_the_same_to_the_library_and_to_us(body, expires, headers, durable, **said):
+def test_encoded_message_is_decoded_identically_by_library_and_fast_path(body, expires, headers, durable, **said):
     instances = None if expires is None else timedelta(milliseconds=expires)
     message = Message("", "key", body=body, expires=instances, headers=headers, durable=durable, **said)
     header, *parts = encode_content_frames(message, 7, 16)
@@ -92,7 +92,7 @@ def test_what_is_written_says_the_same_to_the_library_and_to_us(body, expires, h
     assert ours._asdict() == {**said, "headers": headers}
 
 
-async def test_deliveries_are_taken_however_the_stream_is_cut_and_the_rest_is_the_librarys():
+async def test_only_deliveries_are_intercepted_however_stream_is_split():
     others = [marshal(spec.Basic.CancelOk("queue"), TAKEN), delivery(9, b"for others", OTHER)]
     stream = delivery(1, b"") + others[0] + delivery(2, b"a long body of three frames") + others[1] + delivery(3, b"x")
     for step in (1, 7, 50, len(stream)):
@@ -105,7 +105,7 @@ async def test_deliveries_are_taken_however_the_stream_is_cut_and_the_rest_is_th
         assert received[0].method_fields == ("queue", "", "key")
 
 
-async def test_confirms_and_returned_messages_are_taken_by_whoever_hears_them():
+async def test_confirms_and_returns_are_intercepted_only_if_handler_is_set():
     received: list[Any] = []
     back = marshal(spec.Basic.Return(312, "NO_ROUTE", "orders", "job"), TAKEN)
     back += content(spec.Basic.Properties(message_id="lost"), b"body", TAKEN)
@@ -120,7 +120,7 @@ async def test_confirms_and_returned_messages_are_taken_by_whoever_hears_them():
 
 
 @pytest.mark.parametrize("text", [b"AMQP\0\0\x09\x01", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
-async def test_what_is_no_amqp_reaches_the_library_as_it_is(text):
+async def test_non_amqp_data_reaches_library_unchanged(text):
     assert await sifted([text], ChannelFrameHandler()) == text
 
 
@@ -136,14 +136,14 @@ def nested(depth: int) -> bytes:
     [b"T" + b"\xff" * 8, nested(1_000), b"A" + (100_000).to_bytes(4, "big") + b"V" * 100_000],
     ids=["a moment that no calendar has", "lists in lists", "a list that takes long to read"],
 )
-def test_headers_that_are_nobodys_are_left_out(value):
+def test_unsupported_header_values_are_dropped(value):
     table = b"\x04when" + value
     header = b"\0\x3c\0\0" + bytes(8) + b"\x20\x80" + len(table).to_bytes(4, "big") + table + b"\x02id"
     assert (parse_properties(header).headers, parse_properties(header).message_id) == ({}, "id")
 
 
-def test_words_that_are_no_text_can_be_written_again() -> None:
-    """A message that makes no sense is parked with the words of its sender."""
+def test_properties_with_invalid_utf8_can_be_encoded_again() -> None:
+    """A malformed message is published to the dead-letter queue with the properties that its sender set."""
     token = bytes((255,)) + b"\xff" * 255
     header = bytes(12) + bytes((0x04, 0xA0)) + token + bytes((0,)) + token
     found = parse_properties(header)

@@ -1,4 +1,4 @@
-"""What a subscription does when the library beneath it neither answers nor fails: it goes on, on another channel."""
+"""Tests that a subscription abandons its channel when a call to the AMQP library hangs or fails."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TIMEOUT_S = 0.05
 
 
 class NeverUp:
-    """A link whose connection never comes."""
+    """A connection manager that never connects."""
 
     up = False
 
@@ -28,7 +28,7 @@ class NeverUp:
 
 
 class Channel:
-    """A channel on a connection that has just ended: every call does the same."""
+    """A channel whose connection was just lost. Every method awaits `then()`."""
 
     def __init__(self, then: Callable[[], Any]) -> None:
         async def act(*_args: Any, **_options: Any) -> None:
@@ -44,12 +44,12 @@ def delivered(number: int) -> IncomingMessage:
 
 
 async def for_ever() -> None:
-    """Wait for a place in a queue that its reader has left."""
+    """Block forever, like a write to a full queue that no longer has a reader."""
     await asyncio.Event().wait()
 
 
 async def cancelled() -> None:
-    """End as the library ends its waiters when it finds the connection stuck."""
+    """Raise `CancelledError`, as the library does in waiting callers when it finds the connection stuck."""
     raise asyncio.CancelledError
 
 
@@ -77,7 +77,7 @@ def put_on(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
 
 @pytest.mark.parametrize("then", [for_ever, cancelled, gone])
 @pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
-async def test_a_channel_that_neither_takes_nor_fails_holds_nobody_up_and_is_left(subscription, doing, then):
+async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subscription, doing, then):
     put_on(subscription, then)
     deliveries: list[Delivery] = list(await subscription.receive(2))
     if doing == "resume":
@@ -90,8 +90,8 @@ async def test_a_channel_that_neither_takes_nor_fails_holds_nobody_up_and_is_lef
 
 
 @pytest.mark.parametrize("doing", ["ack", "requeue", "pause", "resume"])
-async def test_who_does_not_get_the_channel_in_time_goes_on_without_it(subscription, doing):
-    """As when a function has held up the whole process: every time is over before anybody had a turn."""
+async def test_caller_continues_if_channel_lock_is_not_acquired_in_time(subscription, doing):
+    """This happens when a function blocks the whole process, so that all timeouts expire before any task runs."""
     put_on(subscription, for_ever)
     deliveries = [] if doing in ("pause", "resume") else [await subscription.receive(2)]
     async with asyncio.timeout(5), subscription._lock:
@@ -99,7 +99,7 @@ async def test_who_does_not_get_the_channel_in_time_goes_on_without_it(subscript
     assert subscription._broken.is_set()
 
 
-async def test_who_settles_can_still_be_cancelled(subscription):
+async def test_pending_ack_can_be_cancelled(subscription):
     put_on(subscription, for_ever)
     subscription._timeout_s = 60
     deliveries = await subscription.receive(2)

@@ -1,4 +1,4 @@
-"""The command line does not let a run use other inputs than the user expects."""
+"""Tests that the CLI does not let a run use different inputs than the user expects."""
 
 from __future__ import annotations
 

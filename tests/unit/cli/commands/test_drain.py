@@ -1,4 +1,4 @@
-"""`warrener drain --wait` returns once nothing runs there, and not before that is known."""
+"""Tests that `warrener drain --wait` returns only when the worker is known to have no running attempts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from warrener_services.cli.commands import workers as draining
 
 
 class ScriptedClient:
-    """A client whose gateway says one thing after another about one worker."""
+    """A client that reports the next of the given states for one worker on each call."""
 
     def __init__(self, *states: str) -> None:
         self.states = list(states)
@@ -25,7 +25,9 @@ class ScriptedClient:
         return [WorkerView(**fields, state=state, heard_at=now, attempts=1)]
 
 
-def test_a_silent_worker_is_not_drained(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_worker_without_heartbeats_does_not_count_as_drained(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(draining, "_DRAIN_POLL_S", 0)
     roll = ScriptedClient("draining", "silent", "silent", "drained")
     draining._wait_until_drained(cast("Any", roll), "job-1", host=False)

@@ -1,4 +1,4 @@
-"""`warrener import` says which lines of somebody else's file are lost, and submits no workflow that lacks some."""
+"""Tests that `warrener import` reports the lines that it cannot convert, and does not submit incomplete workflows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def dag(tmp_path: Path) -> str:
     return str(tmp_path / "x.dag")
 
 
-def test_a_check_names_the_line_that_is_lost_and_ends_with_1(dag: str) -> None:
+def test_check_reports_unsupported_line_and_exits_with_1(dag: str) -> None:
     checked = CliRunner().invoke(app, ["import", dag, "--check"])
     assert checked.exit_code == 1
     assert "x.dag:4" in checked.stdout
@@ -27,18 +27,18 @@ def test_a_check_names_the_line_that_is_lost_and_ends_with_1(dag: str) -> None:
     assert [one["line"] for one in verdicts if one["verdict"] == "no"] == [4]
 
 
-def test_the_written_workflow_begins_with_the_lines_that_are_lost(dag: str, tmp_path: Path) -> None:
+def test_output_file_starts_with_list_of_unsupported_lines(dag: str, tmp_path: Path) -> None:
     written = CliRunner().invoke(app, ["import", dag, "-o", str(file := tmp_path / "x.yaml")])
     assert "not carried over whole" in written.stderr
     assert "# Made of x.dag. Not carried over whole:" in file.read_text()
     assert load_workflow(file).task_names == ("A", "B")
 
 
-def test_a_workflow_that_lacks_lines_is_not_submitted(dag: str) -> None:
+def test_incomplete_workflow_is_not_submitted(dag: str) -> None:
     assert "would be missing" in str(CliRunner().invoke(app, ["import", dag, "--submit"]).exception)
 
 
-def test_a_check_rejects_what_the_import_rejects(dag: str) -> None:
+def test_check_rejects_same_arguments_as_import(dag: str) -> None:
     checked, written = (
         CliRunner().invoke(app, ["import", dag, "--name", "No Name", *more]) for more in (["--check"], [])
     )

@@ -1,4 +1,4 @@
-"""First workflows: right as they are written, and never over somebody's file."""
+"""Tests that `warrener init` writes valid starter workflows and never overwrites a file."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener_services.cli.sweep import read_param_rows
 
 
 @pytest.mark.parametrize("template", TEMPLATES)
-def test_a_template_is_a_right_workflow_with_right_rows(template: str, tmp_path: Path) -> None:
+def test_template_has_valid_workflow_and_param_rows(template: str, tmp_path: Path) -> None:
     written = write_template(template, tmp_path / "new")
     definition = load_workflow(tmp_path / "new" / f"{template}.yaml")
     assert definition.name == template
@@ -24,20 +24,20 @@ def test_a_template_is_a_right_workflow_with_right_rows(template: str, tmp_path:
     assert not [row.problems for row in rows if row.problems]
 
 
-def test_every_folder_of_templates_is_offered() -> None:
+def test_every_template_directory_is_listed() -> None:
     assert {path.name for path in _TEMPLATES_DIR.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(
         TEMPLATES
     )
 
 
-def test_a_file_that_is_there_stays_and_nothing_is_written(tmp_path: Path) -> None:
+def test_nothing_is_written_if_any_file_already_exists(tmp_path: Path) -> None:
     (tmp_path / "prices.py").write_text("mine")
     with pytest.raises(InvalidRequestError, match=r"prices\.py is there already, and nothing was written"):
         write_template("calls", tmp_path)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 
 
-def test_the_command_lists_the_templates_and_names_the_nearest_one() -> None:
+def test_init_lists_templates_and_suggests_nearest_name() -> None:
     assert all(name in CliRunner().invoke(app, ["init"]).stdout for name in TEMPLATES)
     assert [one["template"] for one in json.loads(CliRunner().invoke(app, ["init", "--json"]).stdout)] == [*TEMPLATES]
     assert "did you mean 'sweep'" in str(CliRunner().invoke(app, ["init", "sweeep"]).exception)

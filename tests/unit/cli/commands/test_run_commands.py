@@ -1,4 +1,4 @@
-"""A command that intervenes in a run tells what came of its request."""
+"""Tests for the requests and output of CLI commands that act on a run."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ RUN = "d1zpmjh0g7qbnmez"
 
 
 def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]:
-    """Let every request be answered with a run; return the list that collects the requests."""
+    """Make every client request return a run, and return the list that records the requests."""
     request: list[HttpRequest] = []
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
     answer = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
@@ -24,14 +24,14 @@ def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]
 
 
 @pytest.mark.parametrize("pending", ["", "The request is stored."])
-def test_only_an_intent_that_was_carried_out_is_told_as_done(monkeypatch: pytest.MonkeyPatch, pending: str) -> None:
+def test_only_applied_run_command_is_reported_as_done(monkeypatch: pytest.MonkeyPatch, pending: str) -> None:
     request = answering(monkeypatch, pending=pending)
     done = CliRunner().invoke(app, ["pause", RUN])
     assert done.output.startswith(pending or f"{RUN} begins nothing new")
     assert [make_request.path for make_request in request] == [f"/runs/{RUN}/pause"]
 
 
-def test_a_task_is_skipped_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
     request = answering(monkeypatch)
     for more in ([], ["--as", "succeeded", "--output", "7"], ["--as", "failed"], ["--output", "7"]):
         CliRunner().invoke(app, ["skip", RUN, "plot", *more])

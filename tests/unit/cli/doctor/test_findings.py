@@ -1,4 +1,4 @@
-"""What the doctor says of what it has seen."""
+"""Tests for the findings that `warrener doctor` derives from diagnostics."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def worst(findings: object) -> Finding:
 
 
 @pytest.mark.parametrize("version", ["3.10.8", "3.13.7", "4.0.5", "4.3.1"])
-def test_a_broker_of_a_known_version_is_well(version: str) -> None:
+def test_supported_broker_version_is_ok(version: str) -> None:
     assert worst(backends.evaluate_broker(replace(BROKER, version=version))).status is CheckStatus.OK
 
 
@@ -66,15 +66,13 @@ def test_a_broker_of_a_known_version_is_well(version: str) -> None:
         ),
     ],
 )
-def test_what_is_wrong_with_a_broker_is_said_with_what_to_do(
-    seen: BrokerDiagnostics, health: CheckStatus, description: str
-) -> None:
+def test_broker_problem_is_reported_with_remedy(seen: BrokerDiagnostics, health: CheckStatus, description: str) -> None:
     found = worst(backends.evaluate_broker(seen))
     assert (found.status, bool(found.remedy)) == (health, True)
     assert description in found.message
 
 
-def test_one_node_of_a_cluster_is_enough() -> None:
+def test_unreachable_broker_node_is_only_warning_if_another_is_up() -> None:
     unavailable = BrokerUnavailableError("no connection to the broker at one:5672: no answer in time")
     found = list(backends.evaluate_broker_nodes([unavailable, BROKER, unavailable]))
     assert [finding.status for finding in found[:3]] == [CheckStatus.WARNING, CheckStatus.WARNING, CheckStatus.OK]
@@ -85,14 +83,15 @@ def test_one_node_of_a_cluster_is_enough() -> None:
     ]
 
 
-def test_missing_exchanges_are_made_by_who_may() -> None:
+def test_remedy_for_missing_exchanges_names_required_permission() -> None:
     found = worst(backends.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"])))
     assert "may configure ^warrener" in found.remedy
-    assert "scheduler" not in found.remedy  # by docs/operating/deploying.md its user may not
+    # In docs/operating/deploying.md, the scheduler's broker user lacks this permission.
+    assert "scheduler" not in found.remedy
 
 
 @pytest.mark.parametrize("version", ["14", "15.18 (Debian 15.18-1)", "17beta1", "18devel"])
-def test_a_database_of_a_known_version_is_well(version: str) -> None:
+def test_supported_database_version_is_ok(version: str) -> None:
     assert worst(backends.evaluate_store(replace(STORE, version=version))).status is CheckStatus.OK
 
 
@@ -109,9 +108,7 @@ def test_a_database_of_a_known_version_is_well(version: str) -> None:
         (replace(STORE, clock_skew_s=3.0), CheckStatus.WARNING, "3.0 s ahead of"),
     ],
 )
-def test_what_is_wrong_with_a_store_is_said_with_what_to_do(
-    seen: StoreDiagnostics, health: CheckStatus, description: str
-) -> None:
+def test_database_problem_is_reported(seen: StoreDiagnostics, health: CheckStatus, description: str) -> None:
     found = worst(backends.evaluate_store(seen))
     assert found.status is health
     assert any(description in finding.message for finding in backends.evaluate_store(seen))
@@ -129,7 +126,7 @@ def test_what_is_wrong_with_a_store_is_said_with_what_to_do(
         ({"trouble": "nothing can be written", "fsync_s": None}, CheckStatus.FAULT, "nothing can be written"),
     ],
 )
-def test_what_is_wrong_with_a_folder_is_said(change: dict[str, object], health: CheckStatus, description: str) -> None:
+def test_directory_problem_is_reported(change: dict[str, object], health: CheckStatus, description: str) -> None:
     found = worst(host.evaluate_directory(replace(DIRECTORY, **change)))  # type: ignore[arg-type]
     assert found.status is health
     assert description in found.message
@@ -145,17 +142,17 @@ def test_what_is_wrong_with_a_folder_is_said(change: dict[str, object], health: 
         ([*ALIVE, *(Member(f"w{n}", MemberStatus.FAILED) for n in range(7))], {}, "w0, w1, w2, w3, w4 and 2 more"),
     ],
 )
-def test_what_is_wrong_with_a_pool_is_said(members: list[Member], serf: dict[str, str], description: str) -> None:
+def test_serf_cluster_problem_is_reported(members: list[Member], serf: dict[str, str], description: str) -> None:
     stats = {**AGENT, "serf": {**AGENT["serf"], **serf}}
     assert description in worst(membership.evaluate_membership(members, stats)).message
 
 
-def test_an_agent_that_only_asked_and_was_killed_is_no_dead_host() -> None:
+def test_killed_discovery_agent_is_not_reported_as_failed_host() -> None:
     members = [*ALIVE, Member("find-a", MemberStatus.FAILED, tags={"asks": "1"})]
     assert worst(membership.evaluate_membership(members, AGENT)).status is CheckStatus.OK
 
 
-def test_a_gateway_tells_of_the_parts_behind_it() -> None:
+def test_gateway_finding_reports_workers_database_broker_and_version() -> None:
     def judged(workers: int = 1, **more: object) -> Finding:
         health = GatewayHealthView(**{"store": True, "broker": True, "version": "1.0", **more})  # type: ignore[arg-type]
         return worst(services.evaluate_gateway(health, workers, where="unix:/g", own_version="1.0"))
@@ -167,7 +164,7 @@ def test_a_gateway_tells_of_the_parts_behind_it() -> None:
     assert "version 2.0" in judged(version="2.0").message
 
 
-def test_keys_and_secrets_that_others_can_read_are_a_fault(tmp_path: Path) -> None:
+def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -> None:
     from warrener.messages.signing import create_keys
 
     keys, secrets = tmp_path / "keys", tmp_path / "secrets"
@@ -196,7 +193,7 @@ def test_keys_and_secrets_that_others_can_read_are_a_fault(tmp_path: Path) -> No
         (CgroupManager({"memory": Path("/m")}, 2), CheckStatus.OK, "not enforced: `cpus` and `gpus`"),
     ],
 )
-def test_it_says_how_far_jobs_are_held_to_their_resources(groups, health, description) -> None:  # type: ignore[no-untyped-def]
+def test_cgroup_finding_reports_which_job_limits_are_enforced(groups, health, description) -> None:  # type: ignore[no-untyped-def]
     found = host.evaluate_cgroups(groups)
     assert found.status is health
     assert description in found.message

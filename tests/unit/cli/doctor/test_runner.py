@@ -1,4 +1,4 @@
-"""The whole examination: whatever happens to one look, the others are told."""
+"""Tests that `warrener doctor` reports the results of all other checks when one check fails or hangs."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def read_findings(capsys: pytest.CaptureFixture[str]) -> dict[str, dict[str, str
 @pytest.mark.parametrize("broker", ["amqp://", "amqp://hare:sesame@rabbit:99999/", "rabbit:5672"])
 @pytest.mark.parametrize("store", ["postgresql//hare:sesame@db", "postgresql://hare:sesame@db:x/warrener", "db"])
 @pytest.mark.usefixtures("home")
-def test_wrong_urls_are_told_beside_all_other_findings(
+def test_invalid_urls_are_reported_along_with_other_findings(
     broker: str, store: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("WARRENER_BROKER", broker)
@@ -49,7 +49,9 @@ def test_wrong_urls_are_told_beside_all_other_findings(
 
 
 @pytest.mark.usefixtures("home")
-def test_a_look_that_stumbles_is_a_finding(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_that_raises_is_reported_as_finding(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(runner, "_CHECKS", (("one", stumbles), ("other", sees)))
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
@@ -59,7 +61,7 @@ def test_a_look_that_stumbles_is_a_finding(monkeypatch: pytest.MonkeyPatch, caps
 
 
 @pytest.mark.parametrize("variable", ["WARRENER_GATEWAY", "WARRENER_LISTEN"])
-async def test_a_gateway_that_should_be_there_and_is_not_is_a_fault(variable: str, home: Path) -> None:
+async def test_configured_but_unreachable_gateway_is_fault(variable: str, home: Path) -> None:
     url = f"unix:{home}/nobody.sock"
     given = {variable.removeprefix("WARRENER_").lower(): url}
     (finding,) = await services.check_gateway(Settings(**given))
@@ -68,17 +70,17 @@ async def test_a_gateway_that_should_be_there_and_is_not_is_a_fault(variable: st
     assert finding.status is CheckStatus.SKIPPED
 
 
-async def test_one_machine_where_nothing_runs_is_not_well(home: Path) -> None:
+async def test_embedded_mode_without_running_gateway_is_fault(home: Path) -> None:
     (finding,) = await services.check_gateway(Settings(state=home))
     assert (finding.status, finding.message.partition(":")[0]) == (CheckStatus.FAULT, "nothing runs here")
     assert "`warrener up`" in finding.remedy
 
 
-def test_a_file_system_that_hangs_is_named_and_holds_nobody_up(
+def test_hung_file_system_is_reported_and_does_not_block_other_checks(
     home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = home / "routes.yaml"
-    os.mkfifo(file)  # whoever reads it waits for ever, as on a dead file system
+    os.mkfifo(file)  # Reading a FIFO without a writer blocks forever, like reading from a hung file system.
     monkeypatch.setenv("WARRENER_ALERT_ROUTES", str(file))
     monkeypatch.setattr(runner, "_CHECK_TIMEOUT_S", 3.0)
     monkeypatch.setattr(host, "_SLOW_FSYNC_S", 60.0)
@@ -88,10 +90,10 @@ def test_a_file_system_that_hangs_is_named_and_holds_nobody_up(
     assert "file system" in found["mail"]["do"]
     assert "can be written to" in found["state folder"]["says"]
     assert "nothing runs here" in found["gateway"]["says"]
-    os.close(os.open(file, os.O_WRONLY))  # let its reader go
+    os.close(os.open(file, os.O_WRONLY))  # Unblock the thread that is still reading the FIFO.
 
 
-async def test_a_folder_of_two_names_is_told_once(home: Path) -> None:
+async def test_directory_used_for_two_settings_is_reported_once(home: Path) -> None:
     given = Settings(state=home, site_root=home)
     assert [finding.subject for name, poll in host.HOST_CHECKS[2:5] for finding in await poll(given) if name] == [
         "state folder", "archive folder"
@@ -99,7 +101,7 @@ async def test_a_folder_of_two_names_is_told_once(home: Path) -> None:
 
 
 @pytest.mark.usefixtures("home")
-def test_what_gossip_is_to_tell_and_does_not_is_said(
+def test_settings_that_discovery_failed_to_provide_are_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("WARRENER_JOIN", "meadow:7946")

@@ -1,4 +1,4 @@
-"""Runs as graphs of text."""
+"""Tests for drawing a run's dependency graph as text."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def picture(tasks: str, *edges: str) -> str:
     )  # type: ignore[arg-type]
 
 
-def test_lines_lead_from_each_task_to_those_that_need_it() -> None:
+def test_edges_connect_each_task_to_its_dependents() -> None:
     assert (
         picture("abcd", "ab", "ac", "bd", "cd")
         == """\
@@ -27,12 +27,12 @@ def test_lines_lead_from_each_task_to_those_that_need_it() -> None:
     )
 
 
-def test_alike_tasks_share_a_line() -> None:
+def test_tasks_with_same_neighbors_share_one_row() -> None:
     alike = "bcde"
     assert picture("abcdef", *(f"a{one}" for one in alike), *(f"{one}f" for one in alike)) == "○ a\n● b c d e\n● f"
 
 
-def test_a_column_that_is_crossed_goes_on() -> None:
+def test_crossed_column_continues_below_crossing() -> None:
     assert (
         picture("abcxy", "ab", "ac", "ax", "bx", "cy", "by")
         == """\
@@ -47,11 +47,11 @@ def test_a_column_that_is_crossed_goes_on() -> None:
     )
 
 
-def test_a_task_without_needs_follows_nothing() -> None:
+def test_task_without_dependencies_is_drawn_as_root() -> None:
     assert picture("abc", "ab") == "○ a\n● b\n○ c"
 
 
-def test_a_drawing_ends_where_it_would_be_too_wide() -> None:
+def test_graph_is_truncated_where_it_becomes_too_wide() -> None:
     chains = [(f"{kind}{n}", f"{after}{n}") for n in range(20_000) for kind, after in ("bc", "cd")]
     edges = [("a", f"b{n}") for n in range(20_000)] + chains
     tasks = ["a", *(name for edge in chains for name in edge)]
@@ -61,7 +61,7 @@ def test_a_drawing_ends_where_it_would_be_too_wide() -> None:
 
 
 @given(st.sets(st.tuples(st.integers(0, 11), st.integers(0, 11)).filter(lambda edge: edge[0] < edge[1]), max_size=40))
-def test_every_task_stands_once_below_what_it_needs(edges: set[tuple[int, int]]) -> None:
+def test_every_task_appears_once_below_its_dependencies(edges: set[tuple[int, int]]) -> None:
     rows = list(draw_graph([str(n) for n in range(12)], [(str(one), str(other)) for one, other in sorted(edges)]))
     places = {name: n for n, row in enumerate(rows) for name in row.tasks}
     assert len(places) == sum(len(row.tasks) for row in rows) == 12

@@ -1,4 +1,4 @@
-"""What a task printed, on the screen: a piece that never comes is not waited for without end."""
+"""Tests that following a task's logs does not wait forever for a lost chunk."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener_services.cli.formatting import logs as printed
 
 
 class LossyLogGateway:
-    """A gateway whose task goes on for many questions, and whose first piece of stderr was lost."""
+    """A gateway whose task stays running for 100 polls, and whose first stderr chunk was lost."""
 
     remaining_polls = 100
 
@@ -22,7 +22,7 @@ class LossyLogGateway:
         return LogPage(attempt=attempt or 1, stream=stream, pieces=pieces, next=7, open=self.remaining_polls > 0)
 
 
-def test_what_stands_behind_a_lost_piece_is_shown_while_the_task_goes_on(
+def test_output_after_lost_chunk_is_printed_while_task_is_running(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     client: Any = LossyLogGateway()

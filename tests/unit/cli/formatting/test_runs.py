@@ -1,4 +1,4 @@
-"""A run on the screen."""
+"""Tests for printing a run in the terminal."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RUN = RunDetailView(
 
 
 @pytest.mark.parametrize(("columns", "beside"), [("80", False), ("120", True)])
-def test_what_went_wrong_stands_below_the_table_where_it_has_no_room_beside(
+def test_error_message_moves_below_table_in_narrow_terminal(
     columns: str, beside: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", columns)
@@ -38,7 +38,7 @@ def test_what_went_wrong_stands_below_the_table_where_it_has_no_room_beside(
     ("state", "description"),
     [("failed", "warrener retry 01h8xk2m01h8xk2m\n"), ("running", "rerun 01h8xk2m01h8xk2m --from 'plot[1]'\n")],
 )
-def test_the_way_to_another_go_is_one_that_the_run_allows(
+def test_suggested_retry_command_is_valid_for_run_state(
     state: str, description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     task = TASK.model_copy(update={"name": "plot[1]"})
@@ -46,7 +46,7 @@ def test_the_way_to_another_go_is_one_that_the_run_allows(
     assert description in capsys.readouterr().out
 
 
-def test_a_run_that_has_made_up_for_a_failure_needs_no_other_go(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytest.CaptureFixture[str]) -> None:
     print_run(RUN.model_copy(update={"state": "succeeded"}))
     assert capsys.readouterr().out.endswith("What it printed: warrener logs 01h8xk2m01h8xk2m plot\n")
 
@@ -64,7 +64,7 @@ def test_a_run_that_has_made_up_for_a_failure_needs_no_other_go(capsys: pytest.C
         ("rescue", {"done": {"a": 1, "b": None}}, "rescue of 2 done tasks by ada"),
     ],
 )
-def test_what_people_did_is_told(
+def test_audit_entries_are_printed(
     what: str, detail: dict[str, Any], description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     done = AuditEntryView(what=what, at=NOW, who="ada", detail=detail)
@@ -72,7 +72,7 @@ def test_what_people_did_is_told(
     assert description in capsys.readouterr().out
 
 
-def test_a_graph_says_in_plain_words_when_a_task_begins(capsys: pytest.CaptureFixture[str]) -> None:
+def test_graph_describes_dependency_conditions(capsys: pytest.CaptureFixture[str]) -> None:
     tasks = [TASK, *(TASK.model_copy(update={"n": n, "name": name}) for n, name in enumerate(("drop", "next"), 1))]
     needs = [("drop", "began"), ("next", "over")]
     print_graph(
@@ -84,7 +84,7 @@ def test_a_graph_says_in_plain_words_when_a_task_begins(capsys: pytest.CaptureFi
     assert "if plot ended" in out
 
 
-def test_earlier_interventions_are_counted(capsys: pytest.CaptureFixture[str]) -> None:
+def test_older_audit_entries_are_shown_as_count(capsys: pytest.CaptureFixture[str]) -> None:
     print_run(RUN.model_copy(update={"interventions": [AuditEntryView(what="pause", at=NOW)] * 7}))
     assert "2 earlier" in capsys.readouterr().out
 
@@ -92,7 +92,7 @@ def test_earlier_interventions_are_counted(capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize(
     ("name", "description"), [("plot[1]", f"logs {RUN.id} 'plot[1]'\n"), ("plot[]", f"status {RUN.id}/plot\n")]
 )
-def test_nobody_is_sent_to_the_empty_log_of_a_map(
+def test_logs_command_is_not_suggested_for_map_task(
     name: str, description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tasks = [TASK.model_copy(update={"worker": None}), TASK.model_copy(update={"name": name})]
@@ -100,6 +100,6 @@ def test_nobody_is_sent_to_the_empty_log_of_a_map(
     assert description in capsys.readouterr().out
 
 
-def test_only_items_that_succeeded_are_done() -> None:
+def test_map_progress_counts_only_succeeded_items_as_done() -> None:
     items = MapItemsView(size=9, counts={"succeeded": 2, "skipped": 3, "upstream_failed": 1, "failed": 1, "ready": 2})
     assert format_map_progress(items) == "2/9 done, 1 failed, 1 upstream failed, 3 skipped"

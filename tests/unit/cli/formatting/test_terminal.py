@@ -1,4 +1,4 @@
-"""The screen: nothing that a task printed may steer the terminal."""
+"""Tests for terminal output. In particular, task output must not be able to send control sequences to the terminal."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener_services.cli.formatting.terminal import format_duration, format_js
 
 
 @given(st.text(alphabet=st.characters(exclude_categories=[])))
-def test_no_control_character_but_new_line_and_tab_is_left(text: str) -> None:
+def test_only_newline_and_tab_remain_of_control_characters(text: str) -> None:
     left = {char for char in strip_control_characters(text) if unicodedata.category(char) == "Cc"}
     assert left <= {"\n", "\t"}
 
@@ -34,16 +34,16 @@ def test_no_control_character_but_new_line_and_tab_is_left(text: str) -> None:
         ("naïve ✓", "naïve ✓"),
     ],
 )
-def test_what_steers_a_terminal_is_taken_out(printed: str, displayed: str) -> None:
+def test_escape_sequences_and_control_characters_are_stripped(printed: str, displayed: str) -> None:
     assert strip_control_characters(printed) == displayed
 
 
-def test_lines_are_joined_and_cut() -> None:
+def test_lines_are_joined_and_truncated() -> None:
     assert format_one_line("a\n\n  b\tc") == "a · b c"
     assert format_one_line("x" * 50, 10) == "xxxxxxxxx…"
 
 
-def test_a_table_is_cut_only_where_somebody_says_how_wide_it_may_be(
+def test_table_is_truncated_only_if_terminal_width_is_known(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     rows = [("a", "x" * 300), ("b", "y")]
@@ -55,7 +55,7 @@ def test_a_table_is_cut_only_where_somebody_says_how_wide_it_may_be(
     assert max(map(len, capsys.readouterr().out.splitlines())) == 60
 
 
-def test_json_is_whole_and_steers_no_terminal() -> None:
+def test_json_output_is_lossless_and_has_no_control_characters() -> None:
     reported = {"text": "\x1b[31mred\u202e \u200bnaïve"}
     assert json.loads(format_json(reported)) == reported
     assert strip_control_characters(format_json(reported)) == format_json(reported)
@@ -69,5 +69,5 @@ def test_json_is_whole_and_steers_no_terminal() -> None:
         (90_000, "1 d 1 h"), (-1, "0.0 s"),
     ],
 )  # fmt: skip
-def test_lengths_of_time_read_well(seconds: float, text: str) -> None:
+def test_duration_is_formatted_in_readable_units(seconds: float, text: str) -> None:
     assert format_duration(seconds) == text

@@ -1,4 +1,4 @@
-"""What an attempt used, and how far it is, as people read it."""
+"""Tests for formatting an attempt's resource usage and progress."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from warrener_services.cli.formatting.runs import format_attempt_progress, forma
         ),
     ],
 )  # fmt: skip
-def test_it_says_what_was_used_beside_what_was_asked_for(used: ResourceUsage, text: str) -> None:
+def test_usage_is_shown_next_to_requested_resources(used: ResourceUsage, text: str) -> None:
     assert format_usage(used) == text
 
 
-def test_it_says_when_a_running_attempt_will_end() -> None:
+def test_progress_shows_estimated_time_left_for_running_attempt() -> None:
     now = datetime.now(UTC)
     progress = ProgressSnapshot(share=0.25, words="epoch 4", at=now, ends_at=now + timedelta(days=2, seconds=30))
     assert format_attempt_progress(progress) == "25 %, epoch 4, about 2 d left"

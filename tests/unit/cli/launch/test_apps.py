@@ -1,4 +1,4 @@
-"""`--app` finds the workers of a module, or says what is missing."""
+"""Tests for loading the workers of a Python module with `--app`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "my_twin.py").write_text('import warrener\nx = warrener.Worker("one")\n')
 
 
-def test_all_workers_of_a_module_are_found_or_the_one_that_is_named() -> None:
+def test_loads_all_workers_of_module_or_only_named_one() -> None:
     assert [worker.app for worker in load_apps(["my_workers"])] == ["one", "two"]
     assert [worker.app for worker in load_apps(["my_workers:two"])] == ["two"]
 
@@ -41,6 +41,6 @@ def test_all_workers_of_a_module_are_found_or_the_one_that_is_named() -> None:
         (["my_workers", "my_twin"], "two workers are named 'one'"),
     ],
 )
-def test_what_cannot_be_served_is_refused_with_a_sentence(named: list[str], sentence: str) -> None:
+def test_app_that_cannot_be_loaded_is_rejected_with_reason(named: list[str], sentence: str) -> None:
     with pytest.raises(InvalidSettingsError, match=sentence):
         load_apps(named)

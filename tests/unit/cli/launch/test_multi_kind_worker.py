@@ -1,4 +1,4 @@
-"""`--kinds`, as people write it."""
+"""Tests for parsing the `--kinds` option."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.worker.multi_kind import REBALANCE_COOLDOWN
 from warrener_services.cli.launch.multi_kind_worker import create_multi_kind_worker, parse_kinds
 
 
-def test_kinds_have_bounds_if_wanted() -> None:
+def test_kinds_have_optional_slot_bounds() -> None:
     assert parse_kinds("env, stage:2,job:0-8", []) == {
         "env": SlotBounds(),
         "stage": SlotBounds(2),
@@ -19,7 +19,7 @@ def test_kinds_have_bounds_if_wanted() -> None:
     }
 
 
-def test_apps_are_served_whether_they_are_named_or_not() -> None:
+def test_apps_are_served_even_if_not_listed_in_kinds() -> None:
     assert parse_kinds("job,images:2-4", ["images", "text"]) == {
         "job": SlotBounds(), "call.images": SlotBounds(2, 4), "call.text": SlotBounds(),
     }  # fmt: skip
@@ -35,13 +35,13 @@ def test_apps_are_served_whether_they_are_named_or_not() -> None:
         (" , ", "name a kind at least"),
     ],
 )
-def test_what_is_wrong_is_named(text: str, description: str) -> None:
+def test_invalid_kinds_error_describes_problem(text: str, description: str) -> None:
     with pytest.raises(InvalidSettingsError) as caught:
         parse_kinds(text, [])
     assert description in str(caught.value)
 
 
-def test_fewer_slots_than_kinds_are_refused_if_a_person_said_so() -> None:
+def test_fewer_slots_than_kinds_is_rejected_only_if_set_explicitly() -> None:
     with pytest.raises(InvalidSettingsError, match=r"WARRENER_SLOTS: the lanes have at least 3 slots together, of 2;"):
         create_multi_kind_worker("env,stage,job", [], REBALANCE_COOLDOWN, Settings(slots=2))
     create_multi_kind_worker(

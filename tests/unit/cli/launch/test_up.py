@@ -1,4 +1,4 @@
-"""What `warrener up` is told, and how much it says."""
+"""Tests for the log level of `warrener up`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from warrener_services.cli.launch.up import _load_local_settings
 
 
-def test_up_is_quiet_unless_it_is_asked_to_speak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_up_logs_only_warnings_unless_configured_otherwise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("WARRENER_LOG", raising=False)
     assert _load_local_settings(None, tmp_path).log == "warning"
     assert _load_local_settings(None, tmp_path, verbose=True).log == "info"

@@ -1,4 +1,4 @@
-"""`why` explains each way in which the course of a run holds a task up, from the rows that a scheduler wrote."""
+"""Tests that `warrener why` explains each way in which a run can block a task, using rows that a scheduler wrote."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
         ({"m": call(for_each=SINGLY), "b": FOLLOWS}, {}, "made with the next item of m"),
     ],
 )
-async def test_a_task_names_what_holds_it_up(
+async def test_explanation_names_what_blocks_task(
     harness: SchedulerHarness, gateway: GatewayContext, tasks: dict[str, Any], top: dict[str, Any], description: str
 ) -> None:
     run = submit_run(harness, {"a": call(), **tasks}, **top)
@@ -53,7 +53,7 @@ async def test_a_task_names_what_holds_it_up(
     assert reported in (await explain_run(run, gateway)).tasks
 
 
-async def test_a_task_that_repeats_names_its_next_iteration(
+async def test_repeating_task_explanation_names_next_iteration(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, {"a": call(repeat={"max": 3, "delay": "1m"})})
@@ -62,7 +62,7 @@ async def test_a_task_that_repeats_names_its_next_iteration(
     assert (await explain_task(run, "a", gateway)).why == "It waits until 12:01:01 UTC for iteration 2 of at most 3."
 
 
-async def test_a_task_names_the_added_tasks_that_it_waits_for(
+async def test_explanation_names_generated_tasks_that_task_waits_for(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, {"a": call(adds=True), "b": call(needs=[{"task": "a", "with_added": True}])})
@@ -70,7 +70,7 @@ async def test_a_task_names_the_added_tasks_that_it_waits_for(
     assert "more (" in (await explain_task(run, "b", gateway)).why
 
 
-async def test_an_item_that_is_not_made_yet_is_explained_by_its_map(
+async def test_map_item_not_yet_created_is_explained_by_its_map(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
@@ -85,7 +85,7 @@ async def test_an_item_that_is_not_made_yet_is_explained_by_its_map(
     assert "Its run is paused since" in (await explain_task(run, "m[2]", gateway)).why
 
 
-async def test_an_ended_run_tells_of_the_intent_that_lets_it_go_on(
+async def test_finished_run_explanation_mentions_pending_retry_command(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, {"a": call()})
@@ -94,7 +94,7 @@ async def test_an_ended_run_tells_of_the_intent_that_lets_it_go_on(
     assert (await explain_run(run, gateway)).why.startswith("It goes on once a scheduler")
 
 
-async def test_a_map_over_a_file_points_to_its_reader(
+async def test_map_over_file_refers_to_its_reader_task(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
     run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
@@ -104,7 +104,7 @@ async def test_a_map_over_a_file_points_to_its_reader(
     assert "stag" in (await explain_task(run, "m[]", gateway)).why
 
 
-def test_the_reader_of_a_map_is_not_counted_as_left_out(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_reader_task_of_map_is_not_counted_as_omitted(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)

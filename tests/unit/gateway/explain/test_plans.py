@@ -1,4 +1,4 @@
-"""The expected times in the plan of a run."""
+"""Tests for the estimated start and end times in a run's plan."""
 
 from __future__ import annotations
 
@@ -45,19 +45,19 @@ def minutes(view: PlanView) -> list[tuple[float, float]]:
         ({"for_each": []}, {}, 0),
     ],
 )
-def test_a_map_takes_as_long_as_all_of_its_items(harness: SchedulerHarness, fields: Any, top: Any, end: int) -> None:
+def test_map_duration_covers_all_items(harness: SchedulerHarness, fields: Any, top: Any, end: int) -> None:
     tasks = {"map": job(**{"for_each": ITEMS, "expect": "1m", **fields}), "merge": job(needs=["map"], expect="1m")}
     assert minutes(planned(harness, tasks, **top)) == [(0, end), (end, end + 1)]
 
 
-def test_a_chain_overlaps_with_the_map_that_it_follows(harness: SchedulerHarness) -> None:
+def test_per_item_successor_overlaps_with_its_map(harness: SchedulerHarness) -> None:
     tasks = {"b": job(needs=[{"task": "a", "each": True}], expect="2m"), "a": job(for_each=ITEMS, expect="1m")}
     view = planned(harness, tasks)
     assert minutes(view) == [(1, 21), (0, 10)]
     assert "30 min, because of the 6 slots" in view.bound
 
 
-def test_the_bound_by_slots_stands_beside_tasks_of_unknown_length(harness: SchedulerHarness) -> None:
+def test_slot_bound_is_reported_despite_tasks_of_unknown_duration(harness: SchedulerHarness) -> None:
     view = planned(harness, {"map": job(for_each=ITEMS, expect="1m"), "new": job(for_each="tasks.map.output")})
     assert "history for new. It takes at least 10 min, because of the 6 slots" in view.bound
     assert "new counts as one item, because its list is not known before the run" in view.warnings

@@ -1,4 +1,4 @@
-"""`why`: one sentence that names what is missing and what would release the task."""
+"""Tests for `warrener why`, which explains in one line what a task is waiting for and how to unblock it."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def get_explanation(
     return sentence
 
 
-def test_a_waiting_task_names_what_must_end_and_where_that_stands() -> None:
+def test_waiting_task_lists_unfinished_dependencies_with_states() -> None:
     needs = [
         task("fetch", state=TaskState.RUNNING),
         task("done", state=TaskState.SUCCEEDED),
@@ -67,7 +67,7 @@ def test_a_waiting_task_names_what_must_end_and_where_that_stands() -> None:
     assert get_explanation(task(unmet=2), needs=needs) == "It waits for fetch (running) and build (ready) to end."
 
 
-def test_of_many_needs_only_a_few_are_named() -> None:
+def test_long_dependency_list_is_truncated() -> None:
     needs = [task(f"t{n}") for n in range(9)]
     assert "t4 (waiting) and 4 more to end" in get_explanation(task(unmet=9), needs=needs)
 
@@ -82,17 +82,17 @@ def test_of_many_needs_only_a_few_are_named() -> None:
         ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener approve {RUN_ID}/plot`"),
     ],
 )
-def test_a_deferred_task_says_who_works_for_it(fields: dict[str, Any], description: str) -> None:
+def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], description: str) -> None:
     assert description in get_explanation(task(state=TaskState.DEFERRED, **fields))
 
 
-def test_a_paused_run_says_how_it_goes_on() -> None:
+def test_paused_run_suggests_resume_command() -> None:
     paused = run(paused_at=NOW - timedelta(minutes=3))
     assert "paused since" in explain_run_state(paused, 2, NOW)
     assert f"`warrener resume {RUN_ID}`" in get_explanation(task(), of=paused)
 
 
-def test_a_task_between_tries_says_when_the_next_comes_and_why() -> None:
+def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
     row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy='{"retry":{"count":2}}')
     failed = AttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
     assert get_explanation(row, attempts=[failed]) == (
@@ -100,25 +100,25 @@ def test_a_task_between_tries_says_when_the_next_comes_and_why() -> None:
     )
 
 
-def test_without_a_worker_of_its_kind_it_says_which_program_to_start() -> None:
+def test_task_without_worker_of_its_kind_suggests_service_to_start() -> None:
     sentence = get_explanation(task(state=TaskState.READY))
     assert "no worker of kind job is alive" in sentence
     assert "`warrener serve job_submission`" in sentence
     assert "its log says why" in sentence, "its host or its batch system may not answer"
 
 
-def test_a_silent_worker_is_named_as_silent() -> None:
+def test_worker_without_heartbeats_is_named_in_explanation() -> None:
     assert "(job-a is silent)" in get_explanation(task(state=TaskState.READY), workers=[worker(state="silent")])
 
 
-def test_a_call_waits_for_a_worker_of_its_own_app() -> None:
+def test_call_waits_for_worker_of_its_own_app() -> None:
     row = task(state=TaskState.READY, kind="call", lane="call.images")
     other = worker("call-b", kind="call", apps=["sounds"])
     assert "no worker of app images is alive" in get_explanation(row, workers=[other])
     assert "are taken" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
 
 
-def test_taken_slots_are_counted() -> None:
+def test_explanation_counts_occupied_slots() -> None:
     workers = [worker("job-a"), worker("job-b", slots=2)]
     assert "all 6 slots of kind job are taken" in get_explanation(
         task(state=TaskState.READY, ready_at=NOW), workers=workers
@@ -136,7 +136,7 @@ def test_taken_slots_are_counted() -> None:
         ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, its age, an expected 2 h to the end"),
     ],
 )
-def test_a_turn_says_by_what_it_comes(fields: Any, turn: str) -> None:
+def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> None:
     row = task(state=TaskState.READY, **fields)
     assert f"it starts when its turn comes {turn}" in get_explanation(row, workers=[worker()])
     assert f"others of kind job go before it; it starts when its turn comes {turn}" in get_explanation(
@@ -151,23 +151,23 @@ def test_a_turn_says_by_what_it_comes(fields: Any, turn: str) -> None:
         (1, 2, "others of kind job go before it"),
     ],
 )
-def test_a_heavy_task_says_what_it_cannot_find(weight: int, free: int, sentence: str) -> None:
+def test_explanation_compares_required_slots_with_largest_worker(weight: int, free: int, sentence: str) -> None:
     assert sentence in get_explanation(task(state=TaskState.READY, weight=weight), workers=[worker(free=free)])
 
 
-def test_a_task_that_workers_died_of_is_said_to_be_tried_apart() -> None:
+def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
     ready = task(state=TaskState.READY, ready_at=NOW, deadline_at=NEVER)
     sentence = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2)
     assert "workers died 2 times while they did it, and a host gets one such task at a time; it starts when" in sentence
     assert "died" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1)
 
 
-def test_a_run_bound_to_a_site_waits_for_a_worker_there() -> None:
+def test_run_pinned_to_site_waits_for_worker_at_that_site() -> None:
     sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), workers=[worker()])
     assert "alive at site cluster" in sentence
 
 
-def test_a_stranded_task_says_what_will_follow() -> None:
+def test_task_at_unavailable_site_explains_what_happens_next() -> None:
     row = task(state=TaskState.READY, policy='{"on_site_lost":"fail"}')
     assert get_explanation(row, of=run(site="north"), workers=[worker()]).endswith(
         "WARRENER_SITE_LOST_AFTER, the task fails."
@@ -175,20 +175,20 @@ def test_a_stranded_task_says_what_will_follow() -> None:
     assert "silent" not in get_explanation(row, of=run(site="local"), workers=[worker()])
 
 
-def test_at_a_lost_site_the_tasks_are_named_whose_files_are_there() -> None:
+def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
     needs = [task("fetch", kind="stage", lane="stage", state=TaskState.SUCCEEDED), task("ask", lane="call.a")]
     sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
     assert "The files of fetch are there; if they are lost, " in sentence
     assert sentence.endswith(f"`warrener rerun {RUN_ID} --from fetch` makes them anew.")
 
 
-def test_a_grace_says_when_it_ends() -> None:
+def test_explanation_shows_when_start_timeout_expires() -> None:
     row = task(state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy='{"grace_s":60}')
     row.due_at = NOW + timedelta(seconds=50)
     assert "(it expires at 12:00:50 UTC)" in get_explanation(row, workers=[worker()])
 
 
-def test_a_task_in_flight_says_where_and_since_when() -> None:
+def test_in_flight_task_shows_worker_and_start_time() -> None:
     dispatched = task(
         state=TaskState.DISPATCHED, ordered_at=NOW - timedelta(seconds=5), due_at=NOW + timedelta(seconds=55)
     )
@@ -204,12 +204,12 @@ def test_a_task_in_flight_says_where_and_since_when() -> None:
 
 
 @pytest.mark.parametrize(("on_lost", "then"), [("retry", "placed anew"), ("fail", "it fails"), ("hold", "cancel")])
-def test_an_unreachable_task_says_what_happens_unless_its_worker_comes_back(on_lost: str, then: str) -> None:
+def test_unreachable_task_explains_what_happens_if_worker_does_not_return(on_lost: str, then: str) -> None:
     row = task(state=TaskState.UNREACHABLE, worker=WorkerName("job-a"), policy=f'{{"on_lost":"{on_lost}"}}')
     assert then in get_explanation(row)
 
 
-def test_a_job_elsewhere_that_nobody_looks_after_says_since_when() -> None:
+def test_unmonitored_remote_job_shows_last_heartbeat_time() -> None:
     row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"outlives":true}')
     silent = worker("hpc", state="silent", heard_at=NOW - timedelta(hours=2))
     assert "nobody has looked after it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
@@ -217,11 +217,11 @@ def test_a_job_elsewhere_that_nobody_looks_after_says_since_when() -> None:
 
 
 @pytest.mark.parametrize("state", list(TaskState))
-def test_every_state_has_a_sentence(state: TaskState) -> None:
+def test_every_task_state_has_explanation(state: TaskState) -> None:
     get_explanation(task(state=state, worker=WorkerName("job-a"), started_at=NOW, ordered_at=NOW, finished_at=NOW))
 
 
-def test_a_failure_is_told_in_one_line_with_the_way_back() -> None:
+def test_failure_is_explained_in_one_line_with_retry_command() -> None:
     row = task(state=TaskState.FAILED, finished_at=NOW, message="the command ended with exit code 3\ndead")
     assert get_explanation(row) == (
         "It failed at 12:00:00 UTC: the command ended with exit code 3: dead;"
@@ -229,7 +229,7 @@ def test_a_failure_is_told_in_one_line_with_the_way_back() -> None:
     )
 
 
-def test_a_run_that_nobody_took_up_says_how_to_start_a_scheduler() -> None:
+def test_run_explanation_covers_accepted_running_and_failed_states() -> None:
     assert "`warrener serve scheduler`" in explain_run_state(run(state="accepted"), 0, NOW)
     assert explain_run_state(run(), 2, NOW) == "It waits for 2 tasks that are not finished."
     assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW) == (
@@ -237,7 +237,7 @@ def test_a_run_that_nobody_took_up_says_how_to_start_a_scheduler() -> None:
     )
 
 
-def test_a_run_that_goes_on_in_parts_does_not_claim_to_be_over_or_paused() -> None:
+def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> None:
     reopening = run(state="failed", finished_at=NOW, paused_at=NOW, tasks=9_000)
     assert explain_run_state(reopening, 0, NOW) == (
         "It is about to go on. It is large: those of its 9,000 tasks that run again are being opened."
@@ -247,14 +247,14 @@ def test_a_run_that_goes_on_in_parts_does_not_claim_to_be_over_or_paused() -> No
     assert get_explanation(task(), of=reopening) == f"Its run is about to go on; see `warrener why {RUN_ID}`."
 
 
-def test_a_task_whose_target_is_paused_says_how_it_goes_on() -> None:
+def test_task_with_paused_target_suggests_resume_command() -> None:
     row = task(state=TaskState.READY, ready_at=NOW, lane="job.hpc")
     paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
     description = "its target was paused by ada: new disks; `warrener targets resume hpc` lets it go on"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
 
 
-def test_a_task_that_waits_for_drained_or_quarantined_workers_is_told_so() -> None:
+def test_explanation_names_drained_and_quarantined_workers() -> None:
     row = task(state=TaskState.READY, ready_at=NOW)
     drained = worker(state="drained", note="drained by anna: new disk")
     boxed = worker("job-b", state="quarantined", note="quarantined until 12:01:00 UTC: no space left on device")
@@ -264,14 +264,14 @@ def test_a_task_that_waits_for_drained_or_quarantined_workers_is_told_so() -> No
     )
 
 
-def test_a_task_that_waits_for_a_loaded_host_is_told_so() -> None:
+def test_explanation_names_slots_withheld_for_host_load() -> None:
     row = task(state=TaskState.READY, ready_at=NOW)
     loaded = worker(withheld=4, note="4 slots kept empty for the load of its host")
     assert "(job-a has 4 slots kept empty for the load of its host)" in get_explanation(row, workers=[loaded])
 
 
 @pytest.mark.parametrize("gone", [{"heard_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])
-def test_what_runs_on_a_dead_worker_does_not_claim_to_run(gone: dict[str, Any]) -> None:
+def test_task_on_dead_worker_is_not_reported_as_running(gone: dict[str, Any]) -> None:
     row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW, due_at=NOW + timedelta(seconds=20))
     assert get_explanation(row, workers=[worker()]).startswith("It runs on job-a")
     assert get_explanation(row, workers=[worker(**gone)]) == (

@@ -1,4 +1,4 @@
-"""The gateway takes so much at a time, and no more."""
+"""Tests for the limits on how many requests and bytes the gateway handles concurrently."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from warrener.core.errors import OverloadedError
 from warrener_services.gateway.middleware.admission_control import AdmissionController
 
 
-def test_what_is_one_too_many_is_refused_with_the_limit_and_what_to_do() -> None:
+def test_submission_over_limit_is_rejected_with_limit_and_advice() -> None:
     capacity = AdmissionController(requests=10, submissions=2)
     with ExitStack() as held:
         for _ in range(2):
@@ -20,10 +20,10 @@ def test_what_is_one_too_many_is_refused_with_the_limit_and_what_to_do() -> None
         ):
             held.enter_context(capacity.admit(submission=True, size_bytes=10))
         with capacity.admit(submission=False, size_bytes=0):
-            pass  # whoever only looks is not kept out
+            pass  # Requests other than submissions are still admitted.
 
 
-def test_bodies_are_counted_by_their_bytes() -> None:
+def test_total_size_of_request_bodies_is_limited() -> None:
     capacity = AdmissionController(size_bytes=1000)
     with capacity.admit(submission=True, size_bytes=700):
         with (
@@ -35,7 +35,7 @@ def test_bodies_are_counted_by_their_bytes() -> None:
             pass
 
 
-def test_there_is_room_again_when_an_answer_was_sent_or_a_request_broke() -> None:
+def test_capacity_is_released_even_if_request_fails() -> None:
     capacity = AdmissionController(requests=1)
     for _ in range(3):
         with pytest.raises(RuntimeError, match="broken"), capacity.admit(submission=True, size_bytes=1):

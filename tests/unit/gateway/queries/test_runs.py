@@ -1,4 +1,4 @@
-"""What the gateway shows of a run."""
+"""Tests for the gateway's views of a run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.queries.tasks import build_group_page
 
 
-def test_of_a_large_run_the_failed_and_the_running_are_shown_first(harness: SchedulerHarness) -> None:
+def test_truncated_task_list_prefers_failed_and_active_tasks(harness: SchedulerHarness) -> None:
     worker = FakeWorker("a", slots=3)
     harness.add_workers(worker)
     run = harness.submit({f"t{n}": call() for n in range(20)})
@@ -26,7 +26,7 @@ def test_of_a_large_run_the_failed_and_the_running_are_shown_first(harness: Sche
     assert whole.counts == some.counts == none.counts
 
 
-def test_groups_are_counted_with_and_without_a_bound(harness: SchedulerHarness) -> None:
+def test_groups_are_counted_with_and_without_limit(harness: SchedulerHarness) -> None:
     tasks = {"a": call(group="bound"), "m": call(group="loose", for_each=[1, 2]), "z": call()}
     run = submit_run(harness, tasks, groups={"bound": {"max": 1}})
     harness.advance(seconds=1)
@@ -34,9 +34,7 @@ def test_groups_are_counted_with_and_without_a_bound(harness: SchedulerHarness) 
     assert {one.name: sum(one.counts.values()) for one in groups} == {"": 5, "bound": 1, "loose": 3, "m": 2}
 
 
-def test_an_inner_run_names_the_run_that_it_works_for(
-    harness: SchedulerHarness, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_child_run_shows_its_parent_run(harness: SchedulerHarness, capsys: pytest.CaptureFixture[str]) -> None:
     outer = submit_run(harness, {"a": {"workflow": "in"}}, workflows={"in": {"tasks": {"b": call()}}})
     harness.advance(seconds=1)
     (inner,) = harness.transact(lambda tx: tx.runs.list_active_children(outer))

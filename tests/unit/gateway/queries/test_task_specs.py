@@ -1,4 +1,4 @@
-"""What an attempt was told to do."""
+"""Tests for querying the task spec that was dispatched for an attempt."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def read_dispatched_spec(harness: SchedulerHarness, run: RunId, attempt: int) ->
     return harness.transact(lambda tx: get_attempt_spec(tx, tx.tasks.load([ref])[ref], attempt))
 
 
-def test_each_attempt_is_shown_as_its_worker_got_it(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_attempt_spec_matches_what_worker_received(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": {"job": {"argv": ["run", "{{ attempt }}"]}, "retry": {"count": 2, "delay": 0}}})
     harness.advance(seconds=1)
     harness.deliver(

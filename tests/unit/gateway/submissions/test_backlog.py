@@ -1,4 +1,4 @@
-"""Accepted runs that nobody takes up are bounded."""
+"""Tests for the limit on runs that were accepted but not yet picked up by a scheduler."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ START = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 class CountingStore:
-    """A store that is counted."""
+    """A fake store that records how often its runs are counted."""
 
     def __init__(self) -> None:
         self.runs = 0
@@ -24,7 +24,7 @@ class CountingStore:
         return min(self.runs, maximum)
 
 
-async def test_beyond_the_limit_no_runs_come_in_until_some_were_taken_up() -> None:
+async def test_runs_are_rejected_at_limit_until_backlog_shrinks() -> None:
     backlog, waiting = BacklogLimiter(lambda: 100), CountingStore()
     for second in range(10):
         await backlog.add(10, START, waiting.count)
@@ -37,14 +37,14 @@ async def test_beyond_the_limit_no_runs_come_in_until_some_were_taken_up() -> No
     await backlog.add(1, START + timedelta(seconds=1), waiting.count)
 
 
-async def test_counting_is_done_now_and_then() -> None:
+async def test_backlog_count_is_cached_between_submissions() -> None:
     backlog, waiting = BacklogLimiter(lambda: 1000), CountingStore()
     for number in range(500):
         await backlog.add(1, START + timedelta(milliseconds=number), waiting.count)
     assert waiting.counted == 1
 
 
-async def test_a_full_backlog_is_refused_without_asking_the_store_each_time() -> None:
+async def test_full_backlog_rejects_without_querying_store_each_time() -> None:
     backlog, waiting = BacklogLimiter(lambda: 5), CountingStore()
     waiting.runs = 9
     for _ in range(100):
@@ -53,7 +53,7 @@ async def test_a_full_backlog_is_refused_without_asking_the_store_each_time() ->
     assert waiting.counted == 1
 
 
-async def test_what_other_gateways_accept_counts_too() -> None:
+async def test_backlog_includes_runs_accepted_by_other_gateways() -> None:
     backlog, waiting = BacklogLimiter(lambda: 100), CountingStore()
     await backlog.add(1, START, waiting.count)
     waiting.runs = 100

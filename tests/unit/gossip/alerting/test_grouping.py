@@ -1,4 +1,4 @@
-"""Folding: nothing is lost, nothing is told twice, and many are few letters."""
+"""Tests that grouping turns many alerts into few notifications without losing or repeating any alert."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def row(
 
 
 class GroupingState:
-    """What the store holds between sortings."""
+    """The incidents and notifications that the store would hold between two rounds of grouping."""
 
     def __init__(self, destinations: int = 1) -> None:
         self.episodes: dict[int, AlertRow] = {}
@@ -78,7 +78,7 @@ EVENTS = st.lists(
 
 @settings(max_examples=200)
 @given(EVENTS, st.integers(1, 3))
-def test_every_episode_is_told_once_to_everybody_and_its_end_once(events: list, destinations: int) -> None:
+def test_each_destination_is_notified_once_of_each_incident_and_resolution(events: list, destinations: int) -> None:
     books, now = GroupingState(destinations), NOW
     for number, (kind, subject, over, pause_s, sends) in enumerate(events, start=1):
         now += timedelta(seconds=pause_s)
@@ -97,7 +97,7 @@ def test_every_episode_is_told_once_to_everybody_and_its_end_once(events: list, 
 
 
 @given(EVENTS)
-def test_of_each_episode_one_runs_at_a_time(events: list) -> None:
+def test_at_most_one_incident_per_key_is_open(events: list) -> None:
     books = GroupingState()
     rows = [
         row(number, kind, subject, over=over, s=number) for number, (kind, subject, over, *_) in enumerate(events, 1)
@@ -109,7 +109,7 @@ def test_of_each_episode_one_runs_at_a_time(events: list) -> None:
 
 
 @given(st.lists(st.integers(0, 1200), min_size=1, max_size=300))
-def test_letters_of_a_fold_grow_rare_while_there_is_always_more(pauses: list[int]) -> None:
+def test_notifications_of_group_are_at_least_one_window_apart(pauses: list[int]) -> None:
     books, now = GroupingState(), NOW
     for number, pause_s in enumerate(pauses, start=1):
         now += timedelta(seconds=pause_s)
@@ -120,7 +120,7 @@ def test_letters_of_a_fold_grow_rare_while_there_is_always_more(pauses: list[int
     assert all(later - earlier >= WINDOW for earlier, later in itertools.pairwise(dues))
 
 
-def test_ten_thousand_at_once_are_one_letter_that_names_a_dozen() -> None:
+def test_burst_of_alerts_yields_one_notification_with_truncated_list() -> None:
     books = GroupingState()
     for start in range(1, 10_001, 500):
         books.sort([row(n, subject=str(n)) for n in range(start, start + 500)], NOW)
@@ -131,7 +131,7 @@ def test_ten_thousand_at_once_are_one_letter_that_names_a_dozen() -> None:
     assert len(notification.content) < 300
 
 
-def test_what_follows_a_sent_letter_is_gathered_for_a_window() -> None:
+def test_alerts_after_sent_notification_are_batched_for_one_window() -> None:
     books = GroupingState()
     books.sort([row(1, subject="a")], NOW)
     due_at = NOW + WINDOW / 10
@@ -146,7 +146,7 @@ def test_what_follows_a_sent_letter_is_gathered_for_a_window() -> None:
     assert (content.raised, content.over) == ([2, 3], [3])
 
 
-def test_a_second_host_that_dies_waits_for_seconds_only() -> None:
+def test_second_critical_alert_waits_only_seconds() -> None:
     way = AlertDestination("mail:a", WINDOW)
     due_at, span = compute_due_time(None, Severity.CRITICAL, way, NOW)
     notification = NotificationRow("t", "mail:a", "critical", "{}", NOW, due_at, due_at, span.total_seconds())
@@ -166,13 +166,13 @@ def quiet_from(time: str, to: str = "22:00") -> tuple[QuietHours, ...]:
     return (QuietHours.model_validate({"from": time, "to": to}),)
 
 
-def test_quiet_hours_hold_a_letter_until_they_end() -> None:
+def test_notification_is_delayed_until_quiet_hours_end() -> None:
     way = AlertDestination("mail:a", WINDOW, (quiet_from("11:00"),))
 
     assert compute_due_time(None, Severity.ERROR, way, NOW)[0] == NOW.replace(hour=22)
 
 
-def test_a_letter_that_would_be_due_in_quiet_hours_waits_as_well() -> None:
+def test_notification_that_becomes_due_in_quiet_hours_is_delayed() -> None:
     way = AlertDestination("mail:a", WINDOW, (quiet_from("12:04"),))
     last = NotificationRow("t", "mail:a", "error", "{}", NOW, NOW, NOW, WINDOW.total_seconds(), sealed=True)
 
@@ -180,7 +180,7 @@ def test_a_letter_that_would_be_due_in_quiet_hours_waits_as_well() -> None:
     assert compute_due_time(last, Severity.ERROR, way, NOW)[0] == NOW.replace(hour=22)
 
 
-def test_what_is_never_quiet_does_not_wait_in_the_letter_of_what_is() -> None:
+def test_alert_without_quiet_hours_is_not_grouped_with_delayed_alerts() -> None:
     books = GroupingState()
     loud, quiet = AlertDestination("mail:0", WINDOW), AlertDestination("mail:0", WINDOW, (quiet_from("11:00"),))
     for number, way in ((1, quiet), (2, loud), (3, loud.merge(quiet)), (4, quiet)):
@@ -193,10 +193,10 @@ def test_what_is_never_quiet_does_not_wait_in_the_letter_of_what_is() -> None:
     ] == [([2, 3], NOW + WINDOW / 10), ([1, 4], NOW.replace(hour=22))]
 
 
-def test_a_letter_that_may_be_out_takes_nothing_more() -> None:
+def test_sealed_notification_accepts_no_more_alerts() -> None:
     books = GroupingState()
     books.sort([row(1, subject="a")], NOW)
-    books.notifications[0].sealed = True  # taken, and nobody knows how it went
+    books.notifications[0].sealed = True  # Sending has started, and its outcome is unknown.
     books.sort([row(2, subject="b")], NOW)
 
     assert [NotificationContent.from_json(notification.content).raised for notification in books.notifications] == [
@@ -205,16 +205,16 @@ def test_a_letter_that_may_be_out_takes_nothing_more() -> None:
     ]
 
 
-def test_old_news_of_what_is_over_are_no_news() -> None:
+def test_late_alert_for_resolved_incident_is_ignored() -> None:
     books = GroupingState()
     books.sort([row(1), row(2, over=True, s=10)], NOW)
-    books.sort([row(3, s=5)], NOW)  # another desk saw it late
+    books.sort([row(3, s=5)], NOW)  # Another alert processor recorded this alert late.
 
     assert list(books.episodes) == [1]
     assert books.count_notified("mail:0") == {"task-failed": [1, 1]}
 
 
-def test_a_test_stands_alone_and_is_over_at_once() -> None:
+def test_alert_of_kind_test_is_not_grouped_and_resolves_immediately() -> None:
     one = row(1, AlertKind.TEST, "x")
 
     done, updates = classify_alerts([one], {})

@@ -1,4 +1,4 @@
-"""From news of members to alerts."""
+"""Tests for deriving alerts from membership events and from outages of the broker, the database and gossip."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def list_alerts(
     ]
 
 
-def test_a_failure_is_alerted_and_its_end() -> None:
+def test_member_failure_raises_alert_and_recovery_resolves_it() -> None:
     alerts = MemberAlerts()
     (alert,) = alerts.handle_changes([MembershipEvent(MembershipEventType.FAILED, A_FAILED)], NOW)
 
@@ -41,7 +41,7 @@ def test_a_failure_is_alerted_and_its_end() -> None:
     assert (AlertKind.MEMBER_FAILED, True) in list_alerts(alerts, MembershipEventType.RECOVERED, 1)
 
 
-def test_the_site_is_told_by_the_workers_beside_a_foreign_agent() -> None:
+def test_site_is_taken_from_worker_tags_if_agent_has_no_site_tag() -> None:
     reported = {"w:job-a": format_worker_tag(WorkerTag(TaskKind.JOB, "up", "b1", 3, 4, site="lab"))}
     (alert,) = MemberAlerts().handle_changes(
         [MembershipEvent(MembershipEventType.FAILED, Member("a", MemberStatus.FAILED, tags=reported))], NOW
@@ -49,7 +49,7 @@ def test_the_site_is_told_by_the_workers_beside_a_foreign_agent() -> None:
     assert alert.site == "lab"
 
 
-def test_leaving_is_alerted_unless_it_only_takes_out_who_had_failed() -> None:
+def test_leaving_raises_alert_unless_member_had_already_failed() -> None:
     alerts = MemberAlerts()
     assert (AlertKind.MEMBER_LEFT, False) in list_alerts(alerts, MembershipEventType.LEFT)
     assert (AlertKind.MEMBER_LEFT, True) in list_alerts(alerts, MembershipEventType.JOINED)
@@ -57,7 +57,7 @@ def test_leaving_is_alerted_unless_it_only_takes_out_who_had_failed() -> None:
     assert list_alerts(alerts, MembershipEventType.LEFT) == [(AlertKind.MEMBER_FAILED, True)]
 
 
-def test_who_is_here_at_the_start_ends_what_an_earlier_life_alerted() -> None:
+def test_members_alive_at_startup_resolve_alerts_from_before_restart() -> None:
     _, notices = apply_membership_change(
         MembershipSnapshot(), MembershipChange([A, Member("b", MemberStatus.FAILED)], is_snapshot=True)
     )
@@ -70,7 +70,7 @@ def test_who_is_here_at_the_start_ends_what_an_earlier_life_alerted() -> None:
     ]
 
 
-def test_who_comes_and_goes_is_told_of_once_until_it_is_stable() -> None:
+def test_flapping_member_raises_one_alert_until_stable() -> None:
     alerts = MemberAlerts()
     kinds = []
     for n in range(6):
@@ -84,7 +84,7 @@ def test_who_comes_and_goes_is_told_of_once_until_it_is_stable() -> None:
     assert list_alerts(alerts, MembershipEventType.FAILED, 3600) == [(AlertKind.MEMBER_FAILED, False)]
 
 
-def test_who_is_gone_after_all_is_told_of() -> None:
+def test_flapping_member_that_stays_down_is_reported_as_failed() -> None:
     alerts = MemberAlerts()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.FAILED, n)
@@ -96,7 +96,7 @@ def test_who_is_gone_after_all_is_told_of() -> None:
     assert (failed.kind, failed.resolved) == (AlertKind.MEMBER_FAILED, False)
 
 
-def test_who_came_and_went_and_was_taken_out_is_not_told_as_failed_for_ever() -> None:
+def test_flapping_member_that_left_is_not_reported_as_failed() -> None:
     alerts = MemberAlerts()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.FAILED, n)
@@ -107,11 +107,11 @@ def test_who_came_and_went_and_was_taken_out_is_not_told_as_failed_for_ever() ->
     assert over.text.endswith("is out of the pool.")
 
 
-def test_what_an_earlier_life_alerted_ends_also_when_the_member_has_left_meanwhile() -> None:
+def test_failure_alert_from_before_restart_is_resolved_if_member_left() -> None:
     assert (AlertKind.MEMBER_FAILED, True) in list_alerts(MemberAlerts(), MembershipEventType.LEFT)
 
 
-def test_a_failure_ends_when_the_member_is_back_whatever_was_heard_between() -> None:
+def test_recovery_resolves_alerts_regardless_of_intermediate_events() -> None:
     alerts = MemberAlerts()
     for updates in (MembershipEventType.LEFT, MembershipEventType.FAILED, MembershipEventType.LEFT):
         list_alerts(alerts, updates)
@@ -122,7 +122,7 @@ def test_a_failure_ends_when_the_member_is_back_whatever_was_heard_between() -> 
 
 
 @pytest.mark.parametrize("updates", list(MembershipEventType))
-def test_who_only_asks_is_no_host(updates: MembershipEventType) -> None:
+def test_query_only_member_raises_no_alerts(updates: MembershipEventType) -> None:
     alerts = MemberAlerts()
     assert (
         list_alerts(alerts, updates, member=Member("find-hare-1", MemberStatus.ALIVE, tags={QUERY_ONLY_TAG: "1"})) == []
@@ -131,14 +131,14 @@ def test_who_only_asks_is_no_host(updates: MembershipEventType) -> None:
 
 
 @pytest.mark.parametrize("before", [MembershipEventType.JOINED, MembershipEventType.FAILED, MembershipEventType.LEFT])
-def test_an_agent_that_was_started_anew_and_knows_nobody_ends_and_begins_nothing(before: MembershipEventType) -> None:
+def test_member_forgotten_by_restarted_agent_neither_raises_nor_resolves_alerts(before: MembershipEventType) -> None:
     alerts = MemberAlerts()
     list_alerts(alerts, before)
     assert list_alerts(alerts, MembershipEventType.FORGOTTEN) == []
     assert (AlertKind.MEMBER_FAILED, True) in list_alerts(alerts, MembershipEventType.JOINED)
 
 
-def test_who_failed_for_good_is_told_of_though_an_agent_was_started_anew_meanwhile() -> None:
+def test_permanent_failure_is_reported_despite_agent_restart() -> None:
     alerts = MemberAlerts()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.FAILED, n)
@@ -148,7 +148,7 @@ def test_who_failed_for_good_is_told_of_though_an_agent_was_started_anew_meanwhi
     ]
 
 
-def test_names_that_never_come_again_are_not_kept() -> None:
+def test_forgotten_members_are_not_kept_in_memory() -> None:
     alerts = MemberAlerts()
     for n in range(3):
         list_alerts(alerts, MembershipEventType.LEFT, member=Member(f"container-{n}", MemberStatus.LEFT))
@@ -156,14 +156,14 @@ def test_names_that_never_come_again_are_not_kept() -> None:
     assert not alerts._departed
 
 
-# ── parts that are away ──────────────────────────────────────────────────────────────────────────────────────
+# ── Unavailable components ──
 
 
 def at(s: float) -> datetime:
     return NOW + timedelta(seconds=s)
 
 
-def test_a_part_that_is_away_for_a_moment_is_no_alert() -> None:
+def test_brief_outage_raises_no_alert() -> None:
     troubles = OutageAlerts(get_monitored_components("here"))
     troubles.record_available("broker", at(0))
     troubles.record_unavailable("broker", "no connection", at(1))
@@ -172,7 +172,7 @@ def test_a_part_that_is_away_for_a_moment_is_no_alert() -> None:
     assert troubles.collect_due_alerts(at(60)) == []
 
 
-def test_a_part_that_stays_away_is_alerted_again_and_again_and_its_return() -> None:
+def test_long_outage_raises_repeated_alerts_and_is_resolved_on_recovery() -> None:
     troubles = OutageAlerts(get_monitored_components("here"))
     troubles.record_unavailable("store", "no connection", at(0))
     ((alert, since),) = troubles.collect_due_alerts(at(11))
@@ -185,7 +185,7 @@ def test_a_part_that_stays_away_is_alerted_again_and_again_and_its_return() -> N
     assert troubles.get_active_alert("store") is None
 
 
-def test_the_first_sight_of_a_part_ends_what_an_earlier_life_alerted() -> None:
+def test_first_successful_contact_resolves_alert_from_before_restart() -> None:
     troubles = OutageAlerts(get_monitored_components("here"))
     assert [alert.resolved for alert, _ in troubles.record_available("gossip", at(0))] == [True]
     assert troubles.record_available("gossip", at(1)) == []

@@ -1,4 +1,4 @@
-"""An alert desk on virtual time, over a store in memory; who takes its letters is played by the test."""
+"""Tests for `AlertProcessor`, on virtual time with an in-memory store and a fake email channel."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def took() -> SendResult:
 
 
 class FakeMailChannel:
-    """Takes every mail, or does what a test says."""
+    """Records every email, and returns the result of `act`, which reports success by default."""
 
     sender = "warrener@lab.example"
 
@@ -75,7 +75,7 @@ class FakeMailChannel:
 
 
 class AlertingTestbed:
-    """Desks that share a database and a post office."""
+    """Creates alert processors that share one database, broker and email channel."""
 
     def __init__(self) -> None:
         self.database = memory_engine()
@@ -90,7 +90,7 @@ class AlertingTestbed:
     def make_processor(
         self, who: str = "desk-1", store: Any = None, settings: Settings = SETTINGS, ahead: timedelta = timedelta()
     ) -> AlertProcessor:
-        """`ahead`: how wrong the clock of its host is."""
+        """Create an alert processor on a host whose clock is off by `ahead`."""
         routes = load_alert_router(settings)
         own = LoopClock()
         own.ahead_s = ahead.total_seconds()
@@ -114,7 +114,7 @@ class AlertingTestbed:
         self.database.dispose()
 
     async def raised(self, *alerts: Alert) -> None:
-        """Write alerts as a scheduler does."""
+        """Write alerts to the store, as a scheduler does."""
         await self.store.migrate(shards=4)
         await self.store.transact(lambda tx: tx.write(ChangeSet(alerts=[(one, self.clock.now()) for one in alerts])))
 
@@ -122,14 +122,14 @@ class AlertingTestbed:
         return await self.store.read(lambda tx: tx.alerts.list(AlertFilter()))
 
     async def list_unsent(self) -> Sequence[NotificationRow]:
-        """Return what is not out yet."""
+        """Return the notifications that have not been sent yet."""
         return await self.store.read(lambda tx: tx.notifications.list_due(self.clock.now() + timedelta(days=1), 100))
 
 
-# ── alerts of others ─────────────────────────────────────────────────────────────────────────────────────────
+# ── Alerts received through the broker ──
 
 
-def test_a_test_that_comes_by_message_is_told_to_nobody() -> None:
+def test_alert_of_kind_test_from_broker_is_ignored() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         async with testbed.working(testbed.make_processor()):
@@ -144,7 +144,7 @@ def test_a_test_that_comes_by_message_is_told_to_nobody() -> None:
     run_in_virtual_time(main)
 
 
-def test_an_end_in_the_future_silences_nothing_that_comes_before() -> None:
+def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         async with testbed.working(testbed.make_processor()):
@@ -161,15 +161,16 @@ def test_an_end_in_the_future_silences_nothing_that_comes_before() -> None:
     run_in_virtual_time(main)
 
 
-# ── clocks that are wrong ────────────────────────────────────────────────────────────────────────────────────
+# ── Clock skew ──
 
 
 @pytest.mark.parametrize("ahead", [timedelta(days=-400), timedelta(hours=12)], ids=str)
-def test_a_desk_with_a_wrong_clock_writes_and_mails_by_the_database(ahead: timedelta, tmp_path: Path) -> None:
+def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, tmp_path: Path) -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         file = tmp_path / "routes.yaml"
-        file.write_text('routes: [{to: ada@example.org, quiet: {from: "11:00", to: "13:00"}}]')  # midnight is now
+        # Virtual time starts at midnight.
+        file.write_text('routes: [{to: ada@example.org, quiet: {from: "11:00", to: "13:00"}}]')
         settings = SETTINGS.model_copy(update={"alert_routes": file})
         processor = testbed.make_processor(settings=settings, ahead=ahead)
         async with testbed.working(processor):
@@ -179,12 +180,13 @@ def test_a_desk_with_a_wrong_clock_writes_and_mails_by_the_database(ahead: timed
             (row,) = await testbed.alerts()
             assert abs(testbed.clock.now() - row.at) < timedelta(minutes=2)
             await asyncio.sleep(120)
-            assert len(await testbed.alerts()) == 1  # nothing has lasted for a year
+            # The wrong clock has not made any condition appear to have lasted a year.
+            assert len(await testbed.alerts()) == 1
 
     run_in_virtual_time(main)
 
 
-def test_an_alert_that_nobody_can_read_keeps_no_other_from_its_mail() -> None:
+def test_corrupt_alert_row_does_not_block_other_notifications() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         await testbed.raised(failed(1))
@@ -200,11 +202,11 @@ def test_an_alert_that_nobody_can_read_keeps_no_other_from_its_mail() -> None:
     run_in_virtual_time(main)
 
 
-# ── a database that is away ──────────────────────────────────────────────────────────────────────────────────
+# ── Database outages ──
 
 
 class FlakyStore:
-    """A store of which some ways do not work when a test wants."""
+    """Wraps a store, and awaits `sick[method]` before each call, so that a test can make single methods fail or hang."""
 
     def __init__(self, store: SqlStore) -> None:
         self._store = store
@@ -229,7 +231,7 @@ async def hang() -> None:
     await asyncio.sleep(10_000)
 
 
-def test_a_database_that_can_only_be_read_is_told() -> None:
+def test_read_only_database_is_reported() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
@@ -247,7 +249,7 @@ def test_a_database_that_can_only_be_read_is_told() -> None:
     run_in_virtual_time(main)
 
 
-def test_a_silent_database_is_told_soon_and_said_to_be_waited_for_once() -> None:
+def test_unresponsive_database_is_reported_quickly_and_logged_once() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
@@ -263,7 +265,7 @@ def test_a_silent_database_is_told_soon_and_said_to_be_waited_for_once() -> None
     run_in_virtual_time(main)
 
 
-def test_a_migration_may_take_as_long_as_it_likes() -> None:
+def test_migration_has_no_timeout() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
@@ -278,7 +280,7 @@ def test_a_migration_may_take_as_long_as_it_likes() -> None:
     run_in_virtual_time(main)
 
 
-def test_what_is_told_without_the_database_is_tried_again_after_growing_pauses() -> None:
+def test_database_outage_email_is_retried_with_backoff() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         testbed.post.act = lambda _: answer("again" if len(testbed.post.mails) <= 5 else "sent")
@@ -293,7 +295,7 @@ def test_what_is_told_without_the_database_is_tried_again_after_growing_pauses()
     run_in_virtual_time(main)
 
 
-def test_a_fault_of_what_is_told_directly_ends_nothing() -> None:
+def test_exception_while_sending_outage_email_does_not_stop_processor() -> None:
     async def burn(_: EmailMessage) -> SendResult:
         raise RuntimeError("it burns")
 
@@ -312,7 +314,7 @@ def test_a_fault_of_what_is_told_directly_ends_nothing() -> None:
     run_in_virtual_time(main)
 
 
-def test_a_database_that_goes_and_comes_is_told_once_a_window() -> None:
+def test_flapping_database_is_reported_once_per_window() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
@@ -336,7 +338,7 @@ def test_a_database_that_goes_and_comes_is_told_once_a_window() -> None:
     run_in_virtual_time(main)
 
 
-def test_in_a_long_outage_each_subject_is_kept_once_and_its_end_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_outage_buffers_each_incident_and_its_resolution_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.processor._MAX_BUFFERED_INCIDENTS", 20)
 
     async def main() -> None:
@@ -364,7 +366,7 @@ def test_in_a_long_outage_each_subject_is_kept_once_and_its_end_as_well(monkeypa
     run_in_virtual_time(main)
 
 
-def test_what_came_and_went_often_in_an_outage_is_as_it_was_last() -> None:
+def test_incident_that_flaps_during_outage_keeps_its_last_state() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         store = FlakyStore(testbed.store)
@@ -382,15 +384,16 @@ def test_what_came_and_went_often_in_an_outage_is_as_it_was_last() -> None:
     run_in_virtual_time(main)
 
 
-# ── letters that wait ────────────────────────────────────────────────────────────────────────────────────────
+# ── Pending notifications ──
 
 
 @pytest.mark.slow
-def test_a_letter_that_nobody_took_before_quiet_hours_waits_until_they_end(tmp_path: Path) -> None:
+def test_retry_of_notification_waits_until_quiet_hours_end(tmp_path: Path) -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         file = tmp_path / "routes.yaml"
-        file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')  # midnight is now
+        # Virtual time starts at midnight.
+        file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')
         testbed.post.act = lambda _: answer("again") if asyncio.get_running_loop().time() < 290 else took()
         async with testbed.working(testbed.make_processor(settings=Settings(alert_routes=file))):
             await asyncio.sleep(200)
@@ -403,11 +406,12 @@ def test_a_letter_that_nobody_took_before_quiet_hours_waits_until_they_end(tmp_p
 
 
 @pytest.mark.slow
-def test_a_letter_that_no_desk_was_there_to_send_before_quiet_hours_waits_as_well(tmp_path: Path) -> None:
+def test_notification_overdue_after_restart_waits_until_quiet_hours_end(tmp_path: Path) -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         file = tmp_path / "routes.yaml"
-        file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')  # midnight is now
+        # Virtual time starts at midnight.
+        file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')
         settings = Settings(alert_routes=file)
         processor = asyncio.create_task(testbed.make_processor(settings=settings).run())
         await asyncio.sleep(250)
@@ -427,7 +431,7 @@ def test_a_letter_that_no_desk_was_there_to_send_before_quiet_hours_waits_as_wel
     run_in_virtual_time(main)
 
 
-def test_what_is_refused_for_its_content_holds_up_nothing_that_follows() -> None:
+def test_rejected_notification_does_not_block_later_ones() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         testbed.post.act = lambda mail: answer("refused" if "run/1" in str(mail) else "sent")
@@ -441,7 +445,7 @@ def test_what_is_refused_for_its_content_holds_up_nothing_that_follows() -> None
     run_in_virtual_time(main)
 
 
-def test_what_nobody_took_is_joined_by_what_follows() -> None:
+def test_unsent_notification_is_merged_with_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         testbed.post.act = lambda _: answer("again" if asyncio.get_running_loop().time() < 200 else "sent")
@@ -455,7 +459,7 @@ def test_what_nobody_took_is_joined_by_what_follows() -> None:
     run_in_virtual_time(main)
 
 
-def test_a_letter_that_cannot_be_read_waits_and_keeps_nobody() -> None:
+def test_unreadable_notification_stays_pending_and_blocks_no_others() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         async with testbed.working(testbed.make_processor()):
@@ -474,13 +478,13 @@ def test_a_letter_that_cannot_be_read_waits_and_keeps_nobody() -> None:
     run_in_virtual_time(main)
 
 
-def test_what_a_newer_desk_adds_to_a_letter_is_ignored() -> None:
+def test_unknown_fields_in_notification_content_are_ignored() -> None:
     content = NotificationContent.from_json('{"raised": [1], "over": [], "counts": {"backlog": [1, 0]}, "muted": true}')
 
     assert (content.raised, content.raised_count) == ([1], 1)
 
 
-def test_a_letter_that_cannot_be_sent_keeps_no_other() -> None:
+def test_exception_while_sending_does_not_block_other_notifications() -> None:
     async def burn(mail: EmailMessage) -> SendResult:
         if "host-1" in str(mail):
             raise RuntimeError("it burns")
@@ -502,7 +506,7 @@ def test_a_letter_that_cannot_be_sent_keeps_no_other() -> None:
     run_in_virtual_time(main)
 
 
-def test_a_mail_whose_outcome_waited_for_the_database_is_not_sent_by_another_desk() -> None:
+def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         one, other = FlakyStore(testbed.store), FlakyStore(testbed.store)
@@ -518,7 +522,7 @@ def test_a_mail_whose_outcome_waited_for_the_database_is_not_sent_by_another_des
             await testbed.raised(DEAD)
             await asyncio.sleep(150)
             assert testbed.post.subjects.count("Host failed: host-1") == 1
-            other.sick = {}  # a moment sooner than for the one that has the outcome
+            other.sick = {}  # The database returns first for the processor that does not know that the email was sent.
             await asyncio.sleep(20)
             one.sick = {}
             await asyncio.sleep(300)
@@ -527,7 +531,7 @@ def test_a_mail_whose_outcome_waited_for_the_database_is_not_sent_by_another_des
     run_in_virtual_time(main)
 
 
-def test_a_letter_is_given_up_before_another_desk_may_take_it() -> None:
+def test_send_times_out_before_other_processor_can_claim_notification() -> None:
     async def hang_once(_: EmailMessage) -> SendResult:
         if len(testbed.post.mails) == 1:
             await asyncio.sleep(100_000)
@@ -546,7 +550,7 @@ def test_a_letter_is_given_up_before_another_desk_may_take_it() -> None:
     run_in_virtual_time(main)
 
 
-def test_a_stop_lets_a_mail_that_is_being_handed_over_end() -> None:
+def test_shutdown_waits_for_email_being_sent() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         begun = asyncio.Event()
@@ -569,7 +573,7 @@ def test_a_stop_lets_a_mail_that_is_being_handed_over_end() -> None:
     run_in_virtual_time(main)
 
 
-def test_a_stop_does_not_wait_for_long() -> None:
+def test_shutdown_waits_at_most_five_seconds_for_email() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
         begun = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Routes and quiet hours: who is told of what, and when not."""
+"""Tests for alert routes and quiet hours, which decide who is notified of an alert and when."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from warrener_services.gossip.alerting.routes import (
     load_alert_router,
 )
 
-NOON = datetime(2026, 3, 4, 12, tzinfo=UTC)  # a Wednesday
+NOON = datetime(2026, 3, 4, 12, tzinfo=UTC)  # This is a Wednesday.
 NIGHT = NOON.replace(hour=23)
 QUIET = {"from": "22:00", "to": "07:00"}
 HOOK = "https://hooks.example.org/secret/path"
@@ -39,7 +39,7 @@ MOMENTS = st.integers(0, 2_000_000_000).map(lambda seconds: datetime.fromtimesta
 
 
 @given(st.lists(HOURS, max_size=3).map(tuple), MOMENTS)
-def test_quiet_hours_end_later_and_then_it_is_not_quiet(hours: tuple[QuietHours, ...], now: datetime) -> None:
+def test_quiet_end_is_in_future_and_outside_quiet_hours(hours: tuple[QuietHours, ...], now: datetime) -> None:
     until = get_quiet_end(hours, now)
 
     assert (until is not None) == any(one.get_end(now) is not None for one in hours)
@@ -50,13 +50,13 @@ def test_quiet_hours_end_later_and_then_it_is_not_quiet(hours: tuple[QuietHours,
 
 
 @given(HOURS, MOMENTS)
-def test_it_is_quiet_when_the_clock_on_the_wall_says_so(hours: QuietHours, now: datetime) -> None:
+def test_quiet_hours_follow_local_wall_clock_time(hours: QuietHours, now: datetime) -> None:
     local = now.astimezone(ZoneInfo(hours.zone))
     if (
         local.utcoffset() != (local + timedelta(days=2)).utcoffset()
         or local.utcoffset() != (local - timedelta(days=2)).utcoffset()
     ):
-        return  # around a change of the clock the wall is ambiguous
+        return  # Local time is ambiguous around a daylight saving change.
     if len(hours.days) != 7:
         return
     time, begin, to = local.strftime("%H:%M"), hours.begin, hours.to
@@ -64,14 +64,15 @@ def test_it_is_quiet_when_the_clock_on_the_wall_says_so(hours: QuietHours, now: 
     assert (hours.get_end(now) is not None) == inside
 
 
-def test_a_night_ends_in_the_morning_also_when_the_clocks_change() -> None:
+def test_quiet_hours_end_correctly_across_daylight_saving_change() -> None:
     hours = QuietHours.model_validate({**QUIET, "zone": "Europe/Zurich"})
-    before = datetime(2026, 3, 28, 23, tzinfo=UTC)  # Sunday 00:00 there; at 02:00 it is 03:00
+    # This is Sunday 00:00 in Zurich, where the clocks jump from 02:00 to 03:00 that night.
+    before = datetime(2026, 3, 28, 23, tzinfo=UTC)
 
     assert hours.get_end(before) == datetime(2026, 3, 29, 5, tzinfo=UTC)
 
 
-def test_a_weekend_is_quiet_as_a_whole() -> None:
+def test_quiet_hours_on_consecutive_days_are_merged() -> None:
     hours = QuietHours.model_validate({"from": "00:00", "to": "24:00", "days": ["sat", "sun"]})
     saturday = datetime(2026, 3, 7, 9, tzinfo=UTC)
 
@@ -83,7 +84,7 @@ def list_destinations(routes: AlertRouter, kind: str = AlertKind.TASK_FAILED, **
     return [way.address for way in routes.get_destinations(Alert(kind, "x", "", **fields))]
 
 
-def test_a_route_is_told_of_what_it_names_and_the_rest_goes_elsewhere() -> None:
+def test_alert_goes_to_matching_routes_or_else_to_default_route() -> None:
     routes = AlertRouter(
         (
             AlertRoute(to=("ops@x.org",), severity=Severity.CRITICAL),
@@ -102,7 +103,7 @@ def test_a_route_is_told_of_what_it_names_and_the_rest_goes_elsewhere() -> None:
     assert "secret" not in get_webhook_name(HOOK)
 
 
-def test_a_route_that_says_no_window_has_the_one_of_now() -> None:
+def test_route_without_window_uses_current_setting() -> None:
     routes = load_alert_router(Settings(mail_to=("ada@x.org",), alert_window=timedelta(minutes=5)))
     alert = Alert(AlertKind.TASK_FAILED, "x", "")
     assert [way.window for way in routes.get_destinations(alert)] == [timedelta(minutes=5)]
@@ -124,7 +125,7 @@ def test_a_route_that_says_no_window_has_the_one_of_now() -> None:
     ),
     st.sampled_from(list(AlertKind)), st.sampled_from(["", "lab", "hall"]),
 )  # fmt: skip
-def test_every_alert_goes_somewhere_and_nowhere_twice(routes: list, kind: AlertKind, site: str) -> None:
+def test_every_admin_alert_has_destination_and_no_duplicates(routes: list, kind: AlertKind, site: str) -> None:
     given = AlertRouter(tuple(routes), AlertRoute(to=("rest@x.org",)))
 
     ways = list_destinations(given, kind, site=site)
@@ -133,7 +134,7 @@ def test_every_alert_goes_somewhere_and_nowhere_twice(routes: list, kind: AlertK
     assert len(ways) == len(set(ways))
 
 
-def test_what_is_critical_does_not_wait_and_the_least_quiet_route_counts() -> None:
+def test_critical_alerts_skip_quiet_hours_and_least_restrictive_route_wins() -> None:
     quiet = AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": QUIET})
     loud = AlertRoute(to=("ada@x.org",), kind=(AlertKind.BACKLOG,))
     routes = AlertRouter((quiet, loud))
@@ -147,7 +148,7 @@ def test_what_is_critical_does_not_wait_and_the_least_quiet_route_counts() -> No
     assert routes.get_next_allowed_time(Alert(AlertKind.TASK_FAILED, "x", ""), "mail:who@is.this", NIGHT) == NIGHT
 
 
-def test_it_is_quiet_while_it_is_for_each_of_two_routes() -> None:
+def test_destination_is_quiet_only_while_all_its_routes_are() -> None:
     late = AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": {"from": "23:30", "to": "08:00"}, "window": "30m"})
     routes = AlertRouter((AlertRoute.model_validate({"to": ["ada@x.org"], "quiet": QUIET}), late))
 
@@ -157,7 +158,7 @@ def test_it_is_quiet_while_it_is_for_each_of_two_routes() -> None:
     assert way.window == timedelta(minutes=5)
 
 
-# ── the file ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── The routes file ──
 
 
 def read(tmp_path: Path, text: str, **settings: object) -> AlertRouter:
@@ -166,7 +167,7 @@ def read(tmp_path: Path, text: str, **settings: object) -> AlertRouter:
     return load_alert_router(Settings(alert_routes=file, **settings))
 
 
-def test_a_file_of_routes_is_read(tmp_path: Path) -> None:
+def test_routes_file_is_parsed(tmp_path: Path) -> None:
     routes = read(
         tmp_path,
         """
@@ -206,7 +207,7 @@ routes:
         ("- a", "expected a mapping"),
     ],
 )
-def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, text: str, description: str) -> None:
+def test_invalid_routes_file_error_describes_problem(tmp_path: Path, text: str, description: str) -> None:
     with pytest.raises(InvalidSettingsError) as caught:
         read(tmp_path, text)
     assert description in str(caught.value)
@@ -223,21 +224,21 @@ def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, text: str, descriptio
         ({"alert_routes": Path("/nowhere/routes.yaml")}, "cannot be read: No such file"),
     ],
 )
-def test_what_is_wrong_with_a_setting_is_said(settings: dict, description: str) -> None:
+def test_invalid_alert_setting_error_describes_problem(settings: dict, description: str) -> None:
     with pytest.raises(InvalidSettingsError, match=description.replace("(", r"\(")):
         load_alert_router(Settings(**settings))
 
 
-# ── what the docs say ────────────────────────────────────────────────────────────────────────────────────────
+# ── Consistency with the documentation ──
 
 PAGE = (Path(__file__).parents[4] / "docs/alerts.md").read_text()
 
 
-def test_the_routes_of_the_docs_can_be_read(tmp_path: Path) -> None:
+def test_routes_example_in_docs_is_valid(tmp_path: Path) -> None:
     (example,) = re.findall(r"```yaml\n(routes:.*?)```", PAGE, re.DOTALL)
     assert len(read(tmp_path, example).routes) == 3
 
 
-def test_the_docs_name_every_kind_with_its_severity() -> None:
+def test_docs_list_every_alert_kind_with_its_severity() -> None:
     rows = dict(re.findall(r"^\| `([a-z-]+)` \| (\w+) \|", PAGE, re.MULTILINE))
     assert rows == {kind: rule.severity for kind, rule in ALERT_KIND_INFO.items()}

@@ -1,4 +1,4 @@
-"""The URLs of mail servers: what is wrong is said, and never shown. And which server is tried first."""
+"""Tests for parsing SMTP server URLs without leaking passwords, and for the order in which servers are tried."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from warrener_services.gossip.alerting.smtp import SendResult, SendStatus, SmtpS
         ("plain://hunter2@mail.example.org", "without TLS on this host only"),
     ],
 )
-def test_what_is_no_mail_server_is_said(url: str, description: str) -> None:
+def test_invalid_server_url_is_rejected_without_leaking_password(url: str, description: str) -> None:
     with pytest.raises(InvalidSettingsError, match="WARRENER_MAIL_SERVERS") as caught:
         parse_server_url(url)
     assert description in str(caught.value)
@@ -35,7 +35,7 @@ def test_what_is_no_mail_server_is_said(url: str, description: str) -> None:
 
 
 class Scripted(SmtpSender):
-    """Servers a.example and b.example, which do what a test says."""
+    """A sender for the servers a.example and b.example, whose delivery attempts return the given statuses in order."""
 
     def __init__(self, *verdicts: SendStatus) -> None:
         super().__init__(Settings(mail_servers=("smtp://a.example", "smtp://b.example")))
@@ -53,7 +53,7 @@ class Scripted(SmtpSender):
         return (await self.send(mail, "ada@example.org")).status
 
 
-async def test_who_may_have_taken_a_mail_is_asked_first_whoever_took_others() -> None:
+async def test_email_with_unknown_outcome_is_retried_on_same_server_first() -> None:
     servers = Scripted("unclear", "again", "sent", "sent", "sent")
 
     assert [await servers.give(name) for name in ("<1@x>", "<2@x>", "<1@x>", "<3@x>")] == [
@@ -62,7 +62,7 @@ async def test_who_may_have_taken_a_mail_is_asked_first_whoever_took_others() ->
     assert servers.tried == "a" + "ab" + "a" + "a"
 
 
-async def test_the_server_that_took_the_last_mail_is_tried_first() -> None:
+async def test_server_that_accepted_last_email_is_tried_first() -> None:
     servers = Scripted("refused", "sent", "sent")
 
     assert [await servers.give(name) for name in ("<1@x>", "<2@x>")] == ["sent", "sent"]

@@ -1,4 +1,4 @@
-"""What the answer of a webhook means."""
+"""Tests for classifying the HTTP status that a webhook returns."""
 
 from __future__ import annotations
 
@@ -14,5 +14,5 @@ from warrener_services.gossip.alerting.channels import classify_http_status
         (408, "again"), (425, "again"), (429, "again"), (500, "again"), (503, "again"),
     ],
 )  # fmt: skip
-def test_an_answer_is_taken_for_now_or_for_good(status: int, verdict: str) -> None:
+def test_status_is_classified_as_sent_permanent_or_temporary_failure(status: int, verdict: str) -> None:
     assert classify_http_status(status) == verdict

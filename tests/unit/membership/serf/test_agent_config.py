@@ -1,4 +1,4 @@
-"""What an agent of Warrener's own is told."""
+"""Tests for the configuration of the Serf agents that Warrener starts."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ def tags_of(plan: SerfAgentConfig) -> dict[str, str]:
     return reported
 
 
-async def test_an_agent_tells_its_site_to_the_pool(tmp_path: Path) -> None:
+async def test_agent_advertises_its_site_in_tags(tmp_path: Path) -> None:
     reported = tags_of(await build_agent_config(settings_in(tmp_path, site="lab")))
     assert get_site_from_tags(reported) == "lab"
 
 
-async def test_an_agent_that_lives_only_to_ask_says_so(tmp_path: Path) -> None:
+async def test_query_only_agent_has_query_only_tag(tmp_path: Path) -> None:
     assert tags_of(await build_query_agent_config(settings_in(tmp_path), "127.0.0.1:7946", tmp_path)) == {
         QUERY_ONLY_TAG: "1"
     }
 
 
-async def test_the_longest_site_leaves_most_of_the_room_for_tags_to_workers(tmp_path: Path) -> None:
+async def test_longest_site_name_leaves_most_tag_space_for_workers(tmp_path: Path) -> None:
     reported = tags_of(await build_agent_config(settings_in(tmp_path, site="s" * 64)))
     assert len(msgpack.packb(reported)) < MAX_TAGS_BYTES / 5

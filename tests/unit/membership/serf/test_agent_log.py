@@ -1,4 +1,4 @@
-"""What Serf's log lines mean."""
+"""Tests for interpreting the Serf agent's log lines."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
         ),
     ],
 )
-def test_a_line_becomes_a_sentence(line: str, error: AgentProblemKind, part: str) -> None:
+def test_error_line_is_translated_to_problem(line: str, error: AgentProblemKind, part: str) -> None:
     reported = parse_agent_problem(f"    {line}")
     assert reported is not None
     assert reported.kind is error
@@ -109,10 +109,10 @@ def test_a_line_becomes_a_sentence(line: str, error: AgentProblemKind, part: str
         "2026/11/21 15:49:14 [INFO] serf: EventMemberJoin: a 127.0.0.1",
     ],
 )
-def test_what_is_no_trouble_is_passed_over(line: str) -> None:
+def test_harmless_line_is_ignored(line: str) -> None:
     assert parse_agent_problem(line) is None
 
 
-def test_joining_is_heard() -> None:
+def test_joined_node_count_is_parsed() -> None:
     assert parse_joined_count("2026/11/21 15:49:14 [INFO] agent: joined: 2 nodes") == 2
     assert parse_joined_count("[INFO] agent: joining: [127.0.0.1:27001] replay: false") is None

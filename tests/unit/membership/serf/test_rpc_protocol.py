@@ -1,4 +1,4 @@
-"""Serf's RPC protocol as bytes: whatever comes, however it is cut, is read or refused, and nothing hangs."""
+"""Tests that Serf's RPC decoder parses or rejects any input, however it is split, and never hangs."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def written(part: ResponsePart) -> bytes:
 
 
 @given(parts=st.lists(headers | bodies, max_size=6), cuts=st.lists(st.integers(0, 2000), max_size=8))
-def test_parts_are_the_same_however_their_bytes_are_cut(parts, cuts):
+def test_decoded_parts_are_same_however_bytes_are_split(parts, cuts):
     raw = b"".join(map(written, parts))
     edges = sorted({0, len(raw), *(cut % (len(raw) + 1) for cut in cuts)})
     decoder = ResponseDecoder()
@@ -88,7 +88,7 @@ def test_parts_are_the_same_however_their_bytes_are_cut(parts, cuts):
     assert read == parts
 
 
-def test_an_answer_is_read_byte_by_byte():
+def test_response_can_be_fed_byte_by_byte():
     raw = pack({"Seq": 3, "Error": ""}, {"Members": [RAW]})
     decoder = ResponseDecoder()
     parts = [part for place in range(len(raw)) for part in decoder.feed(raw[place : place + 1])]
@@ -98,7 +98,7 @@ def test_an_answer_is_read_byte_by_byte():
 
 @settings(max_examples=case_count(300))
 @given(chunks=st.lists(st.binary(max_size=200), max_size=5))
-def test_any_bytes_are_read_or_refused_and_never_raise_anything_else(chunks):
+def test_arbitrary_bytes_raise_only_protocol_error(chunks):
     decoder = ResponseDecoder()
     try:
         parts = [part for chunk in chunks for part in decoder.feed(chunk)]
@@ -111,7 +111,7 @@ def test_any_bytes_are_read_or_refused_and_never_raise_anything_else(chunks):
 
 @settings(max_examples=case_count(300))
 @given(body=bodies, event=st.sampled_from([b"member-join", b"user", b"query", None]), members=values)
-def test_any_body_is_read_or_refused(body, event, members):
+def test_arbitrary_body_raises_only_protocol_error(body, event, members):
     strange = ResponseBody({**body.fields, b"Event": event, b"Members": members})
     for read in (parse_event, parse_members, parse_stats):
         with suppress(SerfProtocolError):
@@ -123,23 +123,23 @@ def test_any_body_is_read_or_refused(body, event, members):
     [7, [1], "text", {"Seq": "one", "Error": ""}, {"Seq": 1, "Error": 5}],
     ids=["number", "list", "text", "Seq that is no number", "Error that is no text"],
 )
-def test_what_is_no_answer_is_refused(item):
+def test_malformed_response_is_rejected(item):
     with pytest.raises(SerfProtocolError, match="the Serf agent sent"):
         ResponseDecoder().feed(pack(item))
 
 
-def test_a_list_that_claims_to_be_huge_is_refused_before_it_is_made():
+def test_list_with_huge_declared_length_is_rejected_before_allocation():
     with pytest.raises(SerfProtocolError, match="not MessagePack"):
         ResponseDecoder().feed(b"\xdd\xff\xff\xff\xff")
 
 
-def test_a_request_is_a_header_and_perhaps_a_body():
+def test_request_is_header_with_optional_body():
     plain, with_body = encode_request("members", 4), encode_request("stop", 5, {"Stop": 2})
     assert list(_unpacked(plain)) == [{b"Command": b"members", b"Seq": 4}]
     assert list(_unpacked(with_body)) == [{b"Command": b"stop", b"Seq": 5}, {b"Stop": 2}]
 
 
-def test_bytes_and_text_are_written_in_the_old_format_that_the_agent_reads():
+def test_bytes_are_encoded_in_old_msgpack_format_that_agent_reads():
     assert encode_request("event", 1, {"Payload": b"\xff" * 40}).endswith(b"\xda\x00\x28" + b"\xff" * 40)
 
 
@@ -153,25 +153,25 @@ def test_bytes_and_text_are_written_in_the_old_format_that_the_agent_reads():
         (None, ""),
     ],
 )
-def test_an_address_is_text_whether_go_wrote_four_or_sixteen_bytes(raw, host):
+def test_address_is_parsed_from_four_or_sixteen_bytes(raw, host):
     assert members_of(Addr=raw).host == host
 
 
-def test_an_address_of_ip_version_six_has_brackets_before_its_port():
+def test_ipv6_address_is_bracketed_before_port():
     assert members_of(Addr=bytes(15) + b"\x01").address == "[::1]:7946"
 
 
-def test_text_that_is_not_utf_8_stays_readable_and_distinct():
+def test_invalid_utf8_stays_readable_and_distinct():
     assert decode_text(b"ab\xff") == "ab\\xff"
     assert decode_text(b"ab\xff") != decode_text(b"ab\xfe")
     assert members_of(Tags={b"k": b"\xe9"}).tags == {"k": "\\xe9"}
 
 
-def test_an_empty_list_written_as_nil_is_an_empty_list():
+def test_nil_is_parsed_as_empty_list():
     assert parse_members(ResponseBody({b"Members": None})) == ()
 
 
-def test_events_are_told_apart():
+def test_event_types_are_parsed():
     user = {b"Event": b"user", b"Name": b"deploy", b"Payload": b"\xff", b"LTime": 9, b"Coalesce": False}
     assert parse_event(ResponseBody(user)) == UserEvent("deploy", b"\xff", 9, coalesce=False)
     assert parse_event(ResponseBody({b"Event": b"member-reap", b"Members": []})) == MemberEvent("member-reap", ())
@@ -180,7 +180,7 @@ def test_events_are_told_apart():
     assert parse_event(ResponseBody({b"Event": b"burrow", b"ID": 5})) == OtherEvent("burrow")
 
 
-def test_records_of_a_query_are_told_apart():
+def test_query_record_types_are_parsed():
     assert parse_query_record(ResponseBody({b"Type": b"ack", b"From": b"hare"})) == QueryAck("hare")
     assert parse_query_record(
         ResponseBody({b"Type": b"response", b"From": b"hare", b"Payload": b"\xff"})
@@ -190,7 +190,7 @@ def test_records_of_a_query_are_told_apart():
         parse_query_record(ResponseBody({b"Type": b"carrot"}))
 
 
-def test_coordinates_are_read_or_unknown():
+def test_coordinate_is_parsed_or_none():
     fields = {b"Vec": [0.1, 0], b"Height": 0.5, b"Adjustment": 0, b"Error": 1.5}
     assert parse_coordinate(ResponseBody({b"Ok": True, b"Coord": fields})) == Coordinate((0.1, 0.0), 0.5, 0.0, 1.5)
     assert parse_coordinate(ResponseBody({b"Ok": False, b"Coord": None})) is None
@@ -199,7 +199,7 @@ def test_coordinates_are_read_or_unknown():
             parse_coordinate(ResponseBody({b"Ok": True, b"Coord": wrong}))
 
 
-def test_reports_about_keys_are_read():
+def test_key_report_is_parsed():
     body = {b"NumNodes": 2, b"NumResp": 2, b"NumErr": 1, b"Keys": {b"a2V5": 1}, b"Messages": {b"hare": b"no"}}
     assert parse_key_report(ResponseBody(body)) == KeyReport(2, 2, 1, {"a2V5": 1}, {"hare": "no"})
     assert parse_key_report(ResponseBody({b"NumNodes": 1, b"NumResp": 1, b"NumErr": 0, b"Keys": None})) == KeyReport(
