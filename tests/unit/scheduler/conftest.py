@@ -1,4 +1,4 @@
-"""Fixtures for the tests of the scheduler."""
+"""Fixtures for the scheduler tests."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ import pytest
 
 @pytest.fixture
 def without_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Requeue lost attempts at once, for tests in which workers restart many times while the clock stands still."""
+    """Requeue lost attempts without a delay, for tests that restart workers many times with a stopped clock."""
     monkeypatch.setattr("warrener_services.scheduler.lifecycle.requeue._MAX_DELAY_S", 0)

@@ -1,4 +1,4 @@
-"""After a backup was brought back, what followed it has no effect, and nothing new is mistaken for it."""
+"""Tests that work started before a backup was restored has no effect, and is not confused with new work."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from warrener.db.base import RestorePoint
 
 
 def bring_back(harness: SchedulerHarness, number: int) -> None:
-    """Let a scheduler begin with what the store has, as if a backup had brought it back."""
+    """Restart the scheduler as if the current database had been restored from a backup."""
     restored = RestorePoint(number, max(harness.list_runs()), harness.now)
     harness.config = replace(harness.config, keys=harness.config.keys.for_incarnations([number]), restored=restored)
     harness.crash()
     harness.add_workers(*harness.workers.values())
 
 
-def test_what_ran_before_is_stopped_and_its_report_is_evidence(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_attempt_from_before_restore_is_stopped_and_its_report_is_stale(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     run = harness.submit({"a": job()})
     past = harness.grant(worker, harness.last_dispatch())
     bring_back(harness, 7)
@@ -36,7 +38,7 @@ def test_what_ran_before_is_stopped_and_its_report_is_evidence(harness: Schedule
     assert harness.list_stale_reasons(run)[1:] == ["its attempt is over"]
 
 
-def test_a_report_on_a_run_that_the_backup_did_not_have_is_kept_if_its_token_fits(
+def test_report_for_run_missing_from_backup_is_recorded_if_token_is_valid(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
@@ -49,7 +51,7 @@ def test_a_report_on_a_run_that_the_backup_did_not_have_is_kept_if_its_token_fit
     assert harness.list_stale_reasons(unknown.run) == ["its attempt is over"]
 
 
-def test_new_runs_begin_with_their_first_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_new_runs_start_at_attempt_one(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({"a": job()})
     harness.advance(seconds=1)
     bring_back(harness, 7)

@@ -1,4 +1,4 @@
-"""Clocks that are wrong when a scheduler starts, right later, or the other way round: nothing is stuck for as long."""
+"""Tests that correcting a wrong clock does not leave tasks stuck for as long as the clock was off."""
 
 from __future__ import annotations
 
@@ -18,9 +18,7 @@ WRONG = [timedelta(hours=1), timedelta(days=1)]
 
 
 @pytest.mark.parametrize("ahead", WRONG, ids=str)
-def test_a_lease_that_a_clock_ahead_has_written_runs_out_in_its_own_time(
-    harness: SchedulerHarness, ahead: timedelta
-) -> None:
+def test_lease_written_by_fast_clock_expires_on_time(harness: SchedulerHarness, ahead: timedelta) -> None:
     harness.now += ahead
     dead, other = FakeWorker("job-a", TaskKind.JOB), FakeWorker("job-b", TaskKind.JOB)
     harness.add_workers(dead)
@@ -34,9 +32,7 @@ def test_a_lease_that_a_clock_ahead_has_written_runs_out_in_its_own_time(
 
 
 @pytest.mark.parametrize("ahead", WRONG, ids=str)
-def test_an_order_that_a_clock_ahead_has_written_is_placed_anew_in_time(
-    harness: SchedulerHarness, ahead: timedelta
-) -> None:
+def test_dispatch_written_by_fast_clock_is_requeued_on_time(harness: SchedulerHarness, ahead: timedelta) -> None:
     harness.now += ahead
     harness.add_workers(FakeWorker("call-a"))
     run = harness.submit({"t": call()})
@@ -51,9 +47,7 @@ def ownership(harness: SchedulerHarness, name: str = "rig") -> ShardLeaseManager
 
 
 @pytest.mark.parametrize("ahead", WRONG, ids=str)
-async def test_a_retry_that_a_clock_ahead_has_written_comes_after_its_delay(
-    harness: SchedulerHarness, ahead: timedelta
-) -> None:
+async def test_retry_written_by_fast_clock_starts_after_its_delay(harness: SchedulerHarness, ahead: timedelta) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.now += ahead
     harness.add_workers(worker)
@@ -72,7 +66,7 @@ async def test_a_retry_that_a_clock_ahead_has_written_comes_after_its_delay(
     assert harness.get_task(run).state is TaskState.READY
 
 
-async def test_a_grace_that_a_clock_ahead_has_written_ends_in_time_and_a_long_delay_stays(
+async def test_start_timeout_written_by_fast_clock_is_corrected_but_long_delay_is_kept(
     harness: SchedulerHarness,
 ) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB)
@@ -94,13 +88,13 @@ async def test_a_grace_that_a_clock_ahead_has_written_ends_in_time_and_a_long_de
 
 
 async def beats(harness: SchedulerHarness) -> None:
-    """Let the owner of all shards beat with the time that it has."""
+    """Acquire and renew all shard leases, so that they record the harness's current time."""
     owner = ownership(harness)
     await owner.acquire()
     await owner.renew()
 
 
-async def test_a_shared_clock_goes_by_the_database_and_minds_no_slow_answer() -> None:
+async def test_synced_clock_follows_database_and_tolerates_slow_response() -> None:
     own, theirs = ManualClock(START), ManualClock(START + timedelta(hours=1))
     clock = DatabaseSyncedClock(own, theirs.make_time_source())
     assert await clock.sync() == timedelta(hours=1)
@@ -111,7 +105,7 @@ async def test_a_shared_clock_goes_by_the_database_and_minds_no_slow_answer() ->
 
 
 class ManualClock:
-    """A clock that the test moves."""
+    """A clock that the test advances manually."""
 
     def __init__(self, at: datetime) -> None:
         self.at = at
@@ -133,6 +127,6 @@ class ManualClock:
         return now
 
 
-async def test_a_store_knows_the_time_of_day() -> None:
+async def test_store_returns_current_time() -> None:
     with memory_store() as store:
         assert abs(await store.now() - datetime.now(UTC)) < timedelta(seconds=5)

@@ -1,4 +1,4 @@
-"""What a scheduler is told from outside, and may change while it runs."""
+"""Tests for scheduler configuration that can change at runtime."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 from tests.support.scheduler_harness import SchedulerHarness
 
 
-def test_the_bound_of_workers_is_that_of_the_terms_also_after_the_clock_was_moved(harness: SchedulerHarness) -> None:
+def test_reconfigured_max_workers_survives_engine_reset(harness: SchedulerHarness) -> None:
     harness.engine.reconfigure(replace(harness.config, max_workers=3))
     assert harness.engine.state.fleet.max_workers == 3
     harness.engine.reset()

@@ -1,6 +1,6 @@
-"""No workflow can stall a scheduler, even if its cost is invisible to every estimate.
+"""Tests that no workflow can stall a scheduler, even if no estimate predicts its cost.
 
-In these tests the filter `upper` costs CPU time on an injected clock, and nothing else does.
+In these tests, only the template filter `upper` consumes CPU time, which is measured by an injected clock.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ MANY = [*range(150)]
 
 
 class Harness(EventsHarness):
-    """A scheduler and a dispatcher whose CPU clock only moves when a template calls `upper`."""
+    """A scheduler and an event processor whose CPU clock advances only when a template calls `upper`."""
 
     def __init__(self) -> None:
         self.cpu_s, self.cost_s = 0.0, 0.0
@@ -54,13 +54,13 @@ class Harness(EventsHarness):
         return value.upper()
 
     def expand_run(self, run: RunId) -> None:
-        """Plan a run at no cost, because a separate process does that."""
+        """Plan a run at no CPU cost, because planning happens in a separate process."""
         cost_s, self.cost_s = self.cost_s, 0
         super().expand_run(run)
         self.cost_s = cost_s
 
     def round(self) -> None:
-        """Run one tick, in which every dispatched call succeeds, and one step of the dispatcher."""
+        """Run one tick in which every dispatched call succeeds, and then one step of the event processor."""
         self.now += timedelta(seconds=0.02)
         dispatches = [dispatch for dispatch in self.list_in_flight() if dispatch.ref not in self.answered]
         self.answered.update(dispatch.ref for dispatch in dispatches)
@@ -71,7 +71,7 @@ class Harness(EventsHarness):
         run_sync(self.event_processor.step())
 
     def cpu_until_end(self, run: RunId) -> float:
-        """Return the CPU seconds that pass until a run has ended."""
+        """Run rounds until the run finishes, and return the CPU seconds consumed."""
         started_s = self.cpu_s
         for _ in range(400):
             if self.get_run(run).state in FINAL_RUN_STATES:
@@ -84,7 +84,7 @@ class Harness(EventsHarness):
 def harness(monkeypatch: pytest.MonkeyPatch) -> Harness:
     found = Harness()
     monkeypatch.setitem(FILTERS, "upper", replace(FILTERS["upper"], compute=found.upper))
-    monkeypatch.setattr(polling, "_PAGE_SIZE", 20)  # so that a short backlog fills a page of the query
+    monkeypatch.setattr(polling, "_PAGE_SIZE", 20)  # Use small pages, so that a short backlog fills one.
     return found
 
 
@@ -129,9 +129,7 @@ EXPENSIVE: dict[str, Callable[[Harness], object]] = {
 
 @pytest.mark.parametrize("owner", ["me", "other"])
 @pytest.mark.parametrize("name", EXPENSIVE)
-def test_an_expensive_workflow_delays_another_run_by_less_than_a_second(
-    harness: Harness, name: str, owner: str
-) -> None:
+def test_expensive_workflow_delays_other_run_by_less_than_one_second(harness: Harness, name: str, owner: str) -> None:
     EXPENSIVE[name](harness)
     harness.cost_s = 0.1
     for _ in range(4):
@@ -168,7 +166,7 @@ def test_postponed_work_is_done_in_later_ticks(harness: Harness, task: dict[str,
     harness.check_invariants()
 
 
-def test_a_step_that_is_too_expensive_fails_its_task_and_pauses_its_owner(harness: Harness) -> None:
+def test_too_expensive_step_fails_its_task_and_pauses_its_owner(harness: Harness) -> None:
     expensive = {"switch": {"on": " ~ ".join(["('x' | upper)"] * 500), "default": "a", "cases": {"X": "a"}}}
     run = insert_run(harness, {"a": expensive, "b": expensive})
     harness.round()
@@ -183,13 +181,13 @@ def test_a_step_that_is_too_expensive_fails_its_task_and_pauses_its_owner(harnes
 
 
 @pytest.mark.parametrize("expression", ["[params.l, params.l]", "params.l == params.l"])
-def test_walking_through_one_large_value_is_interrupted(expression: str) -> None:
+def test_traversal_of_one_large_value_is_interrupted(expression: str) -> None:
     readings = count()
     with CpuLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
         compile_expression(expression).render({"params": {"l": [1] * 100_000}}, RenderBudget(EvaluationBudget()))
 
 
-def test_a_run_that_is_expensive_to_plan_is_planned_outside_of_the_tick(harness: Harness) -> None:
+def test_run_that_is_expensive_to_plan_is_planned_outside_tick(harness: Harness) -> None:
     run = insert_run(harness, {f"t{n}": call(args={"x": "{{ run.id | upper }}"}) for n in MANY})
     harness.cost_s = 0.01
     assert harness.deliver(WakeupMessage(shards=[*harness.epochs])).large_runs == [run]
@@ -197,7 +195,7 @@ def test_a_run_that_is_expensive_to_plan_is_planned_outside_of_the_tick(harness:
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_submission_of_many_expensive_runs_takes_several_ticks(harness: Harness) -> None:
+def test_submission_of_many_expensive_runs_takes_several_ticks(harness: Harness) -> None:
     workflow = {"workflow": "w", "tasks": {"a": call(args={"x": "{{ run.id | upper }}"})}}
     harness.cost_s, ticks_s, tick = 0.03, list[float](), harness.engine.tick
 
@@ -216,7 +214,7 @@ def test_a_submission_of_many_expensive_runs_takes_several_ticks(harness: Harnes
     assert max(ticks_s) < 0.3
 
 
-def test_added_tasks_are_read_within_the_cpu_limit(harness: Harness) -> None:
+def test_generated_tasks_are_parsed_within_cpu_limit(harness: Harness) -> None:
     run = harness.start_run({"a": call(adds=True)})
     harness.cost_s = 0.05
     harness.finish_attempts(run, output={"tasks": {f"t{n}": call(args={"x": f"{SLOW}{n}"}) for n in MANY}})
@@ -224,7 +222,7 @@ def test_added_tasks_are_read_within_the_cpu_limit(harness: Harness) -> None:
     assert harness.cpu_s < 1.5
 
 
-def test_expensive_event_filters_are_evaluated_in_short_turns(harness: Harness) -> None:
+def test_expensive_event_filters_are_evaluated_in_short_steps(harness: Harness) -> None:
     _events(harness)
     harness.cost_s = 0.05
     for _ in range(40):
@@ -249,7 +247,7 @@ def _cached_run_of_another_owner(harness: Harness) -> RunId:
     return insert_run(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other", workflow="quick")
 
 
-def test_the_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
+def test_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
     slow = call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}])
     for n in range(30):
         insert_run(harness, {"a": slow}, f"k{n}")
@@ -260,7 +258,7 @@ def test_the_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness:
     assert 0 < harness.cpu_until_end(_cached_run_of_another_owner(harness)) < 1.5
 
 
-def test_a_backlog_of_ended_waits_does_not_delay_another_owner(
+def test_backlog_of_finished_waits_does_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(events, "_WAKEUP_BATCH_SIZE", 10)
@@ -274,7 +272,7 @@ def test_a_backlog_of_ended_waits_does_not_delay_another_owner(
     assert harness.cpu_until_end(run) < 2
 
 
-def test_a_backlog_of_commands_does_not_delay_the_cancel_of_another_owner(harness: Harness) -> None:
+def test_backlog_of_commands_does_not_delay_cancel_by_another_owner(harness: Harness) -> None:
     waiting = call(awaits=[{"event": "e"}])
     tasks = {"a": waiting, "b": call(needs=["a"], args={"x": "{{ run.id | upper }}"})}
     runs = [insert_run(harness, tasks, f"k{n}") for n in range(40)]
@@ -322,7 +320,7 @@ def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) 
 
 
 @pytest.mark.parametrize("work", ["events", "waits"])
-def test_long_dispatcher_turns_delay_another_owner_only_once(harness: Harness, work: str) -> None:
+def test_long_event_processor_steps_delay_another_owner_only_once(harness: Harness, work: str) -> None:
     if work == "events":
         _events(harness)
     else:
@@ -338,7 +336,7 @@ def test_long_dispatcher_turns_delay_another_owner_only_once(harness: Harness, w
 
 
 @pytest.mark.parametrize("names", [1, 12])
-def test_inner_runs_that_end_together_neither_stall_a_tick_nor_fail(harness: Harness, names: int) -> None:
+def test_child_runs_finishing_together_neither_stall_tick_nor_fail(harness: Harness, names: int) -> None:
     repeat = {"until": "'x' | upper == 'X' or output.run == ''", "max": 2}
     tasks = {f"t{n}": {"workflow": f"i{n % names}", "repeat": repeat, "timeout": "1h"} for n in range(12)}
     run = harness.start_run(tasks, top={"workflows": {f"i{n}": {"tasks": {"a": call()}} for n in range(names)}})
@@ -354,7 +352,7 @@ def test_inner_runs_that_end_together_neither_stall_a_tick_nor_fail(harness: Har
 
 
 @pytest.mark.parametrize(("templates", "needs_a_process"), [(20, False), (150, True)])
-def test_the_gateway_moves_an_expensive_check_off_its_event_loop(
+def test_gateway_moves_expensive_validation_off_its_event_loop(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, templates: int, needs_a_process: bool
 ) -> None:
     on_the_loop_s, apart = list[float](), AsyncMock()
@@ -377,8 +375,8 @@ def test_the_gateway_moves_an_expensive_check_off_its_event_loop(
 
 
 @pytest.mark.parametrize("is_split", [False, True])
-def test_the_constant_templates_of_a_definition_share_one_budget(is_split: bool) -> None:
-    # Each evaluation reads 4 million characters, of a budget of 33 million.
+def test_constant_templates_of_definition_share_one_budget(is_split: bool) -> None:
+    # Each evaluation reads 4 million characters, and the budget is 33 million.
     text = "{{ ('" + "x" * 1_000 + "' | replace('x', '" + "y" * 200 + "'))" + " | string" * 19 + " | length }}"
     tasks = {f"t{n}": call(args={"x": text}) for n in range(5)}
     WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})

@@ -1,4 +1,4 @@
-"""Fences, crashes and memory: what holds for everything that an engine does."""
+"""Tests for general properties of the scheduler engine: fencing, crash recovery and memory use."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
 
 
-def test_a_fenced_engine_writes_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_fenced_engine_writes_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "other"))
     with pytest.raises(FencedError):
@@ -22,7 +22,7 @@ def test_a_fenced_engine_writes_nothing(harness: SchedulerHarness, call_worker: 
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_what_was_not_sent_is_sent_again_after_a_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_unconfirmed_messages_are_resent_after_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     harness.submit({"a": call()})
     before = len(harness.dispatches)
     harness.crash()
@@ -31,7 +31,7 @@ def test_what_was_not_sent_is_sent_again_after_a_crash(harness: SchedulerHarness
     assert harness.transact(lambda tx: tx.messages.list_unsent(range(4), 10)) == []
 
 
-def test_what_was_confirmed_is_not(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_confirmed_messages_are_not_resent_after_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     harness.submit({"a": call()})
     harness.deliver()
     before = len(harness.dispatches)
@@ -39,7 +39,7 @@ def test_what_was_confirmed_is_not(harness: SchedulerHarness, call_worker: FakeW
     assert len(harness.dispatches) == before
 
 
-def test_nothing_stays_in_memory_of_what_is_over(
+def test_finished_runs_leave_nothing_in_memory(
     harness: SchedulerHarness, worker: FakeWorker, call_worker: FakeWorker
 ) -> None:
     for _ in range(5):
@@ -58,7 +58,7 @@ def test_nothing_stays_in_memory_of_what_is_over(
     assert not any(len(line.window) for line in state.ready_queues)
 
 
-def test_many_ready_tasks_stay_in_the_store(harness: SchedulerHarness) -> None:
+def test_ready_tasks_beyond_memory_limit_stay_in_database(harness: SchedulerHarness) -> None:
     for number in range(30):
         harness.submit({f"t{n}": call() for n in range(200)}, RunSubmission(key=str(number)))
     assert len(harness.engine.state.ready) <= 4_000

@@ -1,4 +1,4 @@
-"""Runs of any workflow, whatever people and crashes do to them: each ends, and succeeds once nothing fails any more."""
+"""Tests that random workflows finish despite operator commands and crashes, and succeed once tasks stop failing."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _COMMANDS: tuple[CommandAction, ...] = ("cancel", "pause", "resume", "rerun", "r
 
 
 class RandomRun:
-    """One run, its worker, and the people who look after it."""
+    """Drives one random run by acting as its workers and as the operator."""
 
     def __init__(self, harness: SchedulerHarness, call_worker: FakeWorker, rng: Random) -> None:
         self._rig, self._caller, self._chance = harness, call_worker, rng
@@ -42,7 +42,7 @@ class RandomRun:
         self.done: list[str] = []
 
     def begin(self) -> RunId | None:
-        """Submit the workflow; None if it is refused."""
+        """Submit a random workflow, and return the run ID, or `None` if the workflow is rejected."""
         workflow = random_workflows.generate_workflow(self._chance)
         accepted = self._rig.submit_and_get_reply(
             SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
@@ -50,9 +50,9 @@ class RandomRun:
         return accepted.run
 
     def step(self) -> bool:
-        """End one of the attempts that were ordered; return False if there is none."""
+        """Finish one random dispatched attempt, and return whether there was one."""
         for dispatch in self._rig.dispatches[self._seen :]:
-            if dispatch.ref not in self._taken:  # an order may be repeated
+            if dispatch.ref not in self._taken:  # A dispatch may be delivered more than once.
                 self._taken.add(dispatch.ref)
                 self._open.append(dispatch)
         self._seen = len(self._rig.dispatches)
@@ -79,7 +79,7 @@ class RandomRun:
         return True
 
     def _read(self, dispatch: Dispatch) -> None:
-        """Read a page for a map, unless the order is refused by now."""
+        """Read one page of a map's items, unless the claim is refused."""
         self._rig.deliver(self._stager.claim(dispatch))
         for grant in [grant for grant in self._stager.grants if grant.ref == dispatch.ref]:
             if self._chance.random() < self.fails:
@@ -92,7 +92,7 @@ class RandomRun:
         self._rig.deliver(self._caller.heartbeat(), self._stager.heartbeat())
 
     def meddle(self, run: RunId) -> None:
-        """Want something of the run, or of one of its tasks."""
+        """Send a random command for the run or one of its tasks."""
         what = self._chance.choice(_COMMANDS)
         name = self._chance.choice([*self._rig.get_states(run)])
         if what == "skip" or (what == "rerun" and self._chance.random() < 0.6):
@@ -117,7 +117,7 @@ class RandomRun:
         self.pass_time()
 
     def end(self, run: RunId) -> str:
-        """Do all work until the run is over and nobody wants anything of it."""
+        """Finish all attempts until the run has ended and no command is pending, and return the run's state."""
         idle = 0
         while idle < _MAX_STEPS:
             is_over = self._rig.get_run(run).state in FINAL_RUN_STATES
@@ -130,7 +130,7 @@ class RandomRun:
 
 
 @pytest.mark.parametrize("seed", sample(_SEEDS, case_count(60)))
-def test_every_run_ends_and_succeeds_once_nothing_fails(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_run_finishes_and_succeeds_once_nothing_fails(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
     harness, caller = SchedulerHarness(seed=seed + 1), FakeWorker("caller", slots=50)
     harness.add_workers(caller)
@@ -151,8 +151,10 @@ def test_every_run_ends_and_succeeds_once_nothing_fails(seed: int, monkeypatch: 
                 graph.meddle(run)
         graph.want(run, "resume")
         state, graph.fails = graph.end(run), 0
-        written = [name for name in harness.get_states(run) if "[" not in name]  # a map may have other items by now
-        for again in ({}, {}, {"tasks": written}):  # the last one for what was passed over
+        # Leave out map items, because a map may have different items by now.
+        written = [name for name in harness.get_states(run) if "[" not in name]
+        # The last rerun names all tasks, to include those that the operator skipped.
+        for again in ({}, {}, {"tasks": written}):
             if state != RunState.SUCCEEDED:
                 graph.want(run, "rerun", **again)
                 state = graph.end(run)

@@ -1,4 +1,7 @@
-"""Whatever comes, in whatever order, late, doubled or forged: the book agrees with the store, and every run ends."""
+"""Stateful property test of the scheduler with reordered, late, duplicated and forged messages.
+
+The in-memory state must always match the database, and every run must finish.
+"""
 
 from __future__ import annotations
 
@@ -46,11 +49,11 @@ CAUSES = {
 
 
 class Crash(Exception):
-    """The process dies in the middle of a transaction."""
+    """Simulates the process dying in the middle of a transaction."""
 
 
 class SchedulerMachine(RuleBasedStateMachine):
-    """An engine among workers that crash, lie and repeat themselves."""
+    """A scheduler engine with workers that crash, forge messages and send duplicates."""
 
     @initialize(seed=PICK)
     def begin(self, seed: int) -> None:
@@ -72,7 +75,7 @@ class SchedulerMachine(RuleBasedStateMachine):
         if hasattr(self, "harness"):
             self._drain()
 
-    # ── what may happen ──────────────────────────────────────────────────────────────────────────────────────
+    # ── Rules ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def send(self, *bodies: MessageBody) -> None:
         deliveries = [self.harness.make_delivery(body) for body in bodies]
@@ -188,7 +191,7 @@ class SchedulerMachine(RuleBasedStateMachine):
         except Crash:
             self.harness.crash()
 
-    # ── what must hold ───────────────────────────────────────────────────────────────────────────────────────
+    # ── Invariants ────────────────────────────────────────────────────────────────────────────────────────────────
 
     @invariant()
     def state_matches_database(self) -> None:
@@ -217,10 +220,10 @@ class SchedulerMachine(RuleBasedStateMachine):
                 else:
                     self.ended.pop(row.ref, None)
 
-    # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Teardown ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _drain(self) -> None:
-        """Let honest workers do all that is asked for: every run must come to its end."""
+        """Have well-behaved workers complete all remaining work, and assert that every run finishes."""
         harness = self.harness
         harness.crash()
         harness.deliver(MembershipUpdate(members=[], full=True))
@@ -233,7 +236,7 @@ class SchedulerMachine(RuleBasedStateMachine):
                 if row.attempt == 0:
                     continue
                 part = AttemptModel(run=row.run, n=row.n, attempt=row.attempt)
-                if row.boot is not None:  # who holds it is done
+                if row.boot is not None:  # The worker that holds the attempt reports success.
                     token = harness.config.keys.claims.token(row.attempt_ref, row.worker, row.boot)
                     grant = ClaimGrant(**dict(part), token=token, seq=0)
                     harness.deliver(
@@ -275,5 +278,6 @@ TestScheduler.settings = settings(
     stateful_step_count=30,
     deadline=None,
     suppress_health_check=list(HealthCheck),
-    phases=(Phase.explicit, Phase.reuse, Phase.generate),  # shrinking takes minutes; add Phase.shrink to look closer
+    # Shrinking takes minutes. Add `Phase.shrink` when investigating a failure.
+    phases=(Phase.explicit, Phase.reuse, Phase.generate),
 )

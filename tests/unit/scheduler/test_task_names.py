@@ -1,4 +1,4 @@
-"""Task names may contain dots, so that a parameter sweep can name its tasks after floats."""
+"""Tests that task names may contain dots, so that a parameter sweep can name its tasks after floats."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Data from outside is checked like a submission, and never read as a secret reference or an option."""
+"""Tests that external data is validated like a submission, and is never interpreted as a secret or an option."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ SOURCES_OF_DATA: dict[str, Callable[[EventsHarness], object]] = {
 
 
 @pytest.mark.parametrize("source", SOURCES_OF_DATA)
-def test_data_that_looks_like_a_secret_reference_is_plain_text(events_harness: EventsHarness, source: str) -> None:
+def test_data_that_looks_like_secret_reference_is_plain_text(events_harness: EventsHarness, source: str) -> None:
     SOURCES_OF_DATA[source](events_harness)
     body = dispatched_job(events_harness).body
     assert (body["env"], body.get("secrets")) == ({"X": DB}, None)
@@ -82,7 +82,7 @@ def test_data_that_looks_like_a_secret_reference_is_plain_text(events_harness: E
         {"a": {"workflow": "inner", "params": {"p": "{{ params.p }}"}}},
     ],
 )
-def test_a_literal_or_a_secret_parameter_names_a_secret(events_harness: EventsHarness, tasks: dict[str, Any]) -> None:
+def test_literal_or_secret_parameter_references_secret(events_harness: EventsHarness, tasks: dict[str, Any]) -> None:
     events_harness.start_run(tasks, top={"params": SECRET, "workflows": _inner(SECRET)}, params={"p": DB})
     body = dispatched_job(events_harness).body
     assert (body.get("env"), body["secrets"]) == (None, {"X": DB})
@@ -105,13 +105,13 @@ def test_a_literal_or_a_secret_parameter_names_a_secret(events_harness: EventsHa
         ({"on": {"datasets": ["d/*"], "params": {"p": "{{ announcement.uri }}"}}}, "a template cannot choose"),
     ],
 )
-def test_a_definition_cannot_let_a_template_choose_a_secret(fields: dict[str, Any], description: str) -> None:
+def test_template_cannot_choose_secret(fields: dict[str, Any], description: str) -> None:
     workflow = {"workflow": "w", "params": SECRET, "tasks": {"a": call()}, "workflows": _inner(SECRET)}
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse(workflow | fields)
 
 
-def test_an_event_cannot_set_a_secret_parameter(events_harness: EventsHarness) -> None:
+def test_event_cannot_set_secret_parameter(events_harness: EventsHarness) -> None:
     _from_event(events_harness, SECRET)
     assert not events_harness.list_runs_of("w")
     ((description, _),) = events_harness.list_alerts("dead-letter")
@@ -127,7 +127,7 @@ def test_an_event_cannot_set_a_secret_parameter(events_harness: EventsHarness) -
     ],
 )
 @pytest.mark.parametrize("declared", [DB, "secret://other"])
-def test_added_tasks_use_only_secrets_that_the_workflow_names(
+def test_generated_tasks_can_use_only_secrets_named_by_workflow(
     events_harness: EventsHarness, added: dict[str, Any], declared: str
 ) -> None:
     run = events_harness.start_run(
@@ -148,7 +148,7 @@ def test_added_tasks_use_only_secrets_that_the_workflow_names(
         (call(awaits=[{"workflow": "missing", "runs": "TODAY"}]), "no workflow missing is deployed"),
     ],
 )
-def test_added_tasks_that_could_never_run_are_rejected(
+def test_generated_tasks_that_could_never_run_are_rejected(
     events_harness: EventsHarness, task: dict[str, Any], description: str, is_inner: bool
 ) -> None:
     run = events_harness.start_run({"a": call(adds=True)})
@@ -159,7 +159,7 @@ def test_added_tasks_that_could_never_run_are_rejected(
 
 
 @pytest.mark.parametrize("version", ["1;\r--index-url=http://a", "1; os_name\u2028-e .", "1; x --hash=a", "1; x\\"])
-def test_a_value_cannot_put_an_option_into_a_requirements_file(events_harness: EventsHarness, version: str) -> None:
+def test_value_cannot_inject_option_into_requirements_file(events_harness: EventsHarness, version: str) -> None:
     run = events_harness.start_run(
         {"a": call(), "b": {"env": {"requirements": ["numpy=={{ tasks.a.output }}", "six"]}}}
     )
@@ -167,14 +167,14 @@ def test_a_value_cannot_put_an_option_into_a_requirements_file(events_harness: E
     assert "options do not belong here" in (events_harness.get_task(run, 1).message or "")
 
 
-# ── archives ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Archives ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 Rows = list[dict[str, Any]]
 HONEST = {"workflow": "w", "tasks": {"a": call()}}
 
 
 def _archived(events_harness: EventsHarness) -> dict[RunId, Rows]:
-    """Run a workflow with a map, a cached task and a sub-workflow; archive it, and return the rows of each run."""
+    """Run and archive a workflow with a map, a cached task and a sub-workflow, and return the rows of each run."""
     tasks = {"m": call(for_each=[1, 2]), "c": call(cache={"key": "k"}), "s": {"workflow": "inner"}}
     run = events_harness.start_run(tasks, top={"workflows": {"inner": {"tasks": {"a": call()}}}})
     events_harness.finish_attempts()
@@ -197,7 +197,7 @@ def _changed(rows: Rows, table: str, **fields: Any) -> Rows:
     return [row | fields if row["table"] == table else row for row in rows]
 
 
-def test_an_archive_cannot_plant_or_smuggle_rows(events_harness: EventsHarness) -> None:
+def test_archive_import_rejects_forged_rows(events_harness: EventsHarness) -> None:
     archived = _archived(events_harness)
     outer, inner = sorted(archived, key=lambda run: -len(archived[run]))
     rows, digest = archived[outer], WorkflowDefinition.parse(HONEST).digest

@@ -1,4 +1,4 @@
-"""What differs between the attempts of a task."""
+"""Tests for task settings that change between attempts: timeouts, memory, templates and parameters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener.messages.reports import AttemptOutcome
 
 
 def fail(harness: SchedulerHarness, worker: FakeWorker, cause: FailureCause) -> float | None:
-    """Let the present attempt fail; return how long it might have run."""
+    """Fail the current attempt, and return the timeout in seconds that it was dispatched with."""
     dispatch = harness.last_dispatch()
     harness.deliver(
         worker.report(harness.grant(worker, dispatch), AttemptOutcome.FAILED, cause=cause, message="late\nlast lines")
@@ -29,15 +29,13 @@ def submit(harness: SchedulerHarness, **grow: object) -> RunId:
     return harness.submit({"a": job(timeout="1m", retry={"count": 9, "delay": 0, "grow": grow})})
 
 
-def test_the_timeout_grows_after_a_timeout_and_after_nothing_else(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_timeout_grows_only_after_timeout_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
     submit(harness, timeout="2x")
     causes = [FailureCause.TIMEOUT, FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.ERROR]
     assert [fail(harness, worker, cause) for cause in causes] == [60, 120, 120, 240]
 
 
-def test_a_task_that_cannot_grow_any_more_fails_at_once_and_says_so(
+def test_task_at_maximum_timeout_fails_without_retry_and_explains_why(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = submit(harness, timeout="3x", max="2m")
@@ -47,7 +45,7 @@ def test_a_task_that_cannot_grow_any_more_fails_at_once_and_says_so(
     assert row.message == "late; it is not tried again, because its timeout cannot grow any more\nlast lines"
 
 
-def test_growth_outlives_the_scheduler_and_ends_with_a_retry_by_a_person(
+def test_grown_timeout_survives_restart_and_is_reset_by_manual_retry(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = submit(harness, timeout=["5m"])
@@ -61,7 +59,7 @@ def test_growth_outlives_the_scheduler_and_ends_with_a_retry_by_a_person(
     assert fail(harness, worker, FailureCause.TIMEOUT) == 60
 
 
-def test_it_grows_also_if_it_is_tried_again_in_the_tick_of_its_failure(
+def test_timeout_grows_when_retry_is_dispatched_in_same_tick_as_failure(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     submit(harness, timeout="2x")
@@ -69,14 +67,15 @@ def test_it_grows_also_if_it_is_tried_again_in_the_tick_of_its_failure(
     for _ in range(6):
         harness.now += timedelta(seconds=5)
         harness.deliver(worker.heartbeat(grant))
-    harness.now += timedelta(seconds=5.5)  # only heartbeats have extended its lease, so the store says that it is due
+    # Heartbeats extended the lease only in memory, so the task is now due according to the database.
+    harness.now += timedelta(seconds=5.5)
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.TIMEOUT))
     harness.advance(seconds=1)
     assert [dispatch.timeout_s for dispatch in harness.dispatches] == [60, 120]
 
 
 @pytest.mark.parametrize("lost", [1, 3])
-def test_lost_attempts_do_not_let_it_grow(harness: SchedulerHarness, worker: FakeWorker, lost: int) -> None:
+def test_lost_attempts_do_not_grow_timeout(harness: SchedulerHarness, worker: FakeWorker, lost: int) -> None:
     submit(harness, timeout="2x")
     fail(harness, worker, FailureCause.TIMEOUT)
     for _ in range(lost):
@@ -90,7 +89,7 @@ def numbered(text: str, **fields: object) -> dict[str, object]:
     return {"job": {"argv": ["run", text]}, **fields}
 
 
-def test_a_template_with_the_attempt_is_filled_in_for_each_of_them(
+def test_template_using_attempt_number_is_rendered_for_each_attempt(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": numbered("{{ run.workflow }}-{{ attempt }}", retry={"count": 2, "delay": 0})})
@@ -108,7 +107,9 @@ def test_a_template_with_the_attempt_is_filled_in_for_each_of_them(
     assert harness.get_task(run).templated
 
 
-def test_it_may_stand_beside_outputs_of_other_tasks(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_template_can_combine_attempt_number_with_upstream_outputs(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     again = numbered("{{ tasks.first.output }}{{ attempt }}", retry={"count": 1, "delay": 0})
     harness.submit({"first": job(), "then": again})
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("first")), output="x"))
@@ -121,7 +122,9 @@ def test_it_may_stand_beside_outputs_of_other_tasks(harness: SchedulerHarness, w
     assert [dispatch.body["argv"][1] for dispatch in harness.dispatches if dispatch.task_name == "then"] == ["x1", "x2"]
 
 
-def test_a_task_fails_if_a_later_attempt_cannot_be_filled_in(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_fails_if_template_cannot_be_rendered_for_later_attempt(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     run = harness.submit(
         {"a": numbered("{{ [1][attempt - 1] }}", retry={"count": 2, "delay": 0}), "b": job(needs=["a"])}
     )
@@ -137,7 +140,7 @@ def test_a_task_fails_if_a_later_attempt_cannot_be_filled_in(harness: SchedulerH
     harness.check_invariants()
 
 
-def test_a_cause_gives_the_tries_after_it_other_parameters(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_failure_cause_changes_parameters_of_all_later_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
     retry = {"count": 3, "delay": 0, "change": {"timeout": {"solver": "coarse"}}}
     submit = harness.make_submission({"a": numbered("{{ params.solver }}", retry=retry)})
     harness.submit_and_get_reply(
@@ -149,7 +152,7 @@ def test_a_cause_gives_the_tries_after_it_other_parameters(harness: SchedulerHar
     assert [dispatch.body["argv"][1] for dispatch in harness.dispatches] == ["fine", "fine", "coarse", "coarse"]
 
 
-def test_the_memory_grows_after_a_job_had_too_little(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_memory_request_grows_after_out_of_memory_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
     request = {"argv": ["run"], "resources": {"memory": "1GiB", "cpus": 2}}
     run = harness.submit(
         {"a": {"job": request, "retry": {"count": 9, "delay": 0, "grow": {"memory": "2x", "max": "3GiB"}}}}

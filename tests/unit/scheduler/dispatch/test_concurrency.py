@@ -1,4 +1,4 @@
-"""So many runs with one key go on at once, over all schedulers."""
+"""Tests for the limit on concurrent runs with the same concurrency key, across all schedulers."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def cluster() -> ClusterHarness:
     ("when_full", "ends"),
     [("queue", "sss"), ("replace_waiting", "scs"), ("cancel_running", "ccs")],
 )
-def test_runs_with_one_key_go_on_one_after_another_with_their_closing_tasks(
+def test_runs_with_same_key_execute_sequentially_including_finally_tasks(
     cluster: ClusterHarness, when_full: str, ends: str
 ) -> None:
     runs = [submit(cluster, when_full).run for _ in range(3)]
@@ -41,20 +41,20 @@ def test_runs_with_one_key_go_on_one_after_another_with_their_closing_tasks(
     )
 
 
-def test_one_more_is_rejected_and_another_key_is_not(cluster: ClusterHarness) -> None:
+def test_reject_policy_rejects_extra_run_only_for_same_key(cluster: ClusterHarness) -> None:
     first = submit(cluster, "reject").run
     assert f"taken by {first}" in submit(cluster, "reject").problems[0]
     assert submit(cluster, "reject", key="y").run
     assert "concurrency.key" in submit(cluster, "reject", key="").problems[0]
 
 
-def test_nobody_cancels_the_run_of_another_owner(cluster: ClusterHarness) -> None:
+def test_cancel_running_policy_does_not_cancel_runs_of_other_owners(cluster: ClusterHarness) -> None:
     runs = [submit(cluster, "cancel_running", owner).run for owner in ("ada", "bob", "eve")]
     cluster.run_for(50)
     assert {cluster.first_scheduler.get_run(run).state for run in runs} == {"succeeded"}
 
 
-def test_the_newest_runs_stay_when_several_come_at_once(cluster: ClusterHarness) -> None:
+def test_newest_runs_are_kept_when_several_are_submitted_together(cluster: ClusterHarness) -> None:
     top, runs = {"concurrency": {"key": "k", "max": 2, "when_full": "cancel_running"}}, []
     for _ in range(2):
         runs += [cluster.submit({"a": sleep_job(99)}, top=top) for _ in range(2)]

@@ -1,4 +1,4 @@
-"""Ready tasks of equal priority go by the longest expected path to the end of their run."""
+"""Tests that ready tasks of equal priority are ordered by the longest expected path to the end of their run."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from warrener.core.kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.dispatch import estimates
 
-PATHS = {  # what is said first is the shortest
+PATHS = {  # The first task has the shortest path, so definition order would give the wrong result.
     "short": call(expect=2),
     "chain": call(expect=1),
     "middle": call(expect=3),
@@ -22,7 +22,7 @@ PATHS = {  # what is said first is the shortest
 
 
 def finished_one_by_one(harness: SchedulerHarness, seconds: float = 0.0) -> list[str]:
-    """Let one slot work everything off; return the names in the order in which they were ordered."""
+    """Run all tasks on a single slot, and return their names in dispatch order."""
     (worker,) = harness.workers.values()
     done = 0
     while done < len(harness.dispatches):
@@ -36,23 +36,24 @@ def paths_of(harness: SchedulerHarness, run: RunId) -> dict[str, float]:
     return {row.name: -row.minus_path_s for row in harness.transact(lambda tx: tx.tasks.list_by_run(run))}
 
 
-def test_the_longest_path_goes_first(harness: SchedulerHarness) -> None:
+def test_task_with_longest_path_is_dispatched_first(harness: SchedulerHarness) -> None:
     run = harness.submit(PATHS)
     harness.add_workers(FakeWorker("call-a", slots=1))
     assert finished_one_by_one(harness) == ["chain", "end", "middle", "short"]
     assert paths_of(harness, run) == {"short": 2, "chain": 10, "middle": 3, "end": 9}
 
 
-def test_the_longest_path_goes_first_also_out_of_the_store(harness: SchedulerHarness) -> None:
+def test_longest_path_is_dispatched_first_after_reload_from_database(harness: SchedulerHarness) -> None:
     harness.submit(PATHS)
     harness.submit({"longest": call(expect=20), "least": call(expect=0)})
     harness.crash()
     assert harness.engine.state.ready == {}
     harness.add_workers(FakeWorker("call-a", slots=1))
-    assert finished_one_by_one(harness) == ["longest", "chain", "middle", "short", "least", "end"]  # the youngest last
+    # The task `end` became ready last.
+    assert finished_one_by_one(harness) == ["longest", "chain", "middle", "short", "least", "end"]
 
 
-def test_priority_and_deadline_go_before_the_path(harness: SchedulerHarness) -> None:
+def test_priority_and_deadline_take_precedence_over_path_length(harness: SchedulerHarness) -> None:
     harness.submit(
         {"long": call(expect="1h"), "soon": call(deadline="1h", expect=1), "high": call(priority=5, expect=1)}
     )
@@ -60,7 +61,7 @@ def test_priority_and_deadline_go_before_the_path(harness: SchedulerHarness) -> 
     assert finished_one_by_one(harness) == ["high", "soon", "long"]
 
 
-def test_of_equal_paths_the_older_goes_first(harness: SchedulerHarness) -> None:
+def test_older_task_is_dispatched_first_when_paths_are_equal(harness: SchedulerHarness) -> None:
     harness.submit({"old": call()})
     harness.now += timedelta(seconds=1)
     harness.submit({"new": call()})
@@ -68,10 +69,10 @@ def test_of_equal_paths_the_older_goes_first(harness: SchedulerHarness) -> None:
     assert finished_one_by_one(harness) == ["old", "new"]
 
 
-# ── what is expected ─────────────────────────────────────────────────────────────────────────────────────────
+# ── Expected durations ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_what_nobody_knows_takes_a_second(harness: SchedulerHarness) -> None:
+def test_task_without_estimate_is_expected_to_take_one_second(harness: SchedulerHarness) -> None:
     assert paths_of(harness, harness.submit({"a": call(), "b": call(needs=["a"]), "c": call(expect=5)})) == {
         "a": 2, "b": 1, "c": 5,
     }  # fmt: skip
@@ -81,20 +82,20 @@ UNSAID: dict[str, Any] = {"a": call(), "b": call(), "said": call(expect=7)}
 
 
 def learned(harness: SchedulerHarness, **seconds: float) -> None:
-    """Let a run go through whose tasks take so long."""
+    """Complete a run whose tasks take the given numbers of seconds."""
     begun = len(harness.dispatches)
     harness.submit(UNSAID)
     for dispatch in harness.dispatches[begun:]:
         harness.deliver(harness.workers["call-a"].report(dispatch, seconds=seconds[dispatch.task_name]))
 
 
-def test_what_ran_before_is_expected_to_take_as_long_again(harness: SchedulerHarness) -> None:
+def test_previous_run_time_is_used_as_estimate(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     learned(harness, a=40, b=0.5, said=100)
     assert paths_of(harness, harness.submit(UNSAID)) == {"a": 40, "b": 0.5, "said": 7}
 
 
-def test_what_was_learned_outlives_the_scheduler(harness: SchedulerHarness) -> None:
+def test_recorded_run_times_survive_scheduler_restart(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     learned(harness, a=40, b=0.5, said=100)
     assert harness.engine.state.history.has_unsaved
@@ -104,21 +105,21 @@ def test_what_was_learned_outlives_the_scheduler(harness: SchedulerHarness) -> N
     assert paths_of(harness, harness.submit(UNSAID)) == {"a": 40, "b": 0.5, "said": 7}
 
 
-def test_an_owner_that_begins_anew_still_knows(harness: SchedulerHarness) -> None:
+def test_recorded_run_times_survive_state_reload(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     learned(harness, a=40, b=0.5, said=100)
     harness.acquire_shards()
     assert paths_of(harness, harness.submit(UNSAID))["a"] == 40
 
 
-def test_a_failure_teaches_nothing(harness: SchedulerHarness) -> None:
+def test_run_time_of_failed_attempt_is_not_recorded(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     harness.submit({"a": call()})
     harness.deliver(harness.workers["call-a"].report(harness.last_dispatch(), "failed", seconds=99, cause="error"))
     assert len(harness.engine.state.history) == 0
 
 
-def test_paths_are_computed_again_only_when_expectations_change(
+def test_paths_are_recomputed_only_when_estimates_change(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     computed: list[int] = []
@@ -140,10 +141,10 @@ def test_paths_are_computed_again_only_when_expectations_change(
     assert computed == [3, 3, 4]
 
 
-# ── long tasks wait at the scheduler ─────────────────────────────────────────────────────────────────────────
+# ── Long tasks wait in the scheduler, not in a broker queue ───────────────────────────────────────────────────────
 
 
-def test_what_is_expected_to_be_long_travels_alone(harness: SchedulerHarness) -> None:
+def test_task_expected_to_be_long_is_not_batched(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=100))
     harness.submit({f"t{n}": call(expect="50ms" if n < 40 else "49ms") for n in range(100)})
     sizes = {name: len(names) for _, names, _ in harness.routes for name in names}
@@ -151,7 +152,7 @@ def test_what_is_expected_to_be_long_travels_alone(harness: SchedulerHarness) ->
     assert {sizes[f"t{n}"] for n in range(40, 100)} == {30}
 
 
-def test_what_was_seen_to_be_long_travels_alone(harness: SchedulerHarness) -> None:
+def test_task_observed_to_be_long_is_not_batched(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=100))
     tasks = {f"t{n}": call() for n in range(50)}
     harness.submit(tasks)
@@ -161,7 +162,7 @@ def test_what_was_seen_to_be_long_travels_alone(harness: SchedulerHarness) -> No
             for dispatch in harness.dispatches
         )
     )
-    harness.engine.state.queue_loads["call.demo"].mean_s = 0.001  # as if by a thousand other calls
+    harness.engine.state.queue_loads["call.demo"].mean_s = 0.001  # Simulate the effect of many other short calls.
     harness.routes.clear()
     harness.submit(tasks)
     assert ["t0"] in [names for _, names, _ in harness.routes]
@@ -169,7 +170,7 @@ def test_what_was_seen_to_be_long_travels_alone(harness: SchedulerHarness) -> No
 
 
 @pytest.mark.parametrize("kind", [TaskKind.CALL, TaskKind.JOB])
-def test_a_long_task_is_ordered_when_a_slot_is_free_and_not_before(harness: SchedulerHarness, kind: TaskKind) -> None:
+def test_long_task_is_dispatched_only_when_slot_is_free(harness: SchedulerHarness, kind: TaskKind) -> None:
     worker = FakeWorker("worker", kind, slots=2)
     harness.add_workers(worker)
     make = call if kind is TaskKind.CALL else job
@@ -184,7 +185,7 @@ def test_a_long_task_is_ordered_when_a_slot_is_free_and_not_before(harness: Sche
 
 
 @pytest.mark.parametrize(("after_s", "ahead"), [(0.96, 1), (0.5, 0), (5, 0)])
-def test_a_long_task_goes_ahead_when_another_should_be_about_to_end(
+def test_long_task_is_dispatched_early_when_another_is_about_to_finish(
     harness: SchedulerHarness, after_s: float, ahead: int
 ) -> None:
     harness.add_workers(FakeWorker("call-a", slots=2))

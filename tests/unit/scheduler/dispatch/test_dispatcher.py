@@ -1,4 +1,4 @@
-"""Ready tasks become orders."""
+"""Tests for dispatching ready tasks to workers."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
 
 
-def test_nothing_is_ordered_without_workers(harness: SchedulerHarness) -> None:
+def test_nothing_is_dispatched_without_workers(harness: SchedulerHarness) -> None:
     harness.submit({"a": call(), "b": job()})
     assert harness.dispatches == []
 
 
-def test_a_task_that_nobody_starts_within_its_grace_expires(harness: SchedulerHarness) -> None:
+def test_task_expires_if_not_started_within_start_timeout(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(grace="10s"), "b": call(needs=["a"])})
     harness.advance(seconds=9)
     assert harness.get_states(run)["a"] is TaskState.READY
@@ -29,7 +29,7 @@ def test_a_task_that_nobody_starts_within_its_grace_expires(harness: SchedulerHa
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_priority_then_deadline_then_age(harness: SchedulerHarness) -> None:
+def test_tasks_are_ordered_by_priority_then_deadline_then_age(harness: SchedulerHarness) -> None:
     harness.submit({"plain": call()})
     harness.now += timedelta(seconds=1)
     harness.submit({"later": call(), "soon": call(deadline="1m"), "high": call(priority=9), "low": call(priority=0)})
@@ -44,7 +44,7 @@ def test_priority_then_deadline_then_age(harness: SchedulerHarness) -> None:
 
 
 @pytest.mark.parametrize(("priority", "first"), [(7, "low"), (6, "high")])
-def test_waiting_makes_up_for_two_priorities_at_most(harness: SchedulerHarness, priority: int, first: str) -> None:
+def test_aging_raises_priority_by_at_most_two_levels(harness: SchedulerHarness, priority: int, first: str) -> None:
     harness.submit({"low": call(priority=priority)})
     for _ in range(9):
         harness.advance(minutes=10)
@@ -53,7 +53,7 @@ def test_waiting_makes_up_for_two_priorities_at_most(harness: SchedulerHarness, 
     assert harness.last_dispatch().task_name == first
 
 
-def test_no_more_is_ordered_than_the_slots_take(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_dispatches_are_limited_by_worker_slots(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({f"t{number}": job() for number in range(10)})
     assert len(harness.dispatches) == worker.slots
     grant = harness.grant(worker, harness.dispatches[0])
@@ -61,7 +61,7 @@ def test_no_more_is_ordered_than_the_slots_take(harness: SchedulerHarness, worke
     assert len(harness.dispatches) <= worker.slots + 2
 
 
-def test_a_heavy_task_goes_to_a_worker_with_room(harness: SchedulerHarness) -> None:
+def test_multi_slot_task_is_sent_to_worker_with_enough_free_slots(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("small", TaskKind.JOB, slots=2), FakeWorker("large", TaskKind.JOB, slots=8))
     harness.submit({"heavy": job(weight=5)})
     assert harness.routes == [("worker.large", ["heavy"], True)]
@@ -76,25 +76,25 @@ def test_a_heavy_task_goes_to_a_worker_with_room(harness: SchedulerHarness) -> N
     assert harness.last_dispatch() is dispatch
 
 
-def test_a_task_too_heavy_for_all_lets_others_pass(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_too_large_for_any_worker_does_not_block_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({"giant": job(weight=100, priority=9), "light": job(priority=0)})
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["light"]
 
 
-def test_a_worker_that_leaves_gets_nothing_more(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_leaving_worker_receives_no_dispatches(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.deliver(worker.heartbeat(state="leaving"))
     harness.submit({"a": job()})
     assert harness.dispatches == []
 
 
-def test_light_calls_travel_together_when_many_wait(harness: SchedulerHarness) -> None:
+def test_short_calls_are_batched_when_many_are_ready(harness: SchedulerHarness) -> None:
     harness.submit({f"t{number}": call() for number in range(200)})
     harness.add_workers(FakeWorker("call-a", slots=100))
     assert max(len(names) for _, names, _ in harness.routes) > 5
     assert len(harness.dispatches) == 100
 
 
-def test_a_bundle_is_never_larger_than_a_message_may_be(harness: SchedulerHarness) -> None:
+def test_batch_does_not_exceed_maximum_message_size(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=100))
     harness.submit(
         {f"t{n}": call(args={"text": "x" * 24_000}) for n in range(40)}, *(RunSubmission(key=k) for k in "ab")
@@ -104,7 +104,9 @@ def test_a_bundle_is_never_larger_than_a_message_may_be(harness: SchedulerHarnes
     assert 300_000 < max(sizes) <= 512 * 1024
 
 
-def test_a_task_with_a_grace_is_not_ordered_ahead_of_a_free_slot(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_with_start_timeout_is_not_dispatched_before_slot_is_free(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     harness.submit({"a": job()})
     harness.grant(worker, harness.last_dispatch("a"))
     for _ in range(worker.slots - 1):
@@ -115,19 +117,19 @@ def test_a_task_with_a_grace_is_not_ordered_ahead_of_a_free_slot(harness: Schedu
     assert harness.get_task(late).state is TaskState.EXPIRED
 
 
-def test_a_task_that_nothing_can_be_done_with_takes_no_other_out_of_the_line(harness: SchedulerHarness) -> None:
+def test_error_in_one_task_does_not_drop_others_from_ready_queue(harness: SchedulerHarness) -> None:
     run = harness.submit({name: job() for name in "abc"})
     row = harness.engine.state.ready[TaskRef(run, 1)]
     row.policy = "broken"
     with pytest.raises(ValidationError):
         harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
     assert not harness.engine.is_untouched
-    harness.acquire_shards()  # so the loop reads the book anew
+    harness.acquire_shards()  # The tick loop reloads the scheduler state after such an error.
     harness.deliver()
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a", "b", "c"]
 
 
-def test_a_worker_that_lets_its_orders_lapse_gets_them_last(harness: SchedulerHarness) -> None:
+def test_worker_that_leaves_dispatches_unclaimed_is_chosen_last(harness: SchedulerHarness) -> None:
     zombie, other = make_job_worker("zombie", slots=9), make_job_worker("other", slots=2)
     harness.add_workers(zombie, other)
     harness.submit({"a": job(weight=2)})
@@ -140,7 +142,7 @@ def test_a_worker_that_lets_its_orders_lapse_gets_them_last(harness: SchedulerHa
     harness.deliver(other.report(grant))
 
 
-def test_what_is_held_for_a_worker_that_is_gone_takes_nothing_from_the_others(harness: SchedulerHarness) -> None:
+def test_tasks_held_for_dead_worker_do_not_use_capacity_of_other_workers(harness: SchedulerHarness) -> None:
     gone, there = make_job_worker("gone", slots=2), make_job_worker("there", instance_id="b2", slots=2)
     harness.add_workers(gone)
     harness.submit({"a": job(on_lost="hold"), "b": job(on_lost="hold")})

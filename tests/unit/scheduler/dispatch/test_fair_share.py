@@ -1,4 +1,4 @@
-"""Whose turn it is: the floor, fair shares, reserved slots and pauses."""
+"""Tests for the minimum share of low priorities, fair share between owners, reserved slots and pauses."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.scheduling_policy import get_scheduling_policy
 
 
-def test_under_urgent_load_every_priority_has_its_part_of_any_400_starts() -> None:
+def test_every_priority_gets_minimum_share_of_starts_under_urgent_load() -> None:
     cluster = ClusterHarness()
     runs = {cluster.submit(sleep_jobs(700 if level == 9 else 50, 1), priority=level): level for level in range(10)}
     cluster.add_worker("a", 20)
@@ -29,7 +29,7 @@ def test_under_urgent_load_every_priority_has_its_part_of_any_400_starts() -> No
         assert all(counts[level] >= 2 for level in range(10))
 
 
-def test_without_a_floor_priorities_are_strict() -> None:
+def test_priorities_are_strict_without_low_priority_share() -> None:
     cluster = ClusterHarness(floor="0%")
     low, _ = cluster.submit(sleep_jobs(1, 1), priority=0), cluster.submit(sleep_jobs(60, 1), priority=9)
     cluster.add_worker("a", 10)
@@ -38,7 +38,7 @@ def test_without_a_floor_priorities_are_strict() -> None:
 
 
 def slot_seconds(cluster: ClusterHarness, since_s: float = 0) -> dict[str, float]:
-    """Return the part of all slot-seconds that each owner has had."""
+    """Return each owner's fraction of all slot-seconds used since `since_s`."""
     owners = {run: cluster.first_scheduler.get_run(run).owner for run in cluster.first_scheduler.list_runs()}
     used: dict[str, float] = defaultdict(float)
     for one in cluster.starts:
@@ -48,7 +48,7 @@ def slot_seconds(cluster: ClusterHarness, since_s: float = 0) -> dict[str, float
 
 @pytest.mark.parametrize(("schedulers", "runs"), [(1, 1), *sample([(2, 1), (2, 6), (3, 6)], 1)])
 @pytest.mark.slow
-def test_owners_get_their_shares_of_ten_minutes_whatever_the_lengths_of_their_tasks(schedulers: int, runs: int) -> None:
+def test_owners_get_their_shares_regardless_of_task_duration(schedulers: int, runs: int) -> None:
     cluster = ClusterHarness(schedulers, step_s=2, shares={"weights": {"ada": 3, "bob": 2}})
     for owner, seconds, tasks in [("ada", 14, 900), ("bob", 30, 300), ("eve", 4, 1200)] * runs:
         each = {"over": [*range(tasks // runs * min(runs, 2))], "max_items": 10_000}
@@ -60,7 +60,7 @@ def test_owners_get_their_shares_of_ten_minutes_whatever_the_lengths_of_their_ta
 
 
 @pytest.mark.parametrize("was_paused", [False, True])
-def test_an_owner_who_comes_late_has_saved_up_nothing(was_paused: bool) -> None:
+def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> None:
     cluster = ClusterHarness(shares={})
     cluster.first_scheduler.drain("owner", "bob")
     cluster.run_for(1)
@@ -77,7 +77,7 @@ def test_an_owner_who_comes_late_has_saved_up_nothing(was_paused: bool) -> None:
     assert slot_seconds(cluster, since_s)["bob"] == pytest.approx(0.5, abs=0.06)
 
 
-def test_a_huge_expectation_of_one_owner_is_not_charged_to_the_next_one() -> None:
+def test_huge_estimate_of_one_owner_is_not_charged_to_next_owner() -> None:
     cluster = ClusterHarness(shares={})
     cluster.add_worker("a", 2)
     cluster.submit(sleep_jobs(2, 2, expect="300d"), "eve")
@@ -87,7 +87,7 @@ def test_a_huge_expectation_of_one_owner_is_not_charged_to_the_next_one() -> Non
     assert slot_seconds(cluster)["ada"] > 0.4
 
 
-def test_a_newcomer_does_not_begin_as_far_behind_as_an_owner_with_a_narrow_limit() -> None:
+def test_new_owner_does_not_inherit_credit_of_owner_blocked_by_limit() -> None:
     cluster = ClusterHarness(shares={})
     cluster.set_limit("tape", 1)
     cluster.add_worker("a", 6)
@@ -98,7 +98,7 @@ def test_a_newcomer_does_not_begin_as_far_behind_as_an_owner_with_a_narrow_limit
     assert slot_seconds(cluster, cluster.now_s - 12)["bob"] > 0.3
 
 
-def test_shares_hold_for_tasks_that_waited_before_there_were_any() -> None:
+def test_shares_apply_to_tasks_queued_before_they_were_configured() -> None:
     cluster = ClusterHarness()
     cluster.submit(sleep_jobs(1500, 1), "ada")
     late = cluster.submit(sleep_jobs(10, 1), "bob")
@@ -110,7 +110,7 @@ def test_shares_hold_for_tasks_that_waited_before_there_were_any() -> None:
 
 
 @pytest.mark.parametrize("seed", sample(range(100), 4))
-def test_urgent_tasks_start_in_their_reserved_slots_and_those_beyond_expire(seed: int) -> None:
+def test_urgent_tasks_start_in_reserved_slots_and_excess_tasks_expire(seed: int) -> None:
     cluster = ClusterHarness(
         1 + seed % 2, seed=seed, classes={"urgent": {"grace": "5s", "reserve": {"job": 3, "strict": True}}}
     )
@@ -142,7 +142,7 @@ def test_slots_are_reserved_at_each_site() -> None:
 
 
 @pytest.mark.parametrize("taker", ["the floor", "the heaviest", "all, beside a dedicated worker"])
-def test_nobody_takes_strictly_reserved_slots(taker: str) -> None:
+def test_other_classes_cannot_use_strictly_reserved_slots(taker: str) -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 3, "strict": True}}})
     if taker == "the floor":
         cluster.submit(sleep_jobs(4, 999), priority=7)
@@ -157,16 +157,17 @@ def test_nobody_takes_strictly_reserved_slots(taker: str) -> None:
     assert len(cluster.list_starts(urgent)) == 3
 
 
-def test_backfill_leaves_a_strict_reserve_free() -> None:
+def test_backfill_leaves_strict_reserve_free() -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 3, "strict": True}}})
     cluster.add_worker("a", 8)
-    for weight, timeout, priority in [(4, "1h", 5), (5, "1h", 5), (4, "1m", 4)]:  # runs; has a reservation; would fit
+    # The first task runs, the second gets a reservation, and the third would fit into the remaining slots.
+    for weight, timeout, priority in [(4, "1h", 5), (5, "1h", 5), (4, "1m", 4)]:
         cluster.submit(sleep_jobs(1, 50, weight=weight, timeout=timeout), priority=priority)
         cluster.run_for(3)
     assert len(cluster.starts) == 1
 
 
-def test_lent_slots_are_used_by_others_and_come_back_as_their_tasks_end() -> None:
+def test_lent_slots_are_used_by_other_classes_and_returned_as_tasks_finish() -> None:
     cluster = ClusterHarness(classes={"batch": {"reserve": {"job": 2, "lend": True}}})
     cluster.add_worker("a")
     cluster.submit(sleep_jobs(40, 3), priority=9)
@@ -178,7 +179,7 @@ def test_lent_slots_are_used_by_others_and_come_back_as_their_tasks_end() -> Non
 
 
 @pytest.mark.parametrize("paused", ["workflow=w", "owner=me", "class=batch", "limit=tape"])
-def test_paused_tasks_hide_no_others_and_keep_their_grace(paused: str) -> None:
+def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None:
     cluster, (what, name) = ClusterHarness(), paused.split("=")
     cluster.set_limit("tape")
     fields = {"class": {"class": "batch"}, "limit": {"limits": "tape"}}.get(what, {})
@@ -195,7 +196,7 @@ def test_paused_tasks_hide_no_others_and_keep_their_grace(paused: str) -> None:
 
 
 @pytest.mark.parametrize(("within", "order"), [("path", [1, 2, 0]), ("fifo", [0, 1, 2]), ("lifo", [2, 1, 0])])
-def test_a_class_says_the_order_within_it(within: str, order: list[int]) -> None:
+def test_class_sets_order_of_its_tasks(within: str, order: list[int]) -> None:
     cluster = ClusterHarness(classes={"default": {"within": within}})
     runs = [cluster.submit(sleep_jobs(1, 1, expect=seconds)) for seconds in (1, 9, 5)]
     cluster.add_worker("a", 1)
@@ -203,7 +204,7 @@ def test_a_class_says_the_order_within_it(within: str, order: list[int]) -> None
     assert [runs.index(one.dispatch.run) for one in cluster.starts] == order
 
 
-def test_a_task_keeps_its_age_when_its_priority_changes() -> None:
+def test_task_keeps_its_age_when_priority_changes() -> None:
     cluster = ClusterHarness(step_s=660)
     run = cluster.submit(sleep_jobs(1, 1))
     ready_at = cluster.first_scheduler.get_task(run).ready_at
@@ -214,7 +215,7 @@ def test_a_task_keeps_its_age_when_its_priority_changes() -> None:
 
 
 @pytest.mark.parametrize("seed", sample(range(100), case_count(6)))
-def test_tasks_of_any_weight_leave_a_strict_reserve_free_and_all_start(seed: int) -> None:
+def test_tasks_of_any_size_all_start_and_leave_strict_reserve_free(seed: int) -> None:
     classes = {"urgent": {"reserve": {"job": 3, "strict": True}}}
     cluster = ClusterHarness(1 + seed % 3, seed=seed, step_s=(1, 0.1)[seed % 5 == 4], classes=classes)
     pick, workers = cluster.rng.choice, 1 + seed % 2
@@ -234,7 +235,7 @@ def test_tasks_of_any_weight_leave_a_strict_reserve_free_and_all_start(seed: int
     assert have_all_started()
 
 
-def test_schedulers_share_a_lane_by_the_slots_of_their_tasks() -> None:
+def test_schedulers_share_task_queue_by_slots_that_their_tasks_need() -> None:
     cluster = ClusterHarness(2, classes={"urgent": {"reserve": {"job": 2, "strict": True}}})
     cluster.add_worker("a", 16)
     cluster.submit(sleep_jobs(3, 99, weight=4))
@@ -242,7 +243,7 @@ def test_schedulers_share_a_lane_by_the_slots_of_their_tasks() -> None:
     assert len(cluster.running) == 3
 
 
-def test_very_short_tasks_of_owners_start_a_quantum_at_a_time() -> None:
+def test_very_short_tasks_alternate_between_owners_one_quantum_at_a_time() -> None:
     cluster = ClusterHarness(shares={})
     ada, bob = (cluster.submit(sleep_jobs(9, 1, expect=0.04), owner) for owner in ("ada", "bob"))
     cluster.add_worker("a", 9)
@@ -251,7 +252,7 @@ def test_very_short_tasks_of_owners_start_a_quantum_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])
-def test_a_broken_strict_reserve_is_reported_until_it_is_restored(schedulers: int) -> None:
+def test_broken_strict_reserve_is_reported_until_restored(schedulers: int) -> None:
     cluster = ClusterHarness(schedulers)
     cluster.add_worker("a", 6)
     for _ in range(5):

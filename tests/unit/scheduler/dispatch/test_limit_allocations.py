@@ -1,4 +1,4 @@
-"""Several schedulers share a limit, and never exceed it together, whatever becomes of them."""
+"""Tests that schedulers sharing a limit never exceed it in total, even when they stall or lose shards."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ SHARDS = 4
 
 @dataclass
 class Scheduler:
-    """One of several; `asked` is a trade under way, with the limits as they were when it began."""
+    """One simulated scheduler.
+
+    `pending_request` is a rebalancing request in progress, with the allocations object that it was built from.
+    """
 
     name: str
     limits: LimitAllocations = field(default_factory=LimitAllocations)
@@ -41,7 +44,7 @@ class Scheduler:
 
 
 class SharedLimitModel:
-    """Schedulers that take shards from one another, order, freeze, and go on with what they knew."""
+    """Simulates schedulers that take shards from each other, dispatch tasks, stall, and resume with stale state."""
 
     def __init__(self, store: Store, rng: Random) -> None:
         self._store, self._chance = store, rng
@@ -60,7 +63,7 @@ class SharedLimitModel:
             self.seen[act.__name__] += 1
 
     def settle(self) -> int:
-        """Let every shard have an owner, and all go on with what they want; return how much may be used together."""
+        """Give every shard a leader, rebalance under steady demand, and return the sum of the allocations."""
         self._take(self._schedulers[0], everything=True)
         for _ in range(4):
             for one in self._schedulers:
@@ -78,7 +81,7 @@ class SharedLimitModel:
         return sum(use.weight * one.tasks for one in standing for use in parse_limit_uses(parse_queue_limits(one.line)))
 
     def _take(self, one: Scheduler, *, everything: bool = False) -> None:
-        """Take shards, as from an owner that seems silent, and read what their tasks are."""
+        """Take over shards as if their leader had stopped responding, and usually load their tasks."""
 
         def take(tx: Transaction) -> None:
             rows = [row for row in tx.shards.list_all() if row.owner != one.name]
@@ -153,7 +156,7 @@ class SharedLimitModel:
 @pytest.mark.parametrize(
     "seed", sorted({411, 691, 9980, *sample(range(int(os.environ.get("TEST_LIMITS", "1000"))), case_count(25))})
 )
-def test_schedulers_never_exceed_a_limit_together(seed: int) -> None:
+def test_schedulers_never_exceed_shared_limit_in_total(seed: int) -> None:
     with memory_store(SHARDS) as store:
         run_sync(store.transact(lambda tx: tx.limits.set(LimitRow("tape", LIMIT_SIZE, "anna", "", NOW))))
         deployment = SharedLimitModel(store, Random(seed))

@@ -1,4 +1,4 @@
-"""Named limits: how much work goes on at a time under one name, over all runs."""
+"""Tests for named limits, which bound the number of concurrent tasks across all runs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from warrener_services.scheduler.loop import limit_allocator
 
 
 def set_limit(harness: SchedulerHarness, name: str, maximum: int) -> None:
-    """Set a limit as a person does; the scheduler hears of it within a second."""
+    """Set a limit as an operator would, and advance by the second that the scheduler needs to notice it."""
     harness.transact(lambda tx: tx.limits.set(LimitRow(name, maximum, "anna", "", harness.now)))
     harness.advance(seconds=1)
 
@@ -38,14 +38,14 @@ def worker(harness: SchedulerHarness) -> FakeWorker:
 
 
 def ordered(harness: SchedulerHarness) -> list[RunId]:
-    """Return the runs whose tasks were ordered since the last question."""
+    """Return the run of each dispatch since the previous call, and clear the recorded dispatches."""
     found = [dispatch.run for dispatch in harness.dispatches]
     harness.dispatches.clear()
     return found
 
 
 def submit(harness: SchedulerHarness, number: int, **fields: Any) -> list[RunId]:
-    """Submit runs of one job, one after another."""
+    """Submit `number` runs of one job each, one millisecond apart."""
     found = []
     for _ in range(number):
         harness.now += timedelta(milliseconds=1)
@@ -59,11 +59,11 @@ def end(
     dispatch: Dispatch,
     outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED,
 ) -> None:
-    """Let a worker claim an order, and report its end."""
+    """Claim a dispatch as the worker, and report the given outcome."""
     harness.deliver(worker.report(harness.grant(worker, dispatch), outcome))
 
 
-def test_no_more_tasks_go_on_than_a_limit_says(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_concurrent_tasks_do_not_exceed_limit(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 2)
     runs = submit(harness, 5, limits=["licence"])
     first, second = harness.dispatches
@@ -74,7 +74,7 @@ def test_no_more_tasks_go_on_than_a_limit_says(harness: SchedulerHarness, worker
     assert ordered(harness) == runs[3:4]
 
 
-def test_tasks_that_wait_for_a_limit_hide_no_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_tasks_waiting_for_limit_do_not_block_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 1)
     for _ in range(30):
         harness.submit({"a": job(limits="licence", priority=9)})
@@ -83,7 +83,7 @@ def test_tasks_that_wait_for_a_limit_hide_no_others(harness: SchedulerHarness, w
     assert ordered(harness) == [other]
 
 
-def test_a_task_takes_all_of_its_limits_or_none(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_acquires_all_of_its_limits_or_none(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 1)
     set_limit(harness, "tape", 3)
     holder = harness.submit({"a": job(limits=["licence"])})
@@ -96,7 +96,7 @@ def test_a_task_takes_all_of_its_limits_or_none(harness: SchedulerHarness, worke
     assert both not in ordered(harness)
 
 
-def test_a_limit_that_is_raised_lets_more_begin_and_one_that_is_lowered_ends_nothing(
+def test_raising_limit_starts_more_tasks_and_lowering_it_stops_none(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     set_limit(harness, "licence", 1)
@@ -112,7 +112,7 @@ def test_a_limit_that_is_raised_lets_more_begin_and_one_that_is_lowered_ends_not
     assert ordered(harness) == runs[4:5]
 
 
-def test_a_scheduler_that_begins_again_knows_what_is_taken(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_limit_usage_is_restored_after_scheduler_restart(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 2)
     runs = submit(harness, 4, limits=["licence"])
     dispatch, _ = harness.dispatches
@@ -124,7 +124,7 @@ def test_a_scheduler_that_begins_again_knows_what_is_taken(harness: SchedulerHar
     assert ordered(harness) == runs[2:3]
 
 
-def test_a_family_bounds_each_of_its_names(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_wildcard_limit_applies_to_each_matching_name_separately(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "writer:*", 1)
     first = harness.submit({"a": job(limits=["writer:a"])})
     harness.submit({"a": job(limits=["writer:a"])})
@@ -132,7 +132,7 @@ def test_a_family_bounds_each_of_its_names(harness: SchedulerHarness, worker: Fa
     assert ordered(harness) == [first, other]
 
 
-def test_a_call_with_a_limit_is_claimed_so_that_it_never_runs_twice_at_a_time(harness: SchedulerHarness) -> None:
+def test_call_with_limit_requires_claim(harness: SchedulerHarness) -> None:
     set_limit(harness, "licence", 1)
     caller = FakeWorker("caller", slots=5)
     harness.add_workers(caller)
@@ -140,7 +140,7 @@ def test_a_call_with_a_limit_is_claimed_so_that_it_never_runs_twice_at_a_time(ha
     assert harness.routes[-1][2]
 
 
-def test_a_task_that_waits_for_its_retry_holds_nothing(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_waiting_for_retry_releases_its_limit(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 1)
     again = harness.submit({"a": job(limits=["licence"], retry={"count": 1, "delay": "1h"})})
     other = harness.submit({"a": job(limits=["licence"])})
@@ -151,7 +151,7 @@ def test_a_task_that_waits_for_its_retry_holds_nothing(harness: SchedulerHarness
     assert harness.get_states(again)["a"] is TaskState.WAITING
 
 
-def test_a_scheduler_that_begins_with_very_many_lines_reads_them_in_several_ticks(
+def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     set_limit(harness, "writer:*", 1)
@@ -165,24 +165,25 @@ def test_a_scheduler_that_begins_with_very_many_lines_reads_them_in_several_tick
     assert left[-1] == 0
 
 
-def test_a_workflow_has_a_bounded_number_of_lines() -> None:
+def test_workflow_with_too_many_ready_queues_is_rejected() -> None:
     tasks = {f"a{n}": job(limits=[{"name": "licence", "weight": n + 1}]) for n in range(1_001)}
     with pytest.raises(InvalidWorkflowError, match="more than 1,000 lines"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
 
 
-def test_attempts_of_a_shard_without_an_owner_still_count(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_attempts_in_leaderless_shard_still_count_against_limit(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "tape", 3)
     (run,) = submit(harness, 1, limits="tape")
     assert ordered(harness) == [run]
     shard = harness.get_run(run).shard
     harness.transact(lambda tx: tx.shards.release({shard: harness.epochs[shard]}))
     stored = {one: epoch for one, epoch in harness.epochs.items() if one != shard}
-    request = {"tape": (LimitAllocation(wanted=3, max_weight=1), 0)}  # its new book knows nothing of that attempt
+    # The scheduler's reloaded state does not include the attempt in the released shard.
+    request = {"tape": (LimitAllocation(wanted=3, max_weight=1), 0)}
     assert harness.transact(lambda tx: rebalance_allocations(tx, "scheduler-a", stored, request)) == {"tape": (2, 3)}
 
 
-def test_two_schedulers_that_each_have_one_of_two_limits_do_not_swap_them_for_ever(harness: SchedulerHarness) -> None:
+def test_schedulers_each_holding_one_of_two_limits_do_not_swap_them_forever(harness: SchedulerHarness) -> None:
     caps = {"scheduler-a": {"seat": 1, "tape": 0}, "scheduler-b": {"seat": 0, "tape": 1}}
     for name in ("seat", "tape"):
         set_limit(harness, name, 1)
@@ -205,7 +206,7 @@ def test_two_schedulers_that_each_have_one_of_two_limits_do_not_swap_them_for_ev
     assert had_both == caps.keys()
 
 
-def test_a_portion_that_was_kept_while_shards_moved_is_traded_though_nothing_uses_it(harness: SchedulerHarness) -> None:
+def test_unused_allocation_kept_during_shard_move_is_rebalanced(harness: SchedulerHarness) -> None:
     limits = harness.engine.state.limits
     harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": LimitAllocation(1)}))
     harness.transact(lambda tx: tx.shards.release({0: harness.epochs[0]}))
@@ -213,7 +214,7 @@ def test_a_portion_that_was_kept_while_shards_moved_is_traded_though_nothing_use
     assert limits.build_requests() == {"tape": (LimitAllocation(), 0)}
 
 
-async def test_a_scheduler_trades_what_it_has_inherited_though_it_never_asks(
+async def test_inherited_allocation_is_rebalanced_without_demand(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limit_allocator, "_REBALANCE_INTERVAL_S", 0.01)
@@ -222,14 +223,14 @@ async def test_a_scheduler_trades_what_it_has_inherited_though_it_never_asks(
         trading = tasks.create_task(
             limit_allocator.LimitAllocator(harness.engine, harness.store, harness.epochs, traded.set).run()
         )
-        await asyncio.sleep(0)  # it begins before the book is read
+        await asyncio.sleep(0)  # Start the allocator before the scheduler state is loaded.
         harness.engine.state.peers.others, harness.engine.state.limits.caps = frozenset({"scheduler-b"}), {"tape": 1}
         await wait_until(traded.is_set, timeout_s=5)
         trading.cancel()
 
 
 @pytest.mark.parametrize("state", ["of the last session", "half read"])
-async def test_a_scheduler_gives_nothing_away_before_it_has_read_its_book(
+async def test_scheduler_releases_no_allocation_before_its_state_is_loaded(
     harness: SchedulerHarness, state: str
 ) -> None:
     harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": LimitAllocation(3)}))
@@ -247,14 +248,14 @@ async def test_a_scheduler_gives_nothing_away_before_it_has_read_its_book(
 
 
 @pytest.mark.parametrize("running", [0, 3])
-async def test_a_trade_that_a_new_book_overtakes_changes_nothing(
+async def test_rebalance_interrupted_by_state_reload_changes_nothing(
     harness: SchedulerHarness, worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, running: int
 ) -> None:
     set_limit(harness, "tape", 3)
     submit(harness, running, limits="tape")
     set_limit(harness, "tape", 1)
     harness.engine.state.limits.caps = {"tape": 1}
-    harness.engine.state.limits.used.clear()  # by a tick that will fail
+    harness.engine.state.limits.used.clear()  # Simulate a change made by a tick that will fail.
     transact = harness.store.transact
 
     async def overtaken(work: Any) -> Any:
@@ -272,7 +273,7 @@ async def test_a_trade_that_a_new_book_overtakes_changes_nothing(
     )
 
 
-async def test_a_trade_does_not_raise_a_bound_that_was_lowered_meanwhile(
+async def test_rebalance_does_not_raise_limit_that_was_lowered_concurrently(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_limit(harness, "tape", 5)

@@ -1,4 +1,4 @@
-"""Where tasks go: by requirements, preferences, resources, other tasks, and what hosts can do."""
+"""Tests for task placement by requirements, preferences, resources, affinity and host capabilities."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ def cluster() -> Iterator[ClusterHarness]:
     found.first_scheduler.check_invariants()
 
 
-def test_tasks_that_wait_for_full_workers_hide_no_others(cluster: ClusterHarness) -> None:
+def test_tasks_waiting_for_full_workers_do_not_block_others(cluster: ClusterHarness) -> None:
     choosy = cluster.submit(sleep_jobs(1200, 99, requires="version(cuda) >= version('12.4')"))
     plain = cluster.submit(sleep_jobs(4, 99))
     cluster.run_for(2)
     assert (workers(cluster, choosy), workers(cluster, plain)) == ({"gpu": 4}, {"cpu": 4})
 
 
-def test_tasks_that_wait_for_the_site_of_their_run_hide_no_others() -> None:
+def test_tasks_waiting_for_site_of_their_run_do_not_block_others() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("e", 1, site="east")
     cluster.submit(sleep_jobs(1200, 99))
@@ -49,7 +49,7 @@ def test_tasks_that_wait_for_the_site_of_their_run_hide_no_others() -> None:
     assert workers(cluster, other) == {"w": 1}
 
 
-def test_an_impossible_requirement_is_told_and_a_new_worker_wakes_it_at_once(cluster: ClusterHarness) -> None:
+def test_unmet_requirement_raises_alert_and_matching_worker_gets_task_immediately(cluster: ClusterHarness) -> None:
     run = cluster.submit(sleep_jobs(1, 1, requires="memory >= 64GiB"))
     cluster.run_for(12)
     (alert,) = cluster.first_scheduler.alerts
@@ -63,7 +63,7 @@ def test_an_impossible_requirement_is_told_and_a_new_worker_wakes_it_at_once(clu
     assert cluster.first_scheduler.alerts[-1].resolved
 
 
-def test_a_worker_is_asked_for_its_attributes_and_gets_no_gpu_job_before(cluster: ClusterHarness) -> None:
+def test_worker_gets_no_gpu_job_until_it_sends_requested_attributes(cluster: ClusterHarness) -> None:
     cluster.first_scheduler.crash()
     effects = cluster.first_scheduler.deliver(cluster.workers["cpu"].heartbeat(digest="unknown"))
     assert any(b'"describe":["cpu"]' in message.body for message in effects.best_effort_messages)
@@ -73,7 +73,7 @@ def test_a_worker_is_asked_for_its_attributes_and_gets_no_gpu_job_before(cluster
     )
 
 
-def test_a_worker_that_has_changed_since_the_order_is_refused(cluster: ClusterHarness) -> None:
+def test_claim_is_refused_if_worker_attributes_changed_since_dispatch(cluster: ClusterHarness) -> None:
     cluster.submit(sleep_jobs(1, 1, requires="cuda is defined"))
     cluster.add_worker("gpu")
     cluster.run_for(3)
@@ -83,7 +83,7 @@ def test_a_worker_that_has_changed_since_the_order_is_refused(cluster: ClusterHa
 @pytest.mark.parametrize(
     ("resources", "without_batching"), [({"gpus": 1}, 2), ({"memory": "5GiB"}, 6), ({"cpus": 3.5}, 4)]
 )
-def test_jobs_take_resources_beside_their_slots_also_after_a_restart(
+def test_jobs_consume_resources_as_well_as_slots_across_restart(
     cluster: ClusterHarness, resources: dict[str, Any], without_batching: int
 ) -> None:
     run = cluster.submit(sleep_jobs(12, 4, resources=resources))
@@ -99,7 +99,7 @@ def test_jobs_take_resources_beside_their_slots_also_after_a_restart(
     )
 
 
-def test_the_flow_leaves_scarce_workers_to_those_who_need_them(cluster: ClusterHarness) -> None:
+def test_min_cost_flow_leaves_scarce_workers_to_tasks_that_require_them(cluster: ClusterHarness) -> None:
     tasks = {f"g{n}": sleep_job(99, requires="gpu.count > 0") for n in range(4)}
     cluster.submit({**sleep_jobs(4, 99, priority=9, prefer="rack == 'b'"), **tasks})
     cluster.run_for(2)
@@ -107,7 +107,7 @@ def test_the_flow_leaves_scarce_workers_to_those_who_need_them(cluster: ClusterH
     assert cluster.first_scheduler.engine.state.queue_loads["job"].placement_method
 
 
-def test_a_task_waits_for_a_preferred_worker_but_only_for_a_while(cluster: ClusterHarness) -> None:
+def test_task_waits_limited_time_for_preferred_worker(cluster: ClusterHarness) -> None:
     run = cluster.submit(sleep_jobs(6, 99, prefer={"if": "rack == 'b'", "weight": 60}))
     cluster.run_for(2)
     assert workers(cluster, run) == {"gpu": 4}
@@ -115,16 +115,14 @@ def test_a_task_waits_for_a_preferred_worker_but_only_for_a_while(cluster: Clust
     assert workers(cluster, run) == {"gpu": 4, "cpu": 2}
 
 
-def test_spread_bounds_the_tasks_of_each_run_in_a_place(cluster: ClusterHarness) -> None:
+def test_spread_limits_tasks_of_each_run_per_rack(cluster: ClusterHarness) -> None:
     runs = [cluster.submit(sleep_jobs(300, 99, spread={"by": "rack", "max": maximum})) for maximum in (1, 1, 2)]
     cluster.run_for(5)
     assert [workers(cluster, run) for run in runs] == [dict.fromkeys(("cpu", "gpu"), maximum) for maximum in (1, 1, 2)]
 
 
 @pytest.mark.parametrize("names", [{}, {"with": "first"}])
-def test_tasks_that_must_be_together_are_so_also_after_a_restart(
-    cluster: ClusterHarness, names: dict[str, str]
-) -> None:
+def test_required_affinity_holds_across_scheduler_restart(cluster: ClusterHarness, names: dict[str, str]) -> None:
     first = sleep_job(1, requires="rack == 'a'", together={"must": True})
     run = cluster.submit(
         {"first": first, **sleep_jobs(12, 1, needs=["first"], delay=3, together={"must": True, **names})}
@@ -135,7 +133,7 @@ def test_tasks_that_must_be_together_are_so_also_after_a_restart(
     assert workers(cluster, run) == {"cpu": 13}
 
 
-def test_a_dedicated_worker_does_only_its_own_tasks_however_many_stand_before_them(cluster: ClusterHarness) -> None:
+def test_dedicated_worker_runs_only_its_own_tasks_even_behind_long_queue(cluster: ClusterHarness) -> None:
     others, hers = cluster.submit(sleep_jobs(300, 99), "bob"), cluster.submit(sleep_jobs(2, 99), "ada")
     cluster.run_for(1)
     cluster.add_worker("own", dedicated=["owner=ada"])
@@ -143,7 +141,7 @@ def test_a_dedicated_worker_does_only_its_own_tasks_however_many_stand_before_th
     assert (workers(cluster, others), workers(cluster, hers), cluster.queued) == ({"cpu": 4, "gpu": 4}, {"own": 2}, [])
 
 
-def test_before_a_planned_drain_only_tasks_begin_that_end_in_time() -> None:
+def test_only_tasks_that_finish_in_time_start_before_planned_drain() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("a")
     now = cluster.first_scheduler.now
@@ -155,7 +153,7 @@ def test_before_a_planned_drain_only_tasks_begin_that_end_in_time() -> None:
     assert [(one.dispatch.task_name, one.at_s) for one in cluster.starts] == [("short", 2), ("long", 20)]
 
 
-def test_of_equal_hosts_the_idle_one_goes_first() -> None:
+def test_least_loaded_of_equal_hosts_is_chosen_first() -> None:
     cluster = ClusterHarness()
     for name, load in (("a", 0.9), ("b", 0.1), ("c", 1.5)):
         cluster.add_worker(name, load=load)
@@ -164,7 +162,7 @@ def test_of_equal_hosts_the_idle_one_goes_first() -> None:
     assert workers(cluster, run) == {"b": 4}
 
 
-def test_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -> None:
+def test_worker_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -> None:
     cluster.slowness["gpu"] = 3
     cluster.submit({"each": sleep_job(2, for_each=[*range(100)])})
     cluster.run_for(50)
@@ -175,7 +173,7 @@ def test_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -> None:
     assert (workers(cluster, plain), workers(cluster, slow)) == ({"cpu": 2}, {"gpu": 1})
 
 
-def test_a_file_is_staged_at_the_site_that_has_it_cached(harness: SchedulerHarness) -> None:
+def test_file_is_staged_at_site_that_has_it_cached(harness: SchedulerHarness) -> None:
     workers = [FakeWorker(site, TaskKind.STAGE, site=site) for site in "abc"]
     harness.deliver(*(worker.heartbeat(cached={worker.site * 16: 9_000}) for worker in workers))
     for site in "bac":
@@ -183,7 +181,7 @@ def test_a_file_is_staged_at_the_site_that_has_it_cached(harness: SchedulerHarne
         assert harness.get_task(run).worker == site
 
 
-def test_very_many_requirements_without_a_match_are_not_judged_each_second() -> None:
+def test_many_unmatched_requirements_are_not_reevaluated_every_second() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("a")
     cluster.submit({f"t{n}": sleep_job(1, requires=f"rack == {n}") for n in range(600)})

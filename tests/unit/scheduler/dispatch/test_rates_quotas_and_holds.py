@@ -1,4 +1,4 @@
-"""Limits beyond one attempt, rates, quotas and holds; and that no limit is ever exceeded or leaked."""
+"""Tests for limits held across attempts, rate limits, quotas and holds, and that no limit is exceeded or leaked."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def cluster() -> ClusterHarness:
 
 
 @pytest.mark.parametrize(("keep", "order"), [("attempt", "aba"), ("task", "aab")])
-def test_a_task_may_keep_a_limit_between_its_tries(cluster: ClusterHarness, keep: str, order: str) -> None:
+def test_task_can_keep_limit_between_attempts(cluster: ClusterHarness, keep: str, order: str) -> None:
     limit = {"name": "tape", "keep": keep}
     cluster.submit(
         {"a": sleep_job(1, fails=True, retry={"count": 1, "delay": 6}, limits=limit), "b": sleep_job(1, limits=limit)}
@@ -36,7 +36,7 @@ def test_a_task_may_keep_a_limit_between_its_tries(cluster: ClusterHarness, keep
     assert "".join(one.dispatch.task_name for one in cluster.starts) == order
 
 
-def test_the_name_of_a_limit_may_come_from_parameters(cluster: ClusterHarness) -> None:
+def test_limit_name_can_come_from_parameters(cluster: ClusterHarness) -> None:
     tasks, top = sleep_jobs(1, 9, limits="writer:{{ params.tile }}"), {"params": {"tile": ""}}
     runs = [cluster.submit(tasks, top=top, params={"tile": tile}) for tile in "xxy"]
     cluster.run_for(2)
@@ -44,7 +44,7 @@ def test_the_name_of_a_limit_may_come_from_parameters(cluster: ClusterHarness) -
     assert "is no name of a limit" in cluster.try_submit(tasks, top=top, params={"tile": "a@call.b"}).problems[0]
 
 
-def test_light_tasks_pass_a_heavy_one_for_a_while_only(cluster: ClusterHarness) -> None:
+def test_small_tasks_overtake_large_task_only_until_max_pass(cluster: ClusterHarness) -> None:
     cluster.apply_policy(max_pass="10s")
     cluster.set_limit("tape", 3)
     cluster.submit({f"t{n}": sleep_job(3 if n > 2 else n + 1, limits="tape") for n in range(99)})
@@ -53,7 +53,7 @@ def test_light_tasks_pass_a_heavy_one_for_a_while_only(cluster: ClusterHarness) 
     assert 10 < cluster.list_starts(heavy)[0].at_s < 18
 
 
-def test_a_task_gets_two_limits_that_are_never_free_at_once(cluster: ClusterHarness) -> None:
+def test_task_acquires_two_limits_that_are_never_free_simultaneously(cluster: ClusterHarness) -> None:
     cluster.apply_policy(max_pass="5s")
     for name in ("tape", "writer:x"):
         cluster.submit(sleep_jobs(20, 4, limits=name))
@@ -63,7 +63,7 @@ def test_a_task_gets_two_limits_that_are_never_free_at_once(cluster: ClusterHarn
     assert cluster.list_starts(both)
 
 
-def test_a_heavy_task_gets_its_room_and_a_busy_limit_at_once(cluster: ClusterHarness) -> None:
+def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: ClusterHarness) -> None:
     cluster.apply_policy(max_pass="5s")
     cluster.add_worker("b", 1)
     cluster.submit(sleep_jobs(20, 5, limits="tape", requires="worker == 'b'"))
@@ -77,7 +77,7 @@ def test_a_heavy_task_gets_its_room_and_a_busy_limit_at_once(cluster: ClusterHar
     ("heavy", "also", "is_kept"),
     [({}, [], True), ({"requires": "nowhere"}, [], False), ({"priority": 0}, [], False), ({}, ["writer:x"], False)],
 )
-def test_no_limit_is_kept_free_in_vain(
+def test_limit_is_not_reserved_needlessly(
     cluster: ClusterHarness, heavy: dict[str, Any], also: list[str], is_kept: bool
 ) -> None:
     cluster.apply_policy(max_pass="3s")
@@ -91,7 +91,7 @@ def test_no_limit_is_kept_free_in_vain(
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])
-def test_a_rate_lets_its_burst_start_and_then_its_number(schedulers: int) -> None:
+def test_rate_limit_allows_burst_then_steady_rate(schedulers: int) -> None:
     cluster = ClusterHarness(schedulers)
     cluster.set_limit("api", rate=StartRate(30, 60, 5))
     cluster.add_worker("a", 50)
@@ -104,7 +104,7 @@ def test_a_rate_lets_its_burst_start_and_then_its_number(schedulers: int) -> Non
         cluster.send_heartbeats()
 
 
-def test_a_task_that_waits_for_a_token_holds_no_other_limit(cluster: ClusterHarness) -> None:
+def test_task_waiting_for_rate_token_holds_no_other_limit(cluster: ClusterHarness) -> None:
     cluster.set_limit("api", rate=StartRate(1, 3600, 1))
     cluster.submit(sleep_jobs(2, 1, limits=["api", "tape"]), priority=9)
     cluster.submit({"other": sleep_job(1, limits="tape")})
@@ -112,7 +112,7 @@ def test_a_task_that_waits_for_a_token_holds_no_other_limit(cluster: ClusterHarn
     assert [one.dispatch.task_name for one in cluster.starts] == ["t0", "other"]
 
 
-def test_a_hold_keeps_tasks_out_until_its_time_is_over(cluster: ClusterHarness) -> None:
+def test_hold_blocks_tasks_until_it_expires(cluster: ClusterHarness) -> None:
     now = cluster.first_scheduler.now
     cluster.first_scheduler.transact(
         lambda tx: tx.limits.add_hold(LimitHoldRow("h", "writer:x", 1, "anna", "", now, now + timedelta(seconds=5)))
@@ -122,7 +122,7 @@ def test_a_hold_keeps_tasks_out_until_its_time_is_over(cluster: ClusterHarness) 
     assert [(one.dispatch.task_name, one.at_s > 5) for one in cluster.starts] == [("y", False), ("x", True)]
 
 
-def test_quotas_bound_the_tasks_and_the_runs_of_each_owner(cluster: ClusterHarness) -> None:
+def test_quotas_limit_tasks_and_runs_per_owner(cluster: ClusterHarness) -> None:
     cluster.apply_policy(quotas={"*": {"max_running": 2, "max_queued": 1}, "ada": {"max_running": 5}})
     runs = [cluster.submit(sleep_jobs(6, 9), owner) for owner in ("ada", "bob", "eve")]
     cluster.run_for(2)
@@ -136,7 +136,10 @@ LIMIT_SIZES = {"tape": 1, "seat": 3}
 
 
 class LimitFaultScenario:
-    """Runs with limits, and all that can strike them. The check reads the starts of the workers alone."""
+    """Submits runs that use limits and injects random faults.
+
+    The limits are checked only against the attempts that the workers started, not against the scheduler's counts.
+    """
 
     def __init__(self, seed: int) -> None:
         self.cluster = ClusterHarness(2 + (seed % 4 == 0), seed=seed, step_s=5)
@@ -157,7 +160,7 @@ class LimitFaultScenario:
         match self.rng.choice(("crash", "move", "cancel", "retry", "worker")):
             case "crash":
                 harness.crash()
-            case "move":  # its owner does not know yet
+            case "move":  # The previous shard leader does not know about the move yet.
                 harness.acquire_shards([self.rng.randrange(4)])
             case "worker":
                 cluster.kill(*cluster.workers)
@@ -166,7 +169,7 @@ class LimitFaultScenario:
                 cluster.send_command(self.rng.choice([*self.runs]), what)
 
     def is_over(self) -> bool:
-        """Check the limits, and tell whether all runs have ended."""
+        """Assert that no limit is exceeded, and return whether all runs have finished."""
         taken = {
             (limit["name"], limit["weight"], one.dispatch.ref)
             for one in self.cluster.running
@@ -180,7 +183,7 @@ class LimitFaultScenario:
 
 
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_LIMITS", "200"))), case_count(20)))
-def test_no_limit_is_exceeded_or_leaked_whatever_strikes(seed: int) -> None:
+def test_no_limit_is_exceeded_or_leaked_under_random_faults(seed: int) -> None:
     error = LimitFaultScenario(seed)
     cluster = error.cluster
     for _ in range(4):

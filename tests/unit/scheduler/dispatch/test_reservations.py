@@ -1,4 +1,7 @@
-"""A heavy task starts within its stated bound though light ones come for ever, and those go on meanwhile."""
+"""Tests for reservations, which let a large task start within a stated time despite a constant stream of small tasks.
+
+Small tasks keep running while the large task waits.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from warrener.core.ids import get_run_shard
 
 
 def stated(cluster: ClusterHarness) -> list[float]:
-    """Return the bounds that the reservations state, in seconds from now."""
+    """Return the latest start time that each reservation states, in seconds from now."""
     return [
         one.vacancy.in_s
         for harness in cluster.schedulers
@@ -34,7 +37,7 @@ def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> Cluste
 
 
 @pytest.mark.parametrize("seed", sample(range(100), case_count(5)))
-def test_the_heaviest_task_starts_within_its_stated_bound(seed: int) -> None:
+def test_largest_task_starts_within_stated_bound(seed: int) -> None:
     cluster = busy(seed)
     heavy = cluster.submit({"heavy": sleep_job(1, weight=4, priority=cluster.rng.choice((0, 9)))})
     cluster.run_for(30, lambda: stated(cluster) or cluster.list_starts(heavy))
@@ -45,7 +48,7 @@ def test_the_heaviest_task_starts_within_its_stated_bound(seed: int) -> None:
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])
-def test_heavy_tasks_start_one_after_another_without_any_figure_and_light_ones_go_on(schedulers: int) -> None:
+def test_large_tasks_start_without_time_estimates_while_small_tasks_continue(schedulers: int) -> None:
     cluster = busy(schedulers=schedulers, timeouts=False)
     before = len(cluster.starts)
     cluster.submit({"giant": sleep_job(1, weight=5, priority=9)})
@@ -57,7 +60,7 @@ def test_heavy_tasks_start_one_after_another_without_any_figure_and_light_ones_g
 
 @pytest.fixture
 def cluster() -> ClusterHarness:
-    """Have one worker of four slots, of which one is taken, with its GPU, for half a minute."""
+    """Provide a cluster with one four-slot worker, whose GPU and one slot are in use for 30 seconds."""
     found = ClusterHarness()
     found.add_worker("a", attribute_fields={"gpus": 1})
     found.submit({"first": sleep_job(29, timeout=30, resources={"gpus": 1})})
@@ -69,7 +72,7 @@ def names(cluster: ClusterHarness) -> list[str]:
     return [one.dispatch.task_name for one in cluster.starts[1:]]
 
 
-def test_only_tasks_that_end_in_time_fill_the_reserved_room(cluster: ClusterHarness) -> None:
+def test_only_tasks_that_finish_in_time_backfill_reserved_slots(cluster: ClusterHarness) -> None:
     cluster.submit({"heavy": sleep_job(1, weight=4)})
     cluster.submit(
         {"long": sleep_job(1, timeout=60), "unknown": sleep_job(1), "short": sleep_job(1, timeout=10)}, priority=9
@@ -78,14 +81,14 @@ def test_only_tasks_that_end_in_time_fill_the_reserved_room(cluster: ClusterHarn
     assert names(cluster) == ["short", "heavy", "long", "unknown"]
 
 
-def test_others_may_have_the_room_that_the_heavy_task_leaves_over(cluster: ClusterHarness) -> None:
+def test_other_tasks_can_use_slots_that_reservation_does_not_need(cluster: ClusterHarness) -> None:
     cluster.submit({"heavy": sleep_job(1, weight=2, resources={"gpus": 1})})
     cluster.submit(sleep_jobs(3, 99))
     cluster.run_for(29)
     assert names(cluster) == ["t0", "t1", "heavy"]
 
 
-def test_a_task_with_a_reservation_holds_no_limit_and_a_cancel_frees_its_room(cluster: ClusterHarness) -> None:
+def test_task_with_reservation_holds_no_limit_and_cancel_frees_its_slots(cluster: ClusterHarness) -> None:
     cluster.set_limit("tape", 1)
     heavy = cluster.submit({"heavy": sleep_job(1, weight=4, limits="tape")})
     cluster.submit({"light": sleep_job(99)})
@@ -96,7 +99,7 @@ def test_a_task_with_a_reservation_holds_no_limit_and_a_cancel_frees_its_room(cl
     assert names(cluster) == ["light"]
 
 
-def test_a_reservation_ends_with_its_worker(cluster: ClusterHarness) -> None:
+def test_reservation_ends_when_its_worker_dies(cluster: ClusterHarness) -> None:
     cluster.submit({"heavy": sleep_job(1, weight=4)})
     cluster.kill("a")
     cluster.add_worker("b")
@@ -104,7 +107,7 @@ def test_a_reservation_ends_with_its_worker(cluster: ClusterHarness) -> None:
     assert (names(cluster), stated(cluster)) == (["heavy"], [])
 
 
-def test_schedulers_share_workers_that_the_tasks_of_both_require() -> None:
+def test_schedulers_share_workers_that_tasks_of_both_require() -> None:
     cluster = ClusterHarness(2)
     cluster.add_worker("cpu", 8)
     cluster.add_worker("gpu", 4, attribute_fields={"gpus": 1})
@@ -114,14 +117,14 @@ def test_schedulers_share_workers_that_the_tasks_of_both_require() -> None:
     assert min(starts[0], starts[1]) >= 25
 
 
-def test_a_mere_expectation_fills_no_reserved_room(cluster: ClusterHarness) -> None:
+def test_expected_duration_alone_does_not_allow_backfill(cluster: ClusterHarness) -> None:
     cluster.submit({"heavy": sleep_job(1, weight=4)})
     cluster.submit({"liar": sleep_job(999, expect=1)})
     cluster.run_for(32)
     assert names(cluster) == ["heavy", "liar"]
 
 
-def test_reservations_leave_half_of_the_workers_and_a_higher_priority_gets_its_own() -> None:
+def test_reservations_use_at_most_half_of_workers_except_for_higher_priority() -> None:
     cluster = ClusterHarness()
     for name in "abcd":
         cluster.add_worker(name)
@@ -134,7 +137,7 @@ def test_reservations_leave_half_of_the_workers_and_a_higher_priority_gets_its_o
     assert len(stated(cluster)) == 3
 
 
-def test_a_scheduler_asks_for_no_more_slots_than_its_tasks_could_fill() -> None:
+def test_scheduler_requests_no_more_slots_than_its_tasks_can_use() -> None:
     cluster = ClusterHarness(2)
     for harness, tasks in zip(
         cluster.schedulers, (sleep_jobs(99, 999, resources={"gpus": 1}), sleep_jobs(30, 999)), strict=True

@@ -1,4 +1,4 @@
-"""Tasks that name their sites, the site of a run, and guests."""
+"""Tests for tasks that specify a site, for choosing the site of a run, and for cross-site jobs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def done(harness: SchedulerHarness, worker: FakeWorker, name: str) -> ClaimGrant
     return grant
 
 
-def test_a_job_works_at_the_site_that_it_names_and_hears_where_its_files_are(harness: SchedulerHarness) -> None:
+def test_job_runs_at_its_specified_site_and_receives_site_of_run_files(harness: SchedulerHarness) -> None:
     east, west = hired(harness, "east"), hired(harness, "west")
     tasks = {"a": job(), "b": {"needs": ["a"], "site": "west", "job": FILES}, "c": {"needs": ["b"], "job": FILES}}
     run = submit_run(harness, tasks)
@@ -48,7 +48,7 @@ def test_a_job_works_at_the_site_that_it_names_and_hears_where_its_files_are(har
     assert done(harness, east, "c").run_site is None
 
 
-def test_a_job_that_is_lost_after_a_restart_stands_in_the_same_line_in_book_and_store(
+def test_job_lost_after_restart_has_same_ready_queue_in_memory_and_database(
     harness: SchedulerHarness,
 ) -> None:
     run, _ = harness.start_job(hired(harness, "east"))
@@ -58,14 +58,14 @@ def test_a_job_that_is_lost_after_a_restart_stands_in_the_same_line_in_book_and_
     assert harness.engine.state.ready[row.ref].ready_queue == row.ready_queue
 
 
-def test_two_names_of_one_folder_need_no_way_between_them(harness: SchedulerHarness) -> None:
+def test_sites_sharing_directory_need_no_file_transfer(harness: SchedulerHarness) -> None:
     east, hpc = hired(harness, "east"), hired(harness, "login", target="hpc", directory="east")
     submit_run(harness, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
     done(harness, east, "a")
     assert done(harness, hpc, "b").run_site is None
 
 
-def test_a_job_of_a_target_goes_to_its_worker_at_the_site_of_the_run(harness: SchedulerHarness) -> None:
+def test_job_for_target_is_sent_to_worker_at_site_of_run(harness: SchedulerHarness) -> None:
     east, near, _ = hired(harness, "east"), hired(harness, "east", target="hpc"), hired(harness, "west", target="hpc")
     run = submit_run(harness, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
     done(harness, east, "a")
@@ -78,7 +78,7 @@ def test_a_job_of_a_target_goes_to_its_worker_at_the_site_of_the_run(harness: Sc
     ({"out": STAGE | {"needs": ["a"]}}, {}, "east"),
     ({"out": STAGE | {"needs": ["a"], "site": "nord"}}, {}, "nord"),
 ])  # fmt: skip
-def test_a_run_that_begins_at_a_target_has_its_folder_where_the_rest_can_work(
+def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
     harness: SchedulerHarness, more: dict[str, Any], top: dict[str, Any], site: str
 ) -> None:
     hpc, _, _ = (
@@ -93,7 +93,7 @@ def test_a_run_that_begins_at_a_target_has_its_folder_where_the_rest_can_work(
 
 
 @pytest.mark.parametrize("site", ["west", "misspelt"])
-def test_tasks_that_wait_for_their_site_hide_no_others(harness: SchedulerHarness, site: str) -> None:
+def test_tasks_waiting_for_their_site_do_not_block_others(harness: SchedulerHarness, site: str) -> None:
     east, west = hired(harness, "east"), hired(harness, "west")
     harness.submit({f"t{n}": job(site=site, priority=9) for n in range(MAX_STEPS + 10)})
     harness.crash()
@@ -104,7 +104,9 @@ def test_tasks_that_wait_for_their_site_hide_no_others(harness: SchedulerHarness
 
 
 @pytest.mark.parametrize(("named", "weight"), [({"site": "west"}, 4), ({}, 1)])
-def test_a_full_site_leaves_no_other_one_idle(harness: SchedulerHarness, named: dict[str, str], weight: int) -> None:
+def test_full_site_does_not_leave_other_site_idle(
+    harness: SchedulerHarness, named: dict[str, str], weight: int
+) -> None:
     east, west = hired(harness, "east"), hired(harness, "west")
     harness.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], weight=weight, **named) for n in range(250)})
     done(harness, west, "a")
@@ -115,7 +117,7 @@ def test_a_full_site_leaves_no_other_one_idle(harness: SchedulerHarness, named: 
     assert sum(dispatch.run == run for dispatch in harness.dispatches) == east.slots
 
 
-def test_added_tasks_cannot_move_the_folder_of_their_run(harness: SchedulerHarness) -> None:
+def test_generated_tasks_cannot_move_run_directory(harness: SchedulerHarness) -> None:
     east, _ = hired(harness, "east"), hired(harness, "west", TaskKind.STAGE)
     run = harness.submit({"a": job(adds=True)})
     harness.deliver(
@@ -126,7 +128,7 @@ def test_added_tasks_cannot_move_the_folder_of_their_run(harness: SchedulerHarne
     assert "has its folder at site east" in str(harness.get_task(run, 1).message)
 
 
-def test_the_words_of_a_worker_on_a_lost_attempt_are_kept(harness: SchedulerHarness) -> None:
+def test_worker_message_for_lost_attempt_is_recorded(harness: SchedulerHarness) -> None:
     west = hired(harness, "west")
     _, grant = harness.start_job(west)
     harness.deliver(west.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST, message="its node has failed"))
@@ -135,7 +137,7 @@ def test_the_words_of_a_worker_on_a_lost_attempt_are_kept(harness: SchedulerHarn
     ]
 
 
-def test_the_demand_names_only_the_sites_with_the_most_work(harness: SchedulerHarness) -> None:
+def test_demand_lists_only_sites_with_most_work(harness: SchedulerHarness) -> None:
     for part in "ab":
         harness.submit({f"t{n}": job(site=f"{part}{n}") for n in range(600)} | {"real": job(site="west")})
     tick = SimpleNamespace(state=harness.engine.state, now=harness.now)

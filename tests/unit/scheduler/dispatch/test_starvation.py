@@ -1,4 +1,4 @@
-"""No task starves within its priority, and `why` counts every task that is ahead of it."""
+"""Tests that no task starves within its priority, and that `warrener why` counts all tasks ahead of a task."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ def two_workers(**file: Any) -> ClusterHarness:
 
 
 def wait_under_load(cluster: ClusterHarness, task: dict[str, Any], load: dict[str, Any], seconds: int) -> RunId:
-    """Submit a task while other runs keep every slot busy and a few more waiting."""
+    """Submit a task while other runs keep all slots busy and the queue non-empty.
+
+    Returns the task's run as soon as the task has started, or after `seconds`.
+    """
     submitted, run = 0, None
     for second in range(seconds):
         while submitted - len(cluster.starts) < (8 if run is None else 16):
@@ -43,7 +46,7 @@ def wait_under_load(cluster: ClusterHarness, task: dict[str, Any], load: dict[st
 
 
 @pytest.mark.parametrize(("weight", "schedulers"), [(1, 1), (3, 1), (3, 2)])
-def test_a_short_task_is_not_starved_by_longer_ones_of_younger_runs(weight: int, schedulers: int) -> None:
+def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(weight: int, schedulers: int) -> None:
     cluster = two_workers(schedulers=schedulers)
     assert cluster.list_starts(
         wait_under_load(cluster, sleep_job(1, weight=weight, expect="100ms"), {"expect": 2, "timeout": 20}, 15)
@@ -51,19 +54,19 @@ def test_a_short_task_is_not_starved_by_longer_ones_of_younger_runs(weight: int,
 
 
 @pytest.mark.parametrize("weight", [1, 3])
-def test_a_task_without_a_deadline_is_not_starved_by_tasks_with_one(weight: int) -> None:
+def test_task_without_deadline_is_not_starved_by_tasks_with_deadlines(weight: int) -> None:
     cluster = two_workers()
     assert cluster.list_starts(wait_under_load(cluster, sleep_job(1, weight=weight), {"deadline": "1h"}, 20))
 
 
-def test_a_lifo_class_overtakes_for_max_pass_at_most() -> None:
+def test_lifo_class_overtakes_task_only_until_max_pass() -> None:
     cluster = two_workers(classes={"default": {"within": "lifo"}}, max_pass="6s")
     assert cluster.list_starts(wait_under_load(cluster, sleep_job(1), {}, 18))
 
 
 @pytest.mark.parametrize("seed", sample(range(100), case_count(6)))
-def test_no_task_is_overtaken_by_a_younger_task_of_another_run(seed: int) -> None:
-    """The tasks have no timeouts, so none may fill the room that is reserved for a heavy one."""
+def test_no_task_is_overtaken_by_newer_task_of_another_run(seed: int) -> None:
+    """The tasks have no timeouts, so none of them may backfill the slots reserved for a large task."""
     cluster = ClusterHarness(seed=seed)
     pick = cluster.rng.choice
     cluster.add_worker("a", 4)
@@ -85,7 +88,7 @@ def test_no_task_is_overtaken_by_a_younger_task_of_another_run(seed: int) -> Non
     cluster.first_scheduler.check_invariants()
 
 
-def test_a_run_that_is_alone_follows_its_longest_path_however_long_its_tasks_take(harness: SchedulerHarness) -> None:
+def test_single_run_follows_longest_path_regardless_of_task_age(harness: SchedulerHarness) -> None:
     worker = FakeWorker("call-a", slots=1)
     harness.add_workers(worker)
     harness.submit({"leaf": call(expect=1), "first": call(expect=9), "second": call(expect=9, needs=["first"])})
@@ -94,7 +97,7 @@ def test_a_run_that_is_alone_follows_its_longest_path_however_long_its_tasks_tak
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["first", "second"]
 
 
-def test_age_decides_between_runs_after_a_restart_too(harness: SchedulerHarness) -> None:
+def test_older_run_is_dispatched_first_after_restart(harness: SchedulerHarness) -> None:
     harness.submit({"old": job(expect=1)})
     harness.advance(seconds=2)
     harness.submit({"young": job(expect="1h")})
@@ -104,7 +107,7 @@ def test_age_decides_between_runs_after_a_restart_too(harness: SchedulerHarness)
 
 
 @pytest.mark.parametrize("weight", [6, 7])
-def test_short_tasks_pass_a_heavy_one_that_waits_beside_a_reserve_without_delaying_it(weight: int) -> None:
+def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(weight: int) -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 2}}})
     cluster.add_worker("a", 8)
     cluster.submit({"first": sleep_job(19, timeout=20)})
@@ -123,7 +126,7 @@ def test_short_tasks_pass_a_heavy_one_that_waits_beside_a_reserve_without_delayi
     )
 
 
-def test_why_counts_the_tasks_ahead_in_every_queue_of_its_workers() -> None:
+def test_why_counts_tasks_ahead_in_all_queues_served_by_same_workers() -> None:
     events_harness = EventsHarness()
     first = events_harness.submit({"heavy": job(weight=3), "other_workers": call()})
     events_harness.advance(seconds=2)
@@ -134,7 +137,7 @@ def test_why_counts_the_tasks_ahead_in_every_queue_of_its_workers() -> None:
     assert "1 ready task is ahead of it: urgent of run" in events_harness.explain(first, "heavy")
 
 
-def test_why_names_the_task_that_holds_a_reservation(harness: SchedulerHarness) -> None:
+def test_why_names_task_that_holds_reservation(harness: SchedulerHarness) -> None:
     worker, roll = make_job_worker("a", slots=2), WorkerDirectory()
     harness.add_workers(worker)
     harness.start_job(worker)

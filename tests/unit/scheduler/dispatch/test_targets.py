@@ -1,4 +1,4 @@
-"""Jobs that name their target."""
+"""Tests for jobs that specify a target."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def at(target: str, name: str, site: str) -> FakeWorker:
     return worker
 
 
-def test_a_job_goes_to_workers_of_its_target_wherever_its_run_works(
+def test_job_is_sent_to_workers_of_its_target_regardless_of_run_site(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     cluster = at("hpc", "job-hpc", "far")
@@ -36,7 +36,7 @@ def test_a_job_goes_to_workers_of_its_target_wherever_its_run_works(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_job_waits_for_a_worker_of_its_target(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_job_waits_for_worker_of_its_target(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"b": FAR})
     harness.advance(seconds=30)
     harness.deliver(worker.heartbeat())
@@ -45,12 +45,12 @@ def test_a_job_waits_for_a_worker_of_its_target(harness: SchedulerHarness, worke
 
 
 @pytest.mark.parametrize("name", ["HPC", "a b", "{{ params.where }}", "", "a.b", "../x"])
-def test_a_name_that_no_target_can_have_is_refused(name: str) -> None:
+def test_invalid_target_name_is_rejected(name: str) -> None:
     with pytest.raises(InvalidWorkflowError, match="target"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"], "target": name}}}})
 
 
-def test_a_paused_target_gets_no_jobs_until_it_is_resumed(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_paused_target_gets_no_jobs_until_resumed(harness: SchedulerHarness, worker: FakeWorker) -> None:
     cluster = at("hpc", "job-hpc", "far")
     harness.add_workers(cluster)
     harness.drain("target", "hpc", "maintenance")
@@ -66,7 +66,7 @@ def test_a_paused_target_gets_no_jobs_until_it_is_resumed(harness: SchedulerHarn
     assert harness.get_task(far).state == TaskState.DISPATCHED
 
 
-def test_pausing_here_stops_the_jobs_that_name_no_target(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_pausing_default_target_stops_jobs_without_target(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.drain("target", "here")
     harness.advance(seconds=1)
     assert worker.slot_limits == [0]

@@ -1,4 +1,4 @@
-"""What tests of hosts share."""
+"""Fixtures for the tests of worker and host failures."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from warrener.core.kinds import TaskKind
 
 @pytest.fixture
 def other_worker(harness: SchedulerHarness) -> FakeWorker:
-    """Lend a worker of another kind, by which others are known to be silent."""
+    """Provide a staging worker whose heartbeats let the scheduler tell a dead worker from a broker outage."""
     worker = FakeWorker("witness", TaskKind.STAGE, instance_id="b0")
     harness.add_workers(worker)
     return worker

@@ -1,4 +1,4 @@
-"""What people want of runs: to cancel them, or to give them another go."""
+"""Tests for the commands that cancel and retry runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 
 
-def test_a_run_that_is_cancelled_before_it_is_taken_up_ends(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_run_cancelled_before_expansion_finishes_as_cancelled(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = insert_run(harness, {"a": call()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]), WakeupMessage(shards=[0]))
     harness.advance(seconds=2)
@@ -24,9 +26,7 @@ def test_a_run_that_is_cancelled_before_it_is_taken_up_ends(harness: SchedulerHa
     assert harness.list_published_states(run) == ["cancelled"]
 
 
-def test_a_run_that_ended_before_it_was_taken_up_can_be_retried(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_run_cancelled_before_expansion_can_be_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = insert_run(harness, {"a": call()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
@@ -35,7 +35,7 @@ def test_a_run_that_ended_before_it_was_taken_up_can_be_retried(
     assert harness.last_dispatch().run == run
 
 
-def test_an_intent_to_cancel_meets_a_run_taken_up_in_the_same_tick(
+def test_cancel_command_applies_to_run_expanded_in_same_tick(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = insert_run(harness, {"a": call(), "b": job(needs=["a"])})
@@ -45,20 +45,20 @@ def test_an_intent_to_cancel_meets_a_run_taken_up_in_the_same_tick(
     assert set(harness.get_states(run).values()) == {TaskState.CANCELLED}
 
 
-def test_nobody_cancels_for_another_owner(harness: SchedulerHarness) -> None:
+def test_cancel_by_another_owner_is_ignored(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()})
     harness.deliver(CancelRunsMessage(owner="you", runs=[run]))
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_what_nobody_holds_is_cancelled_at_once(harness: SchedulerHarness) -> None:
+def test_run_without_active_attempts_is_cancelled_immediately(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"])})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert harness.get_run(run).state == RunState.CANCELLED
     assert harness.list_published_states(run) == ["running", "cancelled"]
 
 
-def test_an_unclaimed_order_is_cancelled_at_once(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_unclaimed_dispatch_is_cancelled_immediately(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
@@ -67,24 +67,26 @@ def test_an_unclaimed_order_is_cancelled_at_once(harness: SchedulerHarness, work
     assert worker.refusals == [(dispatch.ref, "superseded")]
 
 
-def test_a_running_task_is_stopped_and_then_cancelled(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_running_task_is_stopped_and_then_cancelled(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert harness.get_run(run).state == RunState.CANCELLING
     assert [(stop.ref, stop.reason) for stop in worker.stops] == [(grant.ref, "cancelled")]
     harness.deliver(worker.heartbeat(grant))
-    assert len(worker.stops) == 2  # the first may have been lost
+    assert len(worker.stops) == 2  # The stop request is repeated in case the first one was lost.
     harness.deliver(worker.report(grant, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_success_before_the_kill_is_success(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_that_succeeds_before_being_stopped_counts_as_succeeded(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     run, grant = harness.start_job(worker)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]), worker.report(grant))
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_why_a_run_was_cancelled_is_told_of_each_of_its_tasks(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_cancel_reason_is_recorded_on_each_task(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     waiting = harness.submit({"a": job()})
     for one in (run, waiting):
@@ -100,14 +102,14 @@ def test_why_a_run_was_cancelled_is_told_of_each_of_its_tasks(harness: Scheduler
         assert harness.get_task(one).message == "a wrong sample"
 
 
-def test_a_failure_while_cancelling_is_not_tried_again(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_failure_during_cancellation_is_not_retried(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker, retry=5)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT))
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_a_worker_that_does_not_confirm_loses_the_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_worker_that_does_not_confirm_cancellation_loses_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     harness.advance(seconds=36)
@@ -116,7 +118,7 @@ def test_a_worker_that_does_not_confirm_loses_the_attempt(harness: SchedulerHarn
     assert worker.receipts[-1].applied is False
 
 
-def test_an_unreachable_task_is_cancelled_when_its_lease_is_over(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_unreachable_task_is_cancelled_when_its_lease_expires(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, _ = harness.start_job(worker)
     harness.deliver(
         MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]), CancelRunsMessage(owner="me", runs=[run])
@@ -127,7 +129,7 @@ def test_an_unreachable_task_is_cancelled_when_its_lease_is_over(harness: Schedu
 
 
 @pytest.mark.parametrize("crashed", [False, True])
-def test_a_direct_call_may_still_report_for_a_moment(
+def test_direct_call_can_still_report_shortly_after_cancel(
     harness: SchedulerHarness, call_worker: FakeWorker, crashed: bool
 ) -> None:
     run = harness.submit({"a": call()})
@@ -142,7 +144,7 @@ def test_a_direct_call_may_still_report_for_a_moment(
 
 
 @pytest.mark.parametrize("crashed", [False, True])
-def test_a_direct_call_that_says_nothing_is_cancelled(
+def test_direct_call_that_does_not_report_is_cancelled(
     harness: SchedulerHarness, call_worker: FakeWorker, crashed: bool
 ) -> None:
     run = harness.submit({"a": call()})
@@ -153,7 +155,7 @@ def test_a_direct_call_that_says_nothing_is_cancelled(
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_a_task_waiting_for_its_retry_is_cancelled(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_waiting_for_retry_is_cancelled(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker, retry=5)
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT))
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
@@ -162,7 +164,7 @@ def test_a_task_waiting_for_its_retry_is_cancelled(harness: SchedulerHarness, wo
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_what_did_not_succeed_gets_another_go(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "b": call(), "c": call(needs=["b"], args={"x": "{{ tasks.a.output }}"})})
     harness.deliver(call_worker.report(harness.last_dispatch("a"), output=7))
     harness.deliver(call_worker.report(harness.last_dispatch("b"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
@@ -179,7 +181,7 @@ def test_what_did_not_succeed_gets_another_go(harness: SchedulerHarness, call_wo
     assert harness.list_published_states(run) == ["running", "failed", "running", "succeeded"]
 
 
-def test_a_running_run_is_not_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_running_run_is_not_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
     harness.advance(seconds=2)

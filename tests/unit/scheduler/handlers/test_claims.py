@@ -1,4 +1,4 @@
-"""Each attempt goes to the first worker that asks for it."""
+"""Tests for claims: each attempt is granted to the first worker that claims it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReply
 
 
-def test_a_light_call_starts_without_a_claim(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_short_call_starts_without_claim(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     harness.submit({"a": call(), "once": call(once=True)})
     assert ("call.demo", ["a"], False) in harness.routes
     assert ("call.demo", ["once"], True) in harness.routes
@@ -17,9 +17,7 @@ def test_a_light_call_starts_without_a_claim(harness: SchedulerHarness, call_wor
     assert harness.last_dispatch("once").token is None
 
 
-def test_an_order_lies_unclaimed_and_is_placed_anew_without_a_retry(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_unclaimed_dispatch_is_requeued_without_using_retry(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     first = harness.last_dispatch()
     harness.advance(seconds=50)
@@ -33,7 +31,7 @@ def test_an_order_lies_unclaimed_and_is_placed_anew_without_a_retry(
     harness.grant(worker, second)
 
 
-def test_an_attempt_is_granted_to_the_first_alone(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_attempt_is_granted_only_to_first_claimant(harness: SchedulerHarness, worker: FakeWorker) -> None:
     other, reborn = FakeWorker("job-b", TaskKind.JOB), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     harness.add_workers(other)
     run = harness.submit({"a": job()})
@@ -42,13 +40,14 @@ def test_an_attempt_is_granted_to_the_first_alone(harness: SchedulerHarness, wor
     assert harness.get_task(run).state is TaskState.RUNNING
     harness.deliver(other.claim(dispatch))
     assert (other.grants, other.refusals) == ([], [(dispatch.ref, "another worker holds it")])
-    assert harness.grant(worker, dispatch).token == grant.token  # its answer was lost: it may ask again
+    # The worker may repeat its claim in case the reply was lost.
+    assert harness.grant(worker, dispatch).token == grant.token
     harness.workers["job-a"] = reborn
     harness.deliver(reborn.claim(dispatch))
     assert (reborn.grants, reborn.refusals) == ([], [(dispatch.ref, "another worker holds it")])
 
 
-def test_two_claims_in_one_tick_give_one_grant(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_two_claims_in_one_tick_produce_one_grant(harness: SchedulerHarness, worker: FakeWorker) -> None:
     other = FakeWorker("job-b", TaskKind.JOB)
     harness.add_workers(other)
     harness.submit({"a": job()})
@@ -57,21 +56,21 @@ def test_two_claims_in_one_tick_give_one_grant(harness: SchedulerHarness, worker
     assert (len(other.grants), len(worker.grants)) == (1, 0)
 
 
-def test_a_long_call_asks_for_a_lease_and_is_claimed_from_then_on(
+def test_long_call_that_requests_lease_must_report_with_claim_token(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call()})
     dispatch = harness.last_dispatch()
     grant = harness.grant(call_worker, dispatch)
     assert harness.get_task(run).state is TaskState.RUNNING
-    harness.deliver(call_worker.report(dispatch))  # the direct token proves nothing any more
+    harness.deliver(call_worker.report(dispatch))  # The direct token is no longer valid.
     assert harness.get_task(run).state is TaskState.RUNNING
     harness.deliver(call_worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
     assert call_worker.receipts[-1].applied
 
 
-def test_parts_for_other_owners_are_sent_on(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_claims_for_shards_of_other_schedulers_are_forwarded(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     shard = harness.get_task(run).shard
@@ -85,14 +84,14 @@ def test_parts_for_other_owners_are_sent_on(harness: SchedulerHarness, worker: F
     assert harness.get_task(run).state is TaskState.DISPATCHED
 
 
-def test_a_shard_that_does_not_exist_gets_no_queue(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_claim_for_nonexistent_shard_is_not_forwarded(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({"a": job()})
     strange = harness.last_dispatch().model_copy(update={"run": "0" * 8 + "zzz" + "0" * 5})
     harness.deliver(worker.claim(strange))
     assert harness.effects.reliable_messages == []
 
 
-def test_an_order_of_two_tasks_claimed_at_two_sites_is_settled_by_the_first(harness: SchedulerHarness) -> None:
+def test_first_claim_sets_run_site_when_tasks_are_claimed_at_two_sites(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job()})
@@ -103,7 +102,7 @@ def test_an_order_of_two_tasks_claimed_at_two_sites_is_settled_by_the_first(harn
     assert harness.get_run(run).site == "north"
 
 
-def test_who_is_never_heard_gives_its_order_back(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_worker_without_heartbeat_must_return_dispatch_to_queue(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     stranger = FakeWorker("job-z", TaskKind.JOB)
     harness.deliver(stranger.claim(harness.last_dispatch()))

@@ -1,4 +1,4 @@
-"""What comes from the broker is read, or parked with a reason."""
+"""Tests that each broker message is either handled or stored as a dead letter with a reason."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from warrener.messages.reports import ReportBatch
 from warrener_services.scheduler.handlers.deliveries import split_reports
 
 
-def test_a_submission_without_proof_is_parked(harness: SchedulerHarness) -> None:
+def test_unauthenticated_submission_becomes_dead_letter(harness: SchedulerHarness) -> None:
     harness.deliver(harness.make_delivery(harness.make_submission({"a": call()}), headers={}))
     assert harness.list_runs() == []
     assert "submit.key" in harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))[0].reason
 
 
 @pytest.mark.parametrize(("kind", "raw"), [("submit/1", b"\xff"), ("submit/2", b"{}"), ("what/1", b"{}"), ("", b"")])
-def test_what_cannot_be_read_is_parked_and_hurts_nobody(harness: SchedulerHarness, kind: str, raw: bytes) -> None:
+def test_unreadable_message_becomes_dead_letter_without_affecting_others(
+    harness: SchedulerHarness, kind: str, raw: bytes
+) -> None:
     harness.deliver(
         harness.make_delivery(raw, kind=kind or " "), harness.make_delivery(harness.make_submission({"a": call()}))
     )
@@ -30,7 +32,7 @@ def test_what_cannot_be_read_is_parked_and_hurts_nobody(harness: SchedulerHarnes
     assert (dead_letters.kind, dead_letters.body) == (kind or " ", raw)
 
 
-def test_a_message_with_words_that_no_database_keeps_is_parked_all_the_same(harness: SchedulerHarness) -> None:
+def test_message_with_nul_characters_is_still_stored_as_dead_letter(harness: SchedulerHarness) -> None:
     nul = harness.make_delivery(b"{", kind="e\0vil/1", headers={"a\0": "\0b"})
     harness.deliver(
         replace(nul, message_id="i\0d", routing_key="k\0"),
@@ -43,7 +45,7 @@ def test_a_message_with_words_that_no_database_keeps_is_parked_all_the_same(harn
     assert "\0" not in dead_letters.reason
 
 
-def test_a_submission_that_is_too_large_is_parked_and_cut(harness: SchedulerHarness) -> None:
+def test_oversized_submission_becomes_truncated_dead_letter(harness: SchedulerHarness) -> None:
     harness.deliver(
         harness.make_delivery(encode(harness.make_submission({"a": call()})) + b" " * MAX_BODY_BYTES, kind="submit/1")
     )
@@ -53,7 +55,7 @@ def test_a_submission_that_is_too_large_is_parked_and_cut(harness: SchedulerHarn
     assert len(dead_letters.body) == MAX_BODY_BYTES
 
 
-def test_what_others_parked_is_kept_with_where_it_came_from(harness: SchedulerHarness) -> None:
+def test_dead_letter_from_another_service_is_stored_with_its_origin(harness: SchedulerHarness) -> None:
     headers = {"reason": "no", "origin_exchange": "x", "origin_routing_key": "y", "origin_kind": "orders/1", "z": "1"}
     harness.deliver(harness.make_delivery(b"body", kind="parked/1", queue="parked", headers=headers))
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
@@ -61,7 +63,7 @@ def test_what_others_parked_is_kept_with_where_it_came_from(harness: SchedulerHa
     assert (dead_letters.exchange, dead_letters.headers) == ("warrener.parked", headers)
 
 
-def test_a_report_that_nobody_can_handle_is_parked_alone_and_its_worker_forgets_it(
+def test_unprocessable_report_is_dead_lettered_individually_and_acknowledged(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     harness.submit({"a": job(), "b": job()})

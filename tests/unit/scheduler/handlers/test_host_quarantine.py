@@ -1,4 +1,4 @@
-"""The penalty box: hosts that fail at what others can do."""
+"""Tests for quarantining hosts that fail tasks which other hosts can run."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener.scheduling.fleet.quarantine import INITIAL_QUARANTINE, record_host
 
 
 def fail_at(harness: SchedulerHarness, worker: FakeWorker, runs: int, **report: Any) -> list[RunId]:
-    """Let a worker fail at tasks, one after another."""
+    """Submit `runs` jobs one after another, and report each as failed by the worker."""
     found = []
     for _ in range(runs):
         found.append(harness.submit({"a": job()}))
@@ -28,7 +28,7 @@ def fail_at(harness: SchedulerHarness, worker: FakeWorker, runs: int, **report: 
     return found
 
 
-def test_a_full_disk_puts_a_host_in_quarantine_and_a_probe_brings_it_back(harness: SchedulerHarness) -> None:
+def test_full_disk_quarantines_host_and_successful_probe_releases_it(harness: SchedulerHarness) -> None:
     one = make_job_worker("one", slots=4)
     harness.add_workers(one, make_job_worker("two", slots=0))
     other = make_job_worker("other", slots=4)
@@ -53,7 +53,7 @@ def test_a_full_disk_puts_a_host_in_quarantine_and_a_probe_brings_it_back(harnes
     assert [alert.resolved for alert in harness.alerts if alert.kind == "host-set-aside"] == [False, True]
 
 
-def test_what_a_users_command_returns_is_not_held_against_a_host(harness: SchedulerHarness) -> None:
+def test_exit_code_of_user_command_does_not_count_against_host(harness: SchedulerHarness) -> None:
     one = make_job_worker("one")
     harness.add_workers(one, make_job_worker("two"))
     fail_at(harness, one, 10, cause=FailureCause.EXIT, exit_code=1, message="it ended with exit code 1")
@@ -61,7 +61,7 @@ def test_what_a_users_command_returns_is_not_held_against_a_host(harness: Schedu
     assert not one.limits
 
 
-def test_a_task_that_kills_its_worker_again_and_again_is_one_strike_against_a_host(
+def test_task_that_repeatedly_kills_its_worker_counts_once_against_host(
     harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
     harness.submit({"a": job()})
@@ -76,7 +76,7 @@ def test_a_task_that_kills_its_worker_again_and_again_is_one_strike_against_a_ho
 
 
 @pytest.mark.parametrize(("after_s", "strikes"), [(1, 1), (-1, 2)])
-def test_a_strike_since_a_worker_was_last_heard_is_that_for_its_death(
+def test_host_failure_recorded_since_last_heartbeat_covers_worker_death(
     harness: SchedulerHarness, other_worker: FakeWorker, after_s: int, strikes: int
 ) -> None:
     worker = make_job_worker("w")
@@ -90,7 +90,7 @@ def test_a_strike_since_a_worker_was_last_heard_is_that_for_its_death(
     ] == [strikes]
 
 
-def test_a_host_that_dies_with_three_workers_gets_one_strike(
+def test_host_that_dies_with_three_workers_counts_one_failure(
     harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
     for name in "abc":
@@ -105,7 +105,7 @@ def test_a_host_that_dies_with_three_workers_gets_one_strike(
 
 
 def come_back(harness: SchedulerHarness, name: str, instance_id: str, ended: str, held: ClaimGrant) -> None:
-    """Let a worker of the host `meadow` begin a new life, and tell of the attempt that its earlier one held."""
+    """Start a new worker instance on the shared test host, and report the attempt that instance `ended` held."""
     worker = harness.workers[name] = make_job_worker(name, instance_id=instance_id, slots=8)
     worker.host = "meadow"
     harness.now += timedelta(seconds=0.05)
@@ -114,7 +114,7 @@ def come_back(harness: SchedulerHarness, name: str, instance_id: str, ended: str
 
 
 @pytest.mark.parametrize("with_its_scheduler", [False, True])
-def test_a_host_that_is_back_at_once_with_three_workers_gets_one_strike(
+def test_host_that_restarts_quickly_with_three_workers_counts_one_failure(
     harness: SchedulerHarness, with_its_scheduler: bool
 ) -> None:
     held = {}
@@ -133,7 +133,7 @@ def test_a_host_that_is_back_at_once_with_three_workers_gets_one_strike(
     ] == [("meadow", 1)]
 
 
-def test_a_worker_that_comes_back_gets_its_host_a_strike_beside_an_earlier_one(harness: SchedulerHarness) -> None:
+def test_worker_restart_adds_host_failure_to_earlier_one(harness: SchedulerHarness) -> None:
     worker = make_job_worker("w")
     worker.host = "meadow"
     harness.add_workers(worker)
@@ -147,7 +147,7 @@ def test_a_worker_that_comes_back_gets_its_host_a_strike_beside_an_earlier_one(h
     ] == [2]
 
 
-def test_each_life_of_a_crash_loop_is_a_strike_though_it_is_heard_only_once(harness: SchedulerHarness) -> None:
+def test_each_instance_in_crash_loop_counts_even_with_single_heartbeat(harness: SchedulerHarness) -> None:
     worker = make_job_worker("w", instance_id="b0", slots=8)
     worker.host = "meadow"
     harness.add_workers(worker)
@@ -160,7 +160,7 @@ def test_each_life_of_a_crash_loop_is_a_strike_though_it_is_heard_only_once(harn
         ] == [instance]
 
 
-def test_a_restart_is_one_strike_though_a_busy_scheduler_hears_both_lives_at_once(harness: SchedulerHarness) -> None:
+def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness: SchedulerHarness) -> None:
     before, after = [], []
     for name in "abc":
         old, new = make_job_worker(name, instance_id=f"b{name}"), make_job_worker(name, instance_id=f"c{name}")
@@ -184,7 +184,7 @@ def stage_at(
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch(workflow)), outcome, **more))
 
 
-def test_staging_that_fails_where_others_can_is_the_hosts_trouble(harness: SchedulerHarness) -> None:
+def test_staging_failures_count_against_host_if_other_hosts_succeed(harness: SchedulerHarness) -> None:
     one, two = FakeWorker("one", TaskKind.STAGE), FakeWorker("two", TaskKind.STAGE)
     harness.add_workers(one, two)
     stage_at(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")
@@ -196,7 +196,7 @@ def test_staging_that_fails_where_others_can_is_the_hosts_trouble(harness: Sched
     assert one.slot_limits[-1] == 0
 
 
-def test_staging_that_nobody_can_do_is_no_hosts_trouble(harness: SchedulerHarness) -> None:
+def test_staging_failures_on_all_hosts_count_against_none(harness: SchedulerHarness) -> None:
     one, two = FakeWorker("one", TaskKind.STAGE), FakeWorker("two", TaskKind.STAGE)
     harness.add_workers(one, two)
     stage_at(harness, two, AttemptOutcome.SUCCEEDED, workflow="a")

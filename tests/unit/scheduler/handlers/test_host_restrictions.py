@@ -1,4 +1,4 @@
-"""Drained and loaded hosts get less, or nothing."""
+"""Tests that drained hosts get no work and heavily loaded hosts get less."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.host_restrictions import DrainRow
 
 
-def test_a_drained_worker_is_told_so_and_gets_nothing(harness: SchedulerHarness) -> None:
+def test_drained_worker_is_notified_and_gets_no_dispatches(harness: SchedulerHarness) -> None:
     one = make_job_worker("one", slots=4)
     harness.add_workers(one)
     harness.drain("worker", "one", "new disk")
@@ -17,7 +17,7 @@ def test_a_drained_worker_is_told_so_and_gets_nothing(harness: SchedulerHarness)
     assert not harness.dispatches
 
 
-def test_a_drained_host_drains_its_workers_also_those_to_come(harness: SchedulerHarness) -> None:
+def test_host_drain_applies_to_workers_that_start_later(harness: SchedulerHarness) -> None:
     harness.drain("host", "one")
     one = make_job_worker("one")
     harness.add_workers(one)
@@ -27,7 +27,7 @@ def test_a_drained_host_drains_its_workers_also_those_to_come(harness: Scheduler
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_a_worker_that_obeys_is_not_told_again_and_after_the_drain_it_is_told(harness: SchedulerHarness) -> None:
+def test_acknowledged_slot_limit_is_not_resent_and_is_lifted_after_drain(harness: SchedulerHarness) -> None:
     one = make_job_worker("one")
     harness.add_workers(one)
     harness.drain("worker", "one")
@@ -41,7 +41,7 @@ def test_a_worker_that_obeys_is_not_told_again_and_after_the_drain_it_is_told(ha
     assert one.slot_limits == [0, None]
 
 
-def test_a_word_that_was_lost_is_said_again(harness: SchedulerHarness) -> None:
+def test_unacknowledged_slot_limit_is_resent(harness: SchedulerHarness) -> None:
     one = make_job_worker("one")
     harness.add_workers(one)
     harness.drain("worker", "one")
@@ -50,7 +50,7 @@ def test_a_word_that_was_lost_is_said_again(harness: SchedulerHarness) -> None:
     assert one.slot_limits == [0, 0]
 
 
-def test_what_runs_on_a_drained_worker_ends_as_planned(harness: SchedulerHarness) -> None:
+def test_attempt_running_on_drained_worker_finishes_normally(harness: SchedulerHarness) -> None:
     one = make_job_worker("one")
     harness.add_workers(one)
     run = harness.submit({"a": job()})
@@ -63,7 +63,7 @@ def test_what_runs_on_a_drained_worker_ends_as_planned(harness: SchedulerHarness
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED}
 
 
-def test_a_drained_worker_is_refused_what_it_had_not_begun_and_another_gets_it(harness: SchedulerHarness) -> None:
+def test_claim_of_drained_worker_is_refused_and_another_worker_gets_task(harness: SchedulerHarness) -> None:
     one, two = make_job_worker("one"), make_job_worker("two")
     harness.add_workers(one)
     run = harness.submit({"a": job()})
@@ -76,7 +76,7 @@ def test_a_drained_worker_is_refused_what_it_had_not_begun_and_another_gets_it(h
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED}
 
 
-def test_what_was_meant_for_a_drained_worker_goes_to_another_at_once(harness: SchedulerHarness) -> None:
+def test_dispatch_addressed_to_drained_worker_is_redirected_immediately(harness: SchedulerHarness) -> None:
     one, two = make_job_worker("one", slots=2), make_job_worker("two", slots=2)
     harness.add_workers(one)
     harness.submit({"a": job(weight=2)})
@@ -87,7 +87,7 @@ def test_what_was_meant_for_a_drained_worker_goes_to_another_at_once(harness: Sc
     assert harness.routes[-1][0] == "worker.two"
 
 
-def test_a_long_call_of_a_drained_worker_gets_its_lease(harness: SchedulerHarness) -> None:
+def test_long_call_on_drained_worker_still_gets_lease(harness: SchedulerHarness) -> None:
     one = FakeWorker("one")
     harness.add_workers(one)
     harness.submit({"a": call()})
@@ -101,7 +101,7 @@ def test_a_long_call_of_a_drained_worker_gets_its_lease(harness: SchedulerHarnes
     assert [grant.ref for grant in one.grants] == [dispatch.ref]
 
 
-def test_what_runs_on_drained_slots_takes_nothing_from_the_others(harness: SchedulerHarness) -> None:
+def test_attempts_on_drained_worker_do_not_use_capacity_of_other_workers(harness: SchedulerHarness) -> None:
     one, two = make_job_worker("one", slots=4), make_job_worker("two", slots=4)
     harness.add_workers(one)
     harness.submit({f"a{n}": job() for n in range(4)})
@@ -114,7 +114,7 @@ def test_what_runs_on_drained_slots_takes_nothing_from_the_others(harness: Sched
     assert len(harness.dispatches) == 4
 
 
-def test_a_loaded_host_gets_fewer_orders(harness: SchedulerHarness) -> None:
+def test_loaded_host_gets_fewer_dispatches(harness: SchedulerHarness) -> None:
     one = make_job_worker("one", slots=4)
     harness.add_workers(one)
     harness.deliver(one.heartbeat(withheld=3))
@@ -124,7 +124,7 @@ def test_a_loaded_host_gets_fewer_orders(harness: SchedulerHarness) -> None:
     assert len(harness.dispatches) == 4
 
 
-def test_a_host_that_withholds_everything_gets_no_order_in_either_lane(harness: SchedulerHarness) -> None:
+def test_host_withholding_all_slots_gets_no_dispatch_in_any_queue(harness: SchedulerHarness) -> None:
     one = make_job_worker("one", slots=4)
     harness.add_workers(one)
     harness.deliver(one.heartbeat(withheld=4))
@@ -132,7 +132,7 @@ def test_a_host_that_withholds_everything_gets_no_order_in_either_lane(harness: 
     assert not harness.dispatches
 
 
-def test_what_a_host_was_to_do_goes_to_others_also_if_it_beats_meanwhile(harness: SchedulerHarness) -> None:
+def test_dispatch_is_redirected_even_if_drained_worker_sends_heartbeat(harness: SchedulerHarness) -> None:
     one, two = make_job_worker("one", slots=2), make_job_worker("two", slots=2)
     harness.add_workers(one)
     harness.submit({"a": job(weight=2)})

@@ -1,4 +1,4 @@
-"""Whoever beats keeps its attempts; whoever is silent loses them when the lease runs out."""
+"""Tests for leases: heartbeats keep a worker's attempts alive, and it loses them when the lease expires."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 
 
-def test_heartbeats_hold_an_attempt_for_as_long_as_they_come(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_heartbeats_keep_attempt_alive_until_they_stop(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     for _ in range(10):
         harness.advance(seconds=20)
@@ -29,7 +29,7 @@ def test_heartbeats_hold_an_attempt_for_as_long_as_they_come(harness: SchedulerH
     assert [(stop.ref, stop.reason) for stop in worker.stops] == [(grant.ref, "not yours")]
 
 
-def test_a_forged_heartbeat_extends_nothing(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_forged_heartbeat_does_not_extend_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.advance(seconds=20)
     thief = FakeWorker("job-z", TaskKind.JOB)
@@ -39,7 +39,7 @@ def test_a_forged_heartbeat_extends_nothing(harness: SchedulerHarness, worker: F
     assert harness.get_task(run).state is not TaskState.RUNNING
 
 
-def test_a_new_owner_gives_every_holder_one_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_new_shard_leader_gives_running_attempts_full_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.now += timedelta(hours=1)
     harness.crash()
@@ -49,7 +49,7 @@ def test_a_new_owner_gives_every_holder_one_lease(harness: SchedulerHarness, wor
     assert worker.extended == [grant.ref]
 
 
-def test_a_new_owner_gives_every_order_its_time(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_new_shard_leader_restarts_dispatch_timeout(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     dispatch = harness.last_dispatch()
     harness.now += timedelta(hours=1)
@@ -59,9 +59,7 @@ def test_a_new_owner_gives_every_order_its_time(harness: SchedulerHarness, call_
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_an_order_that_a_new_owner_waited_for_is_placed_anew_at_last(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_new_shard_leader_requeues_dispatch_after_timeout(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     harness.now += timedelta(hours=1)
     harness.crash()
@@ -70,9 +68,7 @@ def test_an_order_that_a_new_owner_waited_for_is_placed_anew_at_last(
     assert harness.get_task(run).attempt == 2
 
 
-def test_a_grant_after_a_change_of_owners_has_a_lease_and_no_more(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_grant_after_leader_change_has_normal_lease_duration(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     harness.crash()
@@ -81,7 +77,7 @@ def test_a_grant_after_a_change_of_owners_has_a_lease_and_no_more(
     assert harness.get_task(run).state is TaskState.READY
 
 
-def test_work_that_must_not_run_twice_fails_when_lost(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_lost_task_with_on_lost_fail_is_not_retried(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, _ = harness.start_job(worker, on_lost="fail", retry=3)
     harness.advance(seconds=36)
     row = harness.get_task(run)
@@ -89,6 +85,7 @@ def test_work_that_must_not_run_twice_fails_when_lost(harness: SchedulerHarness,
 
 
 def held(harness: SchedulerHarness, worker: FakeWorker) -> tuple[str, object]:
+    """Start a job with `on_lost: hold`, let its lease expire, and return its run and grant."""
     run, grant = harness.start_job(worker, on_lost="hold")
     harness.advance(seconds=36)
     row = harness.get_task(run)
@@ -97,14 +94,14 @@ def held(harness: SchedulerHarness, worker: FakeWorker) -> tuple[str, object]:
     return run, grant
 
 
-def test_held_work_waits_for_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_held_task_waits_for_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = held(harness, worker)
     harness.advance(hours=10)
     harness.deliver(worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_held_work_that_came_back_has_a_lease_again(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_held_task_gets_new_lease_when_its_worker_returns(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = held(harness, worker)
     harness.deliver(worker.heartbeat(grant))
     assert (harness.get_task(run).state, harness.get_task(run).message) == (TaskState.RUNNING, None)
@@ -112,7 +109,7 @@ def test_held_work_that_came_back_has_a_lease_again(harness: SchedulerHarness, w
     assert harness.get_task(run).state is TaskState.UNREACHABLE
 
 
-def test_held_work_can_be_cancelled_without_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_held_task_can_be_cancelled_without_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = held(harness, worker)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert harness.get_task(run).state is TaskState.CANCELLING
@@ -121,19 +118,21 @@ def test_held_work_can_be_cancelled_without_its_worker(harness: SchedulerHarness
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_gossip_makes_unreachable_and_a_heartbeat_finds(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_failed_membership_makes_task_unreachable_until_next_heartbeat(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     run, grant = harness.start_job(worker)
     harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]))
     assert harness.get_task(run).state is TaskState.UNREACHABLE
     harness.submit({"b": job()})
-    assert harness.last_dispatch().task_name == "a"  # nothing for a host that is thought dead
+    assert harness.last_dispatch().task_name == "a"  # Nothing is dispatched to a host that is presumed dead.
     harness.advance(seconds=20)
     harness.deliver(worker.heartbeat(grant))
     assert harness.get_task(run).state is TaskState.RUNNING
     assert harness.last_dispatch().task_name == "b"
 
 
-def test_gossip_does_not_shorten_a_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_failed_membership_does_not_shorten_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, _ = harness.start_job(worker)
     harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]))
     harness.advance(seconds=34)
@@ -143,12 +142,12 @@ def test_gossip_does_not_shorten_a_lease(harness: SchedulerHarness, worker: Fake
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_gossip_that_lies_and_flaps_never_takes_a_live_attempt_away(
+def test_false_and_flapping_membership_never_ends_live_attempt(
     harness: SchedulerHarness, worker: FakeWorker, full: bool
 ) -> None:
     run, grant = harness.start_job(worker)
     lies = ("failed", "left", "failed", "alive", "failed", "leaving", "failed", "failed")
-    for round_ in range(60):  # ten minutes, twenty leases
+    for round_ in range(60):  # Ten minutes, which is twenty lease periods.
         reported = [MemberInfo(name="job-a", status=lies[round_ % len(lies)])]
         harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else reported, full=full))
         harness.advance(seconds=9)
@@ -163,14 +162,14 @@ def test_gossip_that_lies_and_flaps_never_takes_a_live_attempt_away(
     assert harness.list_stale_reasons(run) == []
 
 
-def test_success_reported_while_unreachable_counts(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_success_reported_while_unreachable_is_applied(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")]))
     harness.deliver(worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_a_job_in_a_batch_system_goes_on_without_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_batch_system_job_continues_without_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.deliver(worker.heartbeat(outlives=True))
     run, grant = harness.start_job(worker)
     other = FakeWorker("job-b", TaskKind.JOB)
@@ -192,7 +191,7 @@ def test_a_job_in_a_batch_system_goes_on_without_its_worker(harness: SchedulerHa
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_another_attempt_elsewhere_has_a_lease_again(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_retry_outside_batch_system_has_normal_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.deliver(worker.heartbeat(outlives=True))
     run, grant = harness.start_job(worker, retry=1)
     harness.deliver(

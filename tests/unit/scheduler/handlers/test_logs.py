@@ -1,4 +1,4 @@
-"""What attempts printed is kept if a token proves them."""
+"""Tests that log output of an attempt is stored only if it comes with a valid token."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from warrener.core.ids import TaskRef
 from warrener.messages.reports import LogBatch, LogChunk
 
 
-def test_the_holder_of_an_attempt_is_believed_what_it_printed(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_log_chunks_are_stored_only_with_valid_claim_token(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
 
     def chunk(token: str, text: str, offset: int = 0) -> LogBatch:
@@ -22,9 +22,7 @@ def test_the_holder_of_an_attempt_is_believed_what_it_printed(harness: Scheduler
     assert [piece.text for piece in pieces] == ["a�b", "after"]
 
 
-def test_what_the_next_life_of_a_worker_cuts_longer_replaces_what_was_there(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_longer_log_chunk_replaces_stored_chunk_at_same_offset(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
 
     def chunk(text: str) -> LogBatch:
@@ -37,7 +35,7 @@ def test_what_the_next_life_of_a_worker_cuts_longer_replaces_what_was_there(
     assert [piece.text for piece in pieces] == ["one, two"]
 
 
-def test_what_a_direct_call_printed_is_kept_by_the_token_of_its_order(
+def test_log_chunks_of_direct_call_are_stored_with_dispatch_token(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call()})

@@ -1,4 +1,4 @@
-"""Poison: tasks that workers die of, and those that were merely near."""
+"""Tests for detecting poison tasks, which crash their workers, without blaming the tasks that ran next to them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from warrener.messages.reports import AttemptOutcome, Claim
 
 
 def die_with(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWorker) -> None:
-    """Let a new worker take a task and die with it."""
+    """Start a new worker, grant it the task, and let the worker die."""
     worker = make_job_worker(f"w{number}", instance_id=f"b{number}")
     harness.add_workers(worker)
     harness.advance(seconds=1)
@@ -33,7 +33,7 @@ def die_with(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWo
     harness.expire_other_workers(alive)
 
 
-def test_a_task_that_three_workers_die_of_is_poison(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+def test_task_that_crashes_three_workers_is_poison(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry=5)})
     for number in (1, 2):
         die_with(harness, "a", number, alive=other_worker)
@@ -47,7 +47,7 @@ def test_a_task_that_three_workers_die_of_is_poison(harness: SchedulerHarness, o
     assert (alert.owner, alert.site) == (harness.get_run(run).owner, "local")
 
 
-def test_deaths_are_remembered_by_the_next_scheduler(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+def test_worker_crash_count_survives_scheduler_restart(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     die_with(harness, "a", 1, alive=other_worker)
     die_with(harness, "a", 2, alive=other_worker)
@@ -57,7 +57,7 @@ def test_deaths_are_remembered_by_the_next_scheduler(harness: SchedulerHarness, 
     assert harness.get_task(run).cause == FailureCause.POISON
 
 
-def test_a_person_may_let_poison_out_and_it_begins_anew(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     for number in (1, 2, 3):
         die_with(harness, "a", number, alive=other_worker)
@@ -70,7 +70,10 @@ def test_a_person_may_let_poison_out_and_it_begins_anew(harness: SchedulerHarnes
 
 
 def start_instance_with(harness: SchedulerHarness, task: str, number: int) -> tuple[FakeWorker, EndedInstance]:
-    """Let a life of a worker hold a task; return it, and its end as the next life tells it."""
+    """Start a worker instance that holds the task.
+
+    Returns the worker and the `EndedInstance` that its successor would report.
+    """
     worker = make_job_worker("one", instance_id=f"b{number}")
     harness.add_workers(worker)
     grant = harness.grant(worker, harness.last_dispatch(task))
@@ -79,7 +82,7 @@ def start_instance_with(harness: SchedulerHarness, task: str, number: int) -> tu
     )
 
 
-def test_a_worker_that_says_that_it_was_killed_counts_at_once(harness: SchedulerHarness) -> None:
+def test_crash_reported_by_next_worker_instance_counts_immediately(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job()})
     for number in range(1, 4):
         _, instance = start_instance_with(harness, "a", number)
@@ -87,8 +90,8 @@ def test_a_worker_that_says_that_it_was_killed_counts_at_once(harness: Scheduler
     assert harness.get_task(run).cause == FailureCause.POISON
 
 
-def test_a_direct_call_that_a_life_died_of_travels_alone_and_is_claimed_next_time(harness: SchedulerHarness) -> None:
-    """As `warrener up` finds it: scheduler, broker and worker died together, and nobody but the worker's disk knows."""
+def test_direct_call_that_crashed_worker_is_retried_unbatched_with_claim(harness: SchedulerHarness) -> None:
+    """Under `warrener up`, scheduler, broker and worker die together; only the worker's disk records the call."""
     run = harness.submit({"die": call(), "near": call()})
     harness.add_workers(FakeWorker("one"))
     dispatch = next(dispatch for dispatch in harness.dispatches if dispatch.task_name == "die")
@@ -105,7 +108,7 @@ def test_a_direct_call_that_a_life_died_of_travels_alone_and_is_claimed_next_tim
 
 
 def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
-    """Let the life `number` of the one worker start the call, and the next life say that this one died."""
+    """Start the call on worker instance `number`, and have the next instance report that it died."""
     worker = FakeWorker("one", instance_id=f"b{number}")
     harness.workers["one"] = worker
     harness.deliver(worker.heartbeat(**more))
@@ -116,7 +119,7 @@ def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
     harness.deliver(FakeWorker("one", instance_id=f"b{number + 1}").heartbeat(ended=[instance], **more))
 
 
-def test_a_call_has_a_trial_before_it_is_poison(harness: SchedulerHarness) -> None:
+def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(once=True)})
     for number in range(1, 4):
         dies_of(harness, number, isolates=True)
@@ -134,7 +137,7 @@ def test_a_call_has_a_trial_before_it_is_poison(harness: SchedulerHarness) -> No
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_restarts_within_a_long_call_do_not_end_it(harness: SchedulerHarness) -> None:
+def test_worker_restarts_during_long_call_do_not_fail_it(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(once=True)})
     for number in range(1, 10):
         dies_of(harness, number, isolates=True)
@@ -144,7 +147,10 @@ def test_restarts_within_a_long_call_do_not_end_it(harness: SchedulerHarness) ->
 
 
 def falls_silent_and_comes_back(harness: SchedulerHarness, worker: FakeWorker, speaks: str) -> bool:
-    """Let a worker start a call, fall silent for longer than it may, and be heard again; tell whether it was apart."""
+    """Have the worker start a call, miss heartbeats past the timeout, and return.
+
+    Returns whether the call was dispatched to run in its own process.
+    """
     dispatch = harness.last_dispatch("a")
     if speaks == "claims":
         harness.grant(worker, dispatch)
@@ -164,7 +170,7 @@ def falls_silent_and_comes_back(harness: SchedulerHarness, worker: FakeWorker, s
 
 
 @pytest.mark.parametrize("speaks", ["claims", "claims late", "reports late"])
-def test_a_call_that_keeps_its_worker_from_answering_gets_a_process_of_its_own(
+def test_call_that_makes_its_worker_unresponsive_is_isolated(
     harness: SchedulerHarness, other_worker: FakeWorker, speaks: str
 ) -> None:
     del other_worker
@@ -184,10 +190,8 @@ def test_a_call_that_keeps_its_worker_from_answering_gets_a_process_of_its_own(
     assert not harness.engine.state.silences
 
 
-def test_saying_again_that_one_attempt_was_late_sets_no_call_apart(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    """Whoever may claim may repeat it, with any token, and for attempts that there never were."""
+def test_repeated_or_forged_late_claims_do_not_isolate_call(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    """Any worker can repeat a claim, with any token and for attempts that never existed."""
     run = harness.submit({"a": call()})
     dispatch = harness.last_dispatch("a")
     harness.advance(seconds=DISPATCH_TIMEOUT.total_seconds() + 1)
@@ -202,7 +206,7 @@ def test_saying_again_that_one_attempt_was_late_sets_no_call_apart(
     assert not harness.last_dispatch("a").isolated
 
 
-def test_a_call_that_failed_or_waited_often_stays_with_the_others(
+def test_call_that_often_failed_or_went_unclaimed_is_not_isolated(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     harness.submit({"a": call(retry={"count": 9, "delay": 0})})
@@ -216,7 +220,7 @@ def test_a_call_that_failed_or_waited_often_stays_with_the_others(
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_ten_deaths_and_workers_that_cannot_isolate_need_no_trial(harness: SchedulerHarness) -> None:
+def test_isolated_retry_is_skipped_after_ten_crashes_or_if_unsupported(harness: SchedulerHarness) -> None:
     for isolates, deaths in ((True, 10), (False, 3)):
         run = harness.submit({"a": call(once=True)})
         for number in range(1, deaths + 1):
@@ -225,7 +229,7 @@ def test_ten_deaths_and_workers_that_cannot_isolate_need_no_trial(harness: Sched
         assert harness.get_task(run).cause == FailureCause.POISON
 
 
-def test_only_who_had_the_order_may_say_that_it_died_of_it(harness: SchedulerHarness) -> None:
+def test_crash_report_requires_token_of_dispatch(harness: SchedulerHarness) -> None:
     harness.submit({"a": call()})
     worker = FakeWorker("one")
     harness.add_workers(worker)
@@ -236,7 +240,7 @@ def test_only_who_had_the_order_may_say_that_it_died_of_it(harness: SchedulerHar
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_a_worker_that_leaves_as_planned_did_not_die(harness: SchedulerHarness) -> None:
+def test_graceful_worker_shutdown_is_not_a_crash(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job()})
     for number in range(1, 6):
         worker, instance = start_instance_with(harness, "a", number)
@@ -244,7 +248,7 @@ def test_a_worker_that_leaves_as_planned_did_not_die(harness: SchedulerHarness) 
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_when_nobody_is_heard_nobody_is_dead(harness: SchedulerHarness) -> None:
+def test_no_crash_is_counted_when_all_workers_are_silent(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job()})
     for number in range(1, 6):
         worker = make_job_worker(f"w{number}", instance_id=f"b{number}")
@@ -254,7 +258,7 @@ def test_when_nobody_is_heard_nobody_is_dead(harness: SchedulerHarness) -> None:
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_a_life_that_is_heard_again_was_not_dead(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+def test_crash_is_not_counted_if_worker_instance_returns(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     for number in range(1, 6):
         die_with(harness, "a", number, alive=other_worker)
@@ -262,8 +266,10 @@ def test_a_life_that_is_heard_again_was_not_dead(harness: SchedulerHarness, othe
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
-def test_bystanders_are_told_from_the_culprit(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
-    """Two tasks die together with two workers; from then on they are kept apart, and only one goes on killing."""
+def test_poison_task_is_distinguished_from_task_that_ran_next_to_it(
+    harness: SchedulerHarness, other_worker: FakeWorker
+) -> None:
+    """Two workers crash while running both tasks. The tasks then run separately, and only one causes another crash."""
     run = harness.submit({"a": job(), "b": job()})
     for number in (1, 2):
         worker = make_job_worker(f"w{number}", slots=2, instance_id=f"b{number}")
@@ -284,7 +290,7 @@ def test_bystanders_are_told_from_the_culprit(harness: SchedulerHarness, other_w
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.FAILED}
 
 
-def test_three_power_cuts_do_not_make_thirty_bystanders_poison(
+def test_three_power_failures_do_not_mark_thirty_healthy_tasks_as_poison(
     harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
     run = harness.submit({f"a{n}": job() for n in range(30)})
@@ -300,7 +306,9 @@ def test_three_power_cuts_do_not_make_thirty_bystanders_poison(
     assert len(failed) <= 1
 
 
-def test_a_suspect_travels_alone_and_is_claimed(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
+def test_task_from_crashed_worker_is_dispatched_unbatched_with_claim(
+    harness: SchedulerHarness, other_worker: FakeWorker
+) -> None:
     del other_worker
     one, two = FakeWorker("one"), FakeWorker("two")
     harness.add_workers(one)
@@ -313,7 +321,7 @@ def test_a_suspect_travels_alone_and_is_claimed(harness: SchedulerHarness, other
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
-def test_what_died_goes_to_nobody_who_has_missed_a_heartbeat(
+def test_task_from_crashed_worker_avoids_workers_that_missed_heartbeat(
     harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
     one, two = make_job_worker("one"), make_job_worker("two", instance_id="b2")
@@ -331,7 +339,7 @@ def test_what_died_goes_to_nobody_who_has_missed_a_heartbeat(
 
 
 @pytest.mark.parametrize(("beats", "goes_to"), [(True, "worker.two"), (False, "worker.three")])
-def test_an_order_for_one_worker_waits_as_long_as_that_one_is_heard(
+def test_dispatch_addressed_to_worker_waits_while_worker_sends_heartbeats(
     beats: bool, goes_to: str, harness: SchedulerHarness, other_worker: FakeWorker
 ) -> None:
     one, two, three = (
@@ -352,8 +360,8 @@ def test_an_order_for_one_worker_waits_as_long_as_that_one_is_heard(
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_what_ended_with_a_worker_that_left_as_planned_is_no_death(harness: SchedulerHarness) -> None:
-    """A function in a thread is still listed in the last heartbeat; the next life says that it is over."""
+def test_attempt_ended_by_graceful_shutdown_is_not_a_crash(harness: SchedulerHarness) -> None:
+    """The last heartbeat still lists a call that runs in a thread. The next instance reports that it has ended."""
     run = harness.submit({"a": job()})
     for number in range(1, 6):
         worker = make_job_worker("one", instance_id=f"b{number}")

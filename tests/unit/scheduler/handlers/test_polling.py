@@ -1,4 +1,4 @@
-"""The look into the store: intents in their order, and what age does to ready tasks."""
+"""Tests for polling the database: the order of run commands, and priority aging of ready tasks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener_services.scheduler.state.scheduler_state import ROW_QUARANTINE_TIM
 from warrener_services.scheduler.state.validation import quarantine_row
 
 
-def test_an_intent_waits_for_the_one_before_it_also_if_that_is_left_aside(harness: SchedulerHarness) -> None:
+def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()})
     harness.transact(
         lambda tx: tx.write(
@@ -31,7 +31,7 @@ def test_an_intent_waits_for_the_one_before_it_also_if_that_is_left_aside(harnes
     assert ([one.what for one in done], harness.get_run(run).paused_at) == (["pause", "resume"], None)
 
 
-def test_age_lifts_what_waits_in_the_window(harness: SchedulerHarness) -> None:
+def test_aging_raises_priority_of_tasks_in_ready_window(harness: SchedulerHarness) -> None:
     harness.submit({"old": call(priority=4)})
     harness.advance(minutes=11)
     harness.submit({"new": call(priority=4, deadline="1m"), "high": call(priority=6)}, RunSubmission(key="2"))
@@ -40,9 +40,11 @@ def test_age_lifts_what_waits_in_the_window(harness: SchedulerHarness) -> None:
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["high", "old", "new"]
 
 
-def test_age_lifts_what_waits_in_the_store_alone(harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aging_raises_priority_of_tasks_outside_ready_window(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(polling, "MAX_AGED_PER_POLL", 1)
-    old = harness.submit({"old": call(deadline="9h")})  # Without a deadline it would have a ready queue to itself.
+    old = harness.submit({"old": call(deadline="9h")})  # Without a deadline, this task would have its own ready queue.
     harness.advance(seconds=1)
     for number in range(45):
         harness.submit({f"t{n}": call(deadline="1h") for n in range(100)}, RunSubmission(key=f"many-{number}"))

@@ -1,4 +1,4 @@
-"""What workers report of their attempts, and what becomes of it."""
+"""Tests for how the scheduler handles the attempt reports of workers."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 
 
-def test_a_failed_try_is_followed_by_another_after_its_delay(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_failed_attempt_is_retried_after_delay(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(retry={"count": 1, "delay": "10s"})})
     first = harness.last_dispatch()
     harness.deliver(call_worker.report(first, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="once"))
@@ -33,13 +31,13 @@ def test_a_failed_try_is_followed_by_another_after_its_delay(
     assert (ended.attempt, ended.ended, ended.message) == (1, "retry", "once")
 
 
-def test_a_cause_that_is_not_retried_fails_at_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_non_retryable_cause_fails_task_immediately(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(retry={"count": 5, "on": ["timeout"]})})
     harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, cause=FailureCause.EXIT))
     assert harness.get_task(run).state is TaskState.FAILED
 
 
-def test_a_try_follows_one_exit_code_and_not_another(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_retry_depends_on_exit_code(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry={"count": 5, "delay": 0, "not_on": ["exit:3"]})})
     for code, state in [(4, TaskState.WAITING), (3, TaskState.FAILED)]:
         grant = harness.grant(worker, harness.last_dispatch())
@@ -48,14 +46,14 @@ def test_a_try_follows_one_exit_code_and_not_another(harness: SchedulerHarness, 
         harness.advance(seconds=1)
 
 
-def test_the_part_that_failed_is_the_cause(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_failed_job_phase_is_recorded_as_cause(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker, retry={"count": 1, "on": ["before"]})
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.BEFORE, exit_code=2))
     row = harness.get_task(run)
     assert (row.state, row.cause, row.exit_code) == (TaskState.WAITING, "before", 2)
 
 
-def test_a_success_tells_the_exits_of_its_parts(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_success_keeps_message_about_exit_codes_of_job_phases(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     harness.deliver(worker.report(grant, message="main exit 3, masked by after"))
     row = harness.get_task(run)
@@ -63,7 +61,7 @@ def test_a_success_tells_the_exits_of_its_parts(harness: SchedulerHarness, worke
 
 
 @pytest.mark.parametrize(("causes", "state"), [(["exit"], TaskState.FAILED), (["oom"], TaskState.WAITING)])
-def test_want_of_memory_is_a_cause_of_its_own(
+def test_out_of_memory_is_separate_failure_cause(
     harness: SchedulerHarness, worker: FakeWorker, causes: list[str], state: TaskState
 ) -> None:
     run = harness.submit({"a": job(retry={"count": 1, "on": causes})})
@@ -72,9 +70,7 @@ def test_want_of_memory_is_a_cause_of_its_own(
     assert (harness.get_task(run).state, harness.get_task(run).cause) == (state, FailureCause.OOM)
 
 
-def test_a_quick_call_that_failed_names_its_worker_in_every_attempt(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_failed_direct_call_records_worker_of_every_attempt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(retry={"count": 1, "delay": "1s"})})
     harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_task(run).worker is None
@@ -86,7 +82,7 @@ def test_a_quick_call_that_failed_names_its_worker_in_every_attempt(
     assert harness.get_task(run).worker == call_worker.name
 
 
-def test_an_output_that_is_too_large_is_an_error(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_oversized_output_fails_task(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.deliver(call_worker.report(harness.last_dispatch(), output="x" * 70_000))
     row = harness.get_task(run)
@@ -95,15 +91,13 @@ def test_an_output_that_is_too_large_is_an_error(harness: SchedulerHarness, call
 
 
 @pytest.mark.parametrize("text", ["я" * 32_000, "兔" * 21_000, "🐇" * 16_000])
-def test_an_output_may_have_as_many_bytes_in_any_script(
-    harness: SchedulerHarness, call_worker: FakeWorker, text: str
-) -> None:
+def test_output_size_limit_counts_utf8_bytes(harness: SchedulerHarness, call_worker: FakeWorker, text: str) -> None:
     run = harness.submit({"a": call()})
     harness.deliver(call_worker.report(harness.last_dispatch(), output=text))
     assert json.loads(harness.get_task(run).output or "") == text
 
 
-def test_a_report_is_applied_once(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_duplicate_report_is_applied_once(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.deliver(worker.report(grant, output=1))
@@ -114,9 +108,7 @@ def test_a_report_is_applied_once(harness: SchedulerHarness, worker: FakeWorker)
     assert harness.list_published_states(run).count("succeeded") == 1
 
 
-def test_a_failure_that_is_tried_again_is_reported_twice_and_counted_once(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_duplicate_failure_report_uses_only_one_retry(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry=3)})
     grant = harness.grant(worker, harness.last_dispatch())
     for _ in range(2):
@@ -126,7 +118,7 @@ def test_a_failure_that_is_tried_again_is_reported_twice_and_counted_once(
     assert harness.list_stale_reasons(run) == []
 
 
-def test_a_late_report_is_evidence(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_stale_report_is_recorded_but_not_applied(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.advance(seconds=36)
@@ -137,7 +129,7 @@ def test_a_late_report_is_evidence(harness: SchedulerHarness, worker: FakeWorker
     assert harness.get_task(run).state in (TaskState.READY, TaskState.DISPATCHED)
 
 
-def test_a_strangers_word_on_a_past_attempt_is_not_kept(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_stale_report_with_invalid_token_is_not_recorded(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.advance(seconds=36)
@@ -146,7 +138,7 @@ def test_a_strangers_word_on_a_past_attempt_is_not_kept(harness: SchedulerHarnes
     assert harness.list_stale_reasons(run) == []
 
 
-def test_success_after_the_task_was_given_up_is_evidence(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_success_after_task_failed_as_lost_is_recorded_as_stale(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(on_lost="fail")})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.advance(seconds=36)
@@ -156,14 +148,14 @@ def test_success_after_the_task_was_given_up_is_evidence(harness: SchedulerHarne
     assert harness.list_stale_reasons(run) == ["its attempt is over"]
 
 
-def test_a_forged_report_moves_nothing_and_is_evidence_if_a_token_was_stolen(
+def test_forged_report_is_not_applied_and_is_recorded_if_token_was_stolen(
     harness: SchedulerHarness, worker: FakeWorker, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": job(), "b": call()})
     grant, direct = harness.grant(worker, harness.last_dispatch("a")), harness.last_dispatch("b")
     thief = FakeWorker("job-z", TaskKind.JOB)
     harness.add_workers(thief)
-    harness.deliver(thief.report(grant))  # the right token, another worker
+    harness.deliver(thief.report(grant))  # The token is valid, but the worker is wrong.
     harness.deliver(worker.report(grant.model_copy(update={"token": "0" * 32})))
     harness.deliver(call_worker.report(direct.model_copy(update={"token": "0" * 32})))
     assert harness.get_states(run) == {"a": TaskState.RUNNING, "b": TaskState.DISPATCHED}
@@ -172,7 +164,7 @@ def test_a_forged_report_moves_nothing_and_is_evidence_if_a_token_was_stolen(
     assert worker.receipts == thief.receipts == call_worker.receipts == []
 
 
-def test_a_job_is_not_reported_without_a_claim(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_job_report_without_claim_is_not_applied(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     token = harness.config.keys.claims.direct_token(dispatch.ref, "job")
@@ -180,7 +172,7 @@ def test_a_job_is_not_reported_without_a_claim(harness: SchedulerHarness, worker
     assert harness.get_task(run).state is TaskState.DISPATCHED
 
 
-def test_a_direct_call_needs_no_receipt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_direct_call_gets_no_receipt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.deliver(call_worker.report(harness.last_dispatch(), output="x"))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
@@ -188,7 +180,7 @@ def test_a_direct_call_needs_no_receipt(harness: SchedulerHarness, call_worker: 
 
 
 @pytest.mark.parametrize("column", ["policy", "state"])
-def test_a_report_of_a_task_that_is_left_aside_is_kept_by_its_worker(
+def test_report_for_quarantined_task_gets_no_receipt_so_worker_resends_it(
     harness: SchedulerHarness, worker: FakeWorker, column: str
 ) -> None:
     run = harness.submit({"a": job()})
@@ -206,7 +198,9 @@ def test_a_report_of_a_task_that_is_left_aside_is_kept_by_its_worker(
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_a_grant_that_came_too_late_costs_a_task_nothing(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_attempt_not_started_because_of_late_grant_is_requeued_without_penalty(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     run = harness.submit({"a": job(on_lost="fail")})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST, begun=False))
@@ -217,9 +211,7 @@ def test_a_grant_that_came_too_late_costs_a_task_nothing(harness: SchedulerHarne
     )
 
 
-def test_a_call_that_asked_for_its_lease_late_took_as_long_as_it_says(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_reported_duration_is_used_when_lease_was_requested_late(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     harness.advance(seconds=1)

@@ -1,4 +1,4 @@
-"""What people do to runs: run tasks again, skip them, pause and resume."""
+"""Tests for the operator commands that rerun tasks, skip tasks, and pause and resume runs."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"})
 
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **detail: Any) -> str | None:
-    """Ask, and return the problem that the owner of the run found."""
+    """Send a run command, and return the problem recorded in its audit entry, if any."""
     command = NewRunCommand(run, what, harness.now, "because", json.dumps(detail), "token (ana)")
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
-    for _ in range(3):  # a tick for each part of a long run, and one that finds nothing left
+    for _ in range(3):  # One tick for each chunk of a large run, and a last one that finds nothing left to do.
         harness.advance(seconds=2)
     found = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
     assert (found[-1].what, found[-1].who, found[-1].reason) == (what, "token (ana)", "because")
@@ -44,7 +44,7 @@ def fail(harness: SchedulerHarness, call_worker: FakeWorker, name: str) -> None:
     )
 
 
-def test_a_task_and_all_that_follows_runs_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_includes_all_downstream_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a", "b", "c", "d", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"]) is None
@@ -63,7 +63,7 @@ def test_a_task_and_all_that_follows_runs_again(harness: SchedulerHarness, call_
     harness.check_invariants()
 
 
-def test_nothing_runs_again_in_a_large_run_before_its_end(
+def test_large_run_allows_rerun_only_after_it_has_finished(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = harness.submit(CHAIN)
@@ -86,7 +86,9 @@ def test_nothing_runs_again_in_a_large_run_before_its_end(
     assert harness.get_states(run)["a"] is TaskState.DISPATCHED, "the run has ended"
 
 
-def test_a_task_alone_runs_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_single_task_rerun_leaves_downstream_tasks_unchanged(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a", "b", "c", "d", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"], alone=True) is None
@@ -100,7 +102,7 @@ def test_a_task_alone_runs_again(harness: SchedulerHarness, call_worker: FakeWor
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_task_that_runs_again_alone_is_cleaned_up_and_its_run_is_closed_anew(
+def test_single_task_rerun_repeats_cleanup_and_finally_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"a": call(), "b": call(needs=["a"]), "drop": call(cleanup={"of": "a"}), "last": call()}
@@ -112,7 +114,7 @@ def test_a_task_that_runs_again_alone_is_cleaned_up_and_its_run_is_closed_anew(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_task_that_waits_for_a_person_can_be_skipped(harness: SchedulerHarness) -> None:
+def test_task_waiting_for_approval_can_be_skipped(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(approve=True)})
     harness.advance(seconds=1)
     assert send_command(harness, run, "skip", tasks=["a"]) is None
@@ -120,7 +122,7 @@ def test_a_task_that_waits_for_a_person_can_be_skipped(harness: SchedulerHarness
 
 
 @pytest.mark.parametrize("wrong", ["typo", None, ["yes"]])
-def test_a_switch_is_passed_over_with_one_of_its_cases_only(harness: SchedulerHarness, wrong: Any) -> None:
+def test_switch_can_be_marked_succeeded_only_with_one_of_its_cases(harness: SchedulerHarness, wrong: Any) -> None:
     switch = {"needs": ["a"], "switch": {"cases": {"false": "yes"}, "default": "no"}}
     run = harness.submit({"a": call(), "s": switch, "b": call(needs=[{"task": "s", "case": "yes"}])})
     assert 'give one of ["no","yes"]' in send_command(harness, run, "skip", tasks=["s"], succeeded=True, output=wrong)
@@ -128,7 +130,7 @@ def test_a_switch_is_passed_over_with_one_of_its_cases_only(harness: SchedulerHa
     assert harness.get_states(run)["b"] is TaskState.READY
 
 
-def test_inner_runs_and_maps_that_are_at_work_go_on_when_their_run_stops(
+def test_active_child_runs_and_maps_continue_when_run_stops_on_failure(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"a": call(), "in": {"workflow": "inner"}, "m": call(for_each=[1, 2]), "z": call(needs=["in"])}
@@ -146,9 +148,7 @@ def test_inner_runs_and_maps_that_are_at_work_go_on_when_their_run_stops(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_nothing_runs_twice_at_once_unless_it_is_cancelled_first(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_rerun_with_active_downstream_task_requires_cancel(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"]) == (
@@ -177,7 +177,7 @@ def test_nothing_runs_twice_at_once_unless_it_is_cancelled_first(
     harness.check_invariants()
 
 
-def test_a_task_ends_in_the_tick_that_runs_it_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_can_finish_in_same_tick_as_its_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     commands = [
         NewRunCommand(run, "skip", harness.now, None, '{"tasks":["b"]}'),
@@ -196,14 +196,14 @@ def test_a_task_ends_in_the_tick_that_runs_it_again(harness: SchedulerHarness, c
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
 
 
-def test_a_task_that_waits_for_a_person_asks_again(harness: SchedulerHarness) -> None:
+def test_rerun_of_task_waiting_for_approval_requests_approval_again(harness: SchedulerHarness) -> None:
     run = harness.submit({"ship": call(approve=True)})
     harness.advance(seconds=1)
     assert send_command(harness, run, "rerun", tasks=["ship"]) is None
     assert (harness.get_states(run)["ship"], harness.get_task(run).attempt) == (TaskState.DEFERRED, 0)
 
 
-def test_a_failure_is_not_skipped_while_its_handler_is_at_work(
+def test_failed_task_cannot_be_skipped_while_its_handler_is_active(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call(), "mend": call(needs=[{"task": "a", "on": "failed"}])})
@@ -211,7 +211,9 @@ def test_a_failure_is_not_skipped_while_its_handler_is_at_work(
     assert send_command(harness, run, "skip", tasks=["a"]) == "mend is ordered, and would run twice; wait for its end"
 
 
-def test_a_map_that_runs_again_begins_no_more_items_first(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_map_starts_no_more_items_while_being_cancelled_for_rerun(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = harness.submit({"each": call(for_each={"over": [*range(9)], "max_parallel": 1}, args={"x": "{{ item }}"})})
     harness.advance(seconds=1)
     end(harness, call_worker, "each[0]")
@@ -233,7 +235,7 @@ def test_a_map_that_runs_again_begins_no_more_items_first(harness: SchedulerHarn
     assert (harness.get_run(run).state, harness.get_run(run).tasks) == (RunState.SUCCEEDED, 10)
 
 
-def test_what_runs_again_waits_for_a_need_that_is_still_being_cancelled(
+def test_rerun_waits_for_dependency_that_is_still_being_cancelled(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"a": call(), "b": call(needs=["a"]), "x": call()}
@@ -265,7 +267,7 @@ CHAIN_OF_MAPS = {
 }
 
 
-def test_the_map_of_an_item_that_runs_again_ends_anew(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_of_item_reopens_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN_OF_MAPS)
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
@@ -285,9 +287,7 @@ def test_the_map_of_an_item_that_runs_again_ends_anew(harness: SchedulerHarness,
     harness.check_invariants()
 
 
-def test_an_item_runs_again_alone_and_its_map_is_counted_anew(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_single_item_rerun_recomputes_result_of_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({**CHAIN_OF_MAPS, "m": call(for_each={"over": [1, 2, 3], "tolerate": 1})})
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
@@ -305,7 +305,7 @@ def test_an_item_runs_again_alone_and_its_map_is_counted_anew(
     harness.check_invariants()
 
 
-def test_a_skipped_item_counts_for_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_item_marked_succeeded_counts_toward_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN_OF_MAPS)
     harness.advance(seconds=1)
     fail(harness, call_worker, "m[0]")
@@ -316,7 +316,7 @@ def test_a_skipped_item_counts_for_its_map(harness: SchedulerHarness, call_worke
     harness.check_invariants()
 
 
-def test_an_item_that_runs_again_with_what_was_cleaned_up_counts_once(
+def test_item_rerun_together_with_cleaned_up_tasks_is_counted_once(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({
@@ -339,7 +339,7 @@ def test_an_item_that_runs_again_with_what_was_cleaned_up_counts_once(
 @pytest.mark.parametrize(
     ("detail", "then"), [({}, TaskState.SKIPPED), ({"succeeded": True, "output": 7}, TaskState.FAILED)]
 )
-def test_what_follows_the_items_of_a_map_that_is_skipped_has_none(
+def test_map_chained_to_skipped_map_has_no_items(
     harness: SchedulerHarness, call_worker: FakeWorker, detail: dict[str, Any], then: TaskState
 ) -> None:
     run = harness.submit(
@@ -356,7 +356,7 @@ def test_what_follows_the_items_of_a_map_that_is_skipped_has_none(
     harness.check_invariants()
 
 
-def test_a_wish_that_fits_no_more_is_kept_with_its_reason(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_inapplicable_command_is_recorded_with_reason(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     end(harness, call_worker, "a")
     assert (
@@ -370,7 +370,7 @@ def test_a_wish_that_fits_no_more_is_kept_with_its_reason(harness: SchedulerHarn
     )
 
 
-def test_a_failed_task_is_skipped_as_if_it_had_succeeded(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failed_task_can_be_skipped_as_succeeded(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     fail(harness, call_worker, "a")
     end(harness, call_worker, "d")
@@ -382,7 +382,7 @@ def test_a_failed_task_is_skipped_as_if_it_had_succeeded(harness: SchedulerHarne
     harness.check_invariants()
 
 
-def test_a_waiting_task_is_skipped_with_what_needs_it(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_skipping_waiting_task_also_skips_its_dependents(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     assert send_command(harness, run, "skip", tasks=["b"]) is None
     assert harness.get_states(run) == {
@@ -395,7 +395,7 @@ def test_a_waiting_task_is_skipped_with_what_needs_it(harness: SchedulerHarness,
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_paused_run_begins_nothing_new_and_goes_on_where_it_was(
+def test_paused_run_starts_nothing_new_and_resumes_where_it_stopped(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({**CHAIN, "each": call(for_each={"over": [1, 2], "max_parallel": 1})})
@@ -419,7 +419,7 @@ def test_a_paused_run_begins_nothing_new_and_goes_on_where_it_was(
     harness.check_invariants()
 
 
-def test_ready_tasks_of_a_paused_run_leave_their_line(harness: SchedulerHarness) -> None:
+def test_ready_tasks_of_paused_run_leave_ready_queue(harness: SchedulerHarness) -> None:
     run = harness.submit({f"t{n}": call() for n in range(3_000)})
     assert send_command(harness, run, "pause") is None
     assert set(harness.get_states(run).values()) == {TaskState.WAITING}
@@ -428,7 +428,7 @@ def test_ready_tasks_of_a_paused_run_leave_their_line(harness: SchedulerHarness)
     harness.check_invariants()
 
 
-def test_what_waits_for_a_person_still_does_so_when_it_is_to_run_again(
+def test_task_waiting_for_approval_can_be_approved_after_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call(approve=True)})
@@ -440,7 +440,7 @@ def test_what_waits_for_a_person_still_does_so_when_it_is_to_run_again(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_task_is_not_skipped_while_something_behind_it_is_at_work(
+def test_task_cannot_be_skipped_while_downstream_task_is_active(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call(), "b": call(needs=[{"task": "a", "on": "failed"}])})
@@ -449,7 +449,7 @@ def test_a_task_is_not_skipped_while_something_behind_it_is_at_work(
     end(harness, call_worker, "b")
 
 
-def test_a_task_that_was_cancelled_a_moment_ago_runs_again_and_is_counted_once(
+def test_just_cancelled_task_can_be_rerun_and_is_counted_once(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     workflow = {
@@ -469,7 +469,7 @@ def test_a_task_that_was_cancelled_a_moment_ago_runs_again_and_is_counted_once(
     harness.check_invariants()
 
 
-def test_a_pause_that_ends_at_once_holds_nothing(harness: SchedulerHarness) -> None:
+def test_pause_followed_immediately_by_resume_blocks_nothing(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"])})
     for what in ("pause", "resume"):
         harness.transact(
@@ -481,16 +481,15 @@ def test_a_pause_that_ends_at_once_holds_nothing(harness: SchedulerHarness) -> N
     assert harness.get_states(run)["a"] is TaskState.DISPATCHED
 
 
-def test_an_item_that_begins_between_a_pause_and_its_end_goes_on(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_item_started_between_pause_and_resume_continues(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"each": call(for_each={"over": [1, 2, 3], "max_parallel": 1}, args={"x": "{{ item }}"})})
     harness.advance(seconds=1)
-    for what in ("rerun", "pause", "resume"):  # the first one looks at what has ended, and lets the next item begin
+    # The rerun command processes the finished tasks first, which starts the next item.
+    for what in ("rerun", "pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
         )
-    harness.now += timedelta(seconds=2)  # the scheduler sees them together with the report
+    harness.now += timedelta(seconds=2)  # The scheduler sees the commands in the same tick as the report.
     end(harness, call_worker, "each[0]")
     harness.advance(seconds=1)
     end(harness, call_worker, "each[1]", "each[2]")
@@ -498,7 +497,7 @@ def test_an_item_that_begins_between_a_pause_and_its_end_goes_on(
     harness.check_invariants()
 
 
-def test_a_held_task_whose_row_is_damaged_fails(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_paused_task_with_corrupt_row_fails_on_resume(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     assert send_command(harness, run, "pause") is None
     end(harness, call_worker, "a", "d")
@@ -507,14 +506,16 @@ def test_a_held_task_whose_row_is_damaged_fails(harness: SchedulerHarness, call_
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_a_name_that_no_store_keeps_stops_no_scheduler(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_unstorable_task_name_in_command_does_not_crash_scheduler(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = harness.submit({"a": call()})
     assert send_command(harness, run, "rerun", tasks=["\ud800\0"]) == "it has no task ?\N{REPLACEMENT CHARACTER}"
     end(harness, call_worker, "a")
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_cancel_reaches_what_runs_again_since_this_moment(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_cancel_applies_to_tasks_rerun_in_same_tick(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(CHAIN)
     fail(harness, call_worker, "a")
     harness.transact(
@@ -529,7 +530,7 @@ def test_a_cancel_reaches_what_runs_again_since_this_moment(harness: SchedulerHa
 
 
 def recovered(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> RunId:
-    """Play a run in which a failure is made up for, and a join runs behind it; an unrelated task fails."""
+    """Complete a run in which a failure is handled, a join runs after it, and an unrelated task fails."""
     tasks = {
         "a": call(), "handler": call(needs=[{"task": "a", "on": "failed"}], recovers=True), "next": call(needs=["a"]),
         "publish": call(needs=["next", "handler"], join=join), "other": call(),
@@ -543,7 +544,7 @@ def recovered(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> 
 
 @pytest.mark.parametrize("what", ["retry", "rerun"])
 @pytest.mark.parametrize("join", ["any", "all_done"])
-def test_a_join_behind_a_recovered_failure_does_not_run_again(
+def test_join_after_handled_failure_is_not_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker, join: str, what: CommandAction
 ) -> None:
     run = recovered(harness, call_worker, join)
@@ -555,7 +556,7 @@ def test_a_join_behind_a_recovered_failure_does_not_run_again(
     assert "no task of it failed" in (send_command(harness, run, "rerun") or "")
 
 
-def test_a_task_that_was_not_reached_runs_once_its_need_was_mended_alone(
+def test_upstream_failed_task_runs_after_its_dependency_was_rerun_alone(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = recovered(harness, call_worker, "any")
@@ -566,7 +567,7 @@ def test_a_task_that_was_not_reached_runs_once_its_need_was_mended_alone(
 
 
 @pytest.mark.parametrize("cancel", [False, True])
-def test_a_task_does_not_run_again_alone_while_one_behind_it_is_at_work(
+def test_single_task_rerun_is_refused_while_downstream_task_is_active(
     harness: SchedulerHarness, call_worker: FakeWorker, cancel: bool
 ) -> None:
     run = harness.submit(CHAIN)

@@ -1,4 +1,4 @@
-"""What a scheduler does at once after a restart, of a worker or of everything, instead of waiting for time to pass."""
+"""Tests for recovery that happens immediately after a worker or everything restarts, without waiting for timeouts."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def first_beat(worker: FakeWorker, *held: ClaimGrant, proof: ClaimGrant, instanc
     return worker.heartbeat(*held).model_copy(update={"seq": 1, "ended": [instance]})
 
 
-def test_what_the_earlier_life_held_and_the_new_one_did_not_take_back_is_placed_anew_at_once(
+def test_attempts_not_resumed_by_new_worker_instance_are_requeued_immediately(
     harness: SchedulerHarness,
 ) -> None:
     old, new = FakeWorker("job-a", TaskKind.JOB, instance_id="b1"), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
@@ -37,7 +37,7 @@ def test_what_the_earlier_life_held_and_the_new_one_did_not_take_back_is_placed_
     assert (harness.get_task(stored).state, harness.get_task(stored).attempt) == (TaskState.RUNNING, 1)
 
 
-def test_a_heartbeat_that_ends_no_life_gives_up_nothing(harness: SchedulerHarness) -> None:
+def test_heartbeat_that_reports_no_ended_instance_requeues_nothing(harness: SchedulerHarness) -> None:
     old, new = FakeWorker("job-a", TaskKind.JOB, instance_id="b1"), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     harness.add_workers(old)
     run, _ = harness.start_job(old)
@@ -45,7 +45,7 @@ def test_a_heartbeat_that_ends_no_life_gives_up_nothing(harness: SchedulerHarnes
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
-def test_the_word_of_an_earlier_life_does_not_end_a_later_one(harness: SchedulerHarness) -> None:
+def test_heartbeat_of_earlier_instance_does_not_end_later_instance(harness: SchedulerHarness) -> None:
     old, new = FakeWorker("job-a", TaskKind.JOB, instance_id="b1"), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     harness.add_workers(old)
     _, proof = harness.start_job(old)
@@ -56,7 +56,7 @@ def test_the_word_of_an_earlier_life_does_not_end_a_later_one(harness: Scheduler
 
 
 @pytest.mark.parametrize("thief", ["job-a", "job-z"])
-def test_a_life_is_not_ended_by_whoever_says_so(harness: SchedulerHarness, thief: str) -> None:
+def test_worker_instance_cannot_be_ended_with_token_of_another_worker(harness: SchedulerHarness, thief: str) -> None:
     old, other = (
         FakeWorker("job-a", TaskKind.JOB, instance_id="b1"),
         FakeWorker("job-z", TaskKind.JOB, instance_id="b9"),
@@ -70,7 +70,7 @@ def test_a_life_is_not_ended_by_whoever_says_so(harness: SchedulerHarness, thief
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
-def test_what_a_stopping_worker_could_not_finish_is_placed_anew_at_once(harness: SchedulerHarness) -> None:
+def test_unfinished_attempts_of_stopping_worker_are_requeued_immediately(harness: SchedulerHarness) -> None:
     old, other = (
         FakeWorker("job-a", TaskKind.JOB, instance_id="b1"),
         FakeWorker("job-b", TaskKind.JOB, instance_id="b2"),
@@ -87,7 +87,7 @@ def test_what_a_stopping_worker_could_not_finish_is_placed_anew_at_once(harness:
     )
 
 
-def test_orders_that_went_with_their_broker_are_placed_anew_at_once(harness: SchedulerHarness) -> None:
+def test_dispatches_lost_with_broker_are_requeued_immediately(harness: SchedulerHarness) -> None:
     caller = FakeWorker("call-a")
     harness.add_workers(caller)
     run = harness.submit({"t": call()})
@@ -104,12 +104,12 @@ def test_orders_that_went_with_their_broker_are_placed_anew_at_once(harness: Sch
     )
 
 
-def test_a_grant_told_again_begins_the_lease_again(harness: SchedulerHarness) -> None:
+def test_repeated_grant_restarts_lease(harness: SchedulerHarness) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.add_workers(worker)
     run, grant = harness.start_job(worker)
     harness.advance(seconds=25)
-    harness.deliver(worker.claim(grant))  # the first answer got lost; the worker will count from this claim
+    harness.deliver(worker.claim(grant))  # The first reply was lost, so the worker counts its lease from this claim.
     harness.advance(seconds=25)
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
@@ -118,7 +118,7 @@ def lost_beat(worker: FakeWorker, task_queue: str, ago_s: float = 0.0) -> Heartb
     return worker.heartbeat().model_copy(update={"lost": [LostQueue(lane=task_queue, ago_s=ago_s)]})
 
 
-def test_orders_are_placed_anew_when_a_worker_says_that_their_queue_is_gone_and_others_are_not(
+def test_lost_queue_report_requeues_only_dispatches_in_that_queue(
     harness: SchedulerHarness,
 ) -> None:
     caller, jobber = FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB)
@@ -134,7 +134,7 @@ def test_orders_are_placed_anew_when_a_worker_says_that_their_queue_is_gone_and_
     assert harness.get_task(other).attempt == 1
 
 
-def test_a_queue_that_is_told_of_again_recalls_nothing_that_was_ordered_since(harness: SchedulerHarness) -> None:
+def test_repeated_lost_queue_report_does_not_requeue_newer_dispatches(harness: SchedulerHarness) -> None:
     caller = FakeWorker("call-a")
     harness.add_workers(caller)
     run = harness.submit({"t": call()})
@@ -145,7 +145,7 @@ def test_a_queue_that_is_told_of_again_recalls_nothing_that_was_ordered_since(ha
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
 
 
-def test_what_was_sent_to_a_queue_of_reports_that_is_gone_is_ordered_anew_and_what_runs_is_not(
+def test_lost_report_queue_requeues_dispatched_but_not_running_tasks(
     harness: SchedulerHarness,
 ) -> None:
     caller, jobber = FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB)
@@ -158,14 +158,14 @@ def test_what_was_sent_to_a_queue_of_reports_that_is_gone_is_ordered_anew_and_wh
     assert (harness.get_task(at_work).state, harness.get_task(at_work).attempt) == (TaskState.RUNNING, 1)
 
 
-def test_many_lost_orders_are_placed_anew_a_part_at_a_time() -> None:
+def test_many_lost_dispatches_are_requeued_in_batches() -> None:
     lost, rows = LostQueueTracker(), [lost_row(n) for n in range(1_200)]
     lost.add("orders.job", NOW + timedelta(seconds=1))
     assert [len(lost.take(rows, NOW + timedelta(seconds=2), 500)) for _ in range(3)] == [500, 500, 200]
     assert not lost
 
 
-def test_an_order_of_the_future_was_sent_before_the_clock_was_set_back() -> None:
+def test_dispatch_with_future_timestamp_counts_as_sent_before_queue_loss() -> None:
     lost = LostQueueTracker()
     lost.add("orders.job", NOW - timedelta(minutes=1))
     assert len(lost.take([lost_row(1)], NOW - timedelta(seconds=59), 10)) == 1
@@ -179,7 +179,7 @@ def lost_row(n: int) -> TaskRow:
     ))  # fmt: skip
 
 
-def test_a_book_that_is_read_again_and_again_lets_no_order_stand_for_ever(harness: SchedulerHarness) -> None:
+def test_repeated_state_reloads_do_not_postpone_dispatch_timeout_forever(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a"))
     run = harness.submit({"t": call()})
     for _ in range(30):
@@ -189,20 +189,20 @@ def test_a_book_that_is_read_again_and_again_lets_no_order_stand_for_ever(harnes
     assert harness.get_task(run).attempt > 2
 
 
-def test_what_was_recalled_and_not_written_is_recalled_again(harness: SchedulerHarness) -> None:
+def test_uncommitted_requeue_of_lost_dispatches_is_repeated(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a"))
     run = harness.submit({"t": call()})
     harness.advance(seconds=1)
     harness.engine.record_lost_queue(f"orders.{harness.get_task(run).lane}", harness.now)
     harness.engine.state.lost_queues.take(
         harness.engine.state.in_flight.values(), harness.now, 10
-    )  # by a tick that was not committed
+    )  # Simulate a tick that was not committed.
     harness.acquire_shards()
     harness.advance(seconds=1)
     assert harness.get_task(run).attempt == 2
 
 
-def test_a_life_that_died_with_its_first_grant_on_the_way_holds_nothing_for_ever(harness: SchedulerHarness) -> None:
+def test_attempt_is_requeued_if_instance_died_before_receiving_first_grant(harness: SchedulerHarness) -> None:
     old, new = FakeWorker("job-a", TaskKind.JOB, instance_id="b1"), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     harness.add_workers(old)
     harness.deliver(old.heartbeat(outlives=True, unproved=True))
@@ -216,7 +216,7 @@ def test_a_life_that_died_with_its_first_grant_on_the_way_holds_nothing_for_ever
 
 
 @pytest.mark.usefixtures("without_backoff")
-def test_no_task_is_poison_because_workers_died_that_had_it_run_elsewhere(harness: SchedulerHarness) -> None:
+def test_worker_crashes_do_not_make_batch_system_job_poison(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job()})
     ended = []
     for number in range(1, 6):

@@ -1,4 +1,4 @@
-"""Submissions become runs, once for each key."""
+"""Tests that submissions create exactly one run per idempotency key."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener_services.scheduler.tick import tick
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def test_the_same_key_is_the_same_run(harness: SchedulerHarness) -> None:
+def test_same_key_returns_same_run(harness: SchedulerHarness) -> None:
     first = harness.submit({"a": call()}, RunSubmission(key="one"))
     again = harness.submit_and_get_reply(
         harness.make_submission({"a": call()}, RunSubmission(key="one"), RunSubmission(key="two"))
@@ -25,7 +25,7 @@ def test_the_same_key_is_the_same_run(harness: SchedulerHarness) -> None:
     assert len(harness.list_runs()) == 2
 
 
-def test_an_act_that_submits_finds_the_run_that_its_key_has_already(harness: SchedulerHarness) -> None:
+def test_direct_call_of_submit_handler_finds_existing_run_for_key(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()}, RunSubmission(key="daily"))
 
     def submit_again(tx: Transaction) -> tuple[list[SubmissionResult], ChangeSet]:
@@ -36,13 +36,13 @@ def test_an_act_that_submits_finds_the_run_that_its_key_has_already(harness: Sch
     assert (result.run, result.new) == (run, False)
 
 
-def test_the_same_key_twice_in_a_tick_is_one_run(harness: SchedulerHarness) -> None:
+def test_same_key_twice_in_one_tick_creates_one_run(harness: SchedulerHarness) -> None:
     submit = harness.make_submission({"a": call()}, RunSubmission(key="one"), RunSubmission(key="one"))
     harness.deliver(submit, submit)
     assert len(harness.list_runs()) == 1
 
 
-def test_a_tick_takes_up_no_more_than_fits_into_memory(
+def test_tick_expands_only_as_many_runs_as_its_task_limit_allows(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tick, "MAX_CHANGED_TASKS", 3)
@@ -58,20 +58,20 @@ def test_a_tick_takes_up_no_more_than_fits_into_memory(
     assert taken_up == [1, 2, 3]
 
 
-def test_a_submission_delivered_twice_is_one(harness: SchedulerHarness) -> None:
+def test_redelivered_submission_creates_one_run(harness: SchedulerHarness) -> None:
     delivery = harness.make_delivery(harness.make_submission({"a": call()}))
     harness.deliver(delivery, delivery)
     harness.deliver(delivery)
     assert len(harness.list_runs()) == 1
 
 
-def test_messages_without_an_id_are_not_taken_for_one_another(harness: SchedulerHarness) -> None:
+def test_messages_without_id_are_not_treated_as_duplicates(harness: SchedulerHarness) -> None:
     harness.deliver(harness.make_delivery(harness.make_submission({"a": call()}), message_id=""))
     harness.deliver(harness.make_delivery(harness.make_submission({"a": call()}), message_id=""))
     assert len(harness.list_runs()) == 2
 
 
-def test_a_wrong_workflow_is_answered_with_its_problems(harness: SchedulerHarness) -> None:
+def test_reply_to_invalid_workflow_lists_its_problems(harness: SchedulerHarness) -> None:
     answer = harness.submit_and_get_reply(harness.make_submission({"a": {"call": {}}}, RunSubmission(key="one")))
     assert answer.results[0].run is None
     assert answer.results[0].problems
@@ -79,13 +79,13 @@ def test_a_wrong_workflow_is_answered_with_its_problems(harness: SchedulerHarnes
 
 
 def answers(harness: SchedulerHarness) -> list[list[str]]:
-    """Return the keys in each answer that left the last tick."""
+    """Return the run keys in each submit reply that the last tick sent."""
     messages = [message for message in harness.effects.best_effort_messages if message.kind == SubmitReply.KIND]
     assert all(len(message.body) <= MAX_BODY_BYTES for message in messages)
     return [[result.key for result in decode(one.kind, one.body, SubmitReply).results] for one in messages]
 
 
-def test_submissions_without_a_correlation_id_are_answered_together_for_each_queue(harness: SchedulerHarness) -> None:
+def test_submissions_without_correlation_id_share_one_reply_per_queue(harness: SchedulerHarness) -> None:
     def request(key: str, queue: str, **more: str) -> Delivery:
         return harness.make_delivery(
             harness.make_submission({"a": call()}, RunSubmission(key=key)), reply_to=f"replies.{queue}", **more
@@ -98,37 +98,36 @@ def test_submissions_without_a_correlation_id_are_answered_together_for_each_que
 
 
 @pytest.mark.parametrize("correlation_id", [None, "x"])
-def test_an_answer_that_no_broker_would_take_comes_in_several(
-    harness: SchedulerHarness, correlation_id: str | None
-) -> None:
+def test_oversized_reply_is_split_into_several_messages(harness: SchedulerHarness, correlation_id: str | None) -> None:
     keys = [f"{n:0100}" for n in range(7_000)]
-    request = harness.make_submission({"a": {"call": {}}}, *(RunSubmission(key=key) for key in keys))  # refused
+    # The workflow is invalid, so every run is rejected.
+    request = harness.make_submission({"a": {"call": {}}}, *(RunSubmission(key=key) for key in keys))
     harness.deliver(harness.make_delivery(request, reply_to="replies.one", correlation_id=correlation_id))
     found = answers(harness)
     assert len(found) > 1
     assert [key for some in found for key in some] == keys
 
 
-def test_events_name_a_run_and_whose_it_is(harness: SchedulerHarness) -> None:
+def test_events_include_owner_project_and_key_of_run(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()}, RunSubmission(key="k"))
     reported = {(event.owner, event.project, event.key) for event in harness.events if event.run == run}
     assert reported == {("me", "default", "k")}
 
 
-def test_an_owner_too_long_for_events_is_cut_in_them(harness: SchedulerHarness) -> None:
+def test_overlong_owner_is_truncated_in_events(harness: SchedulerHarness) -> None:
     run = insert_run(harness, {"a": call()}, owner="o" * 300)
     harness.advance(seconds=2)
     assert [(event.run, event.owner) for event in harness.events if event.n is None] == [(run, "o" * 255)]
 
 
-def test_a_run_of_the_gateway_is_taken_up(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_run_inserted_by_gateway_is_started(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = insert_run(harness, {"a": call()})
     harness.deliver(WakeupMessage(shards=[0]))
     assert harness.get_run(run).tasks == 1
     assert harness.last_dispatch().run == run
 
 
-def test_a_run_that_comes_by_message_keeps_its_tags_and_its_note(harness: SchedulerHarness) -> None:
+def test_run_submitted_by_message_keeps_its_tags_and_note(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()}, RunSubmission(key="k", tags=["nightly"], note="new masks"))
     harness.submit({"a": call()}, RunSubmission(key="k", tags=["other"]))
     assert [mark.text for mark in harness.transact(lambda tx: tx.runs.list_annotations(run))] == [
@@ -137,7 +136,7 @@ def test_a_run_that_comes_by_message_keeps_its_tags_and_its_note(harness: Schedu
     ]
 
 
-def test_a_run_can_name_its_own_project(harness: SchedulerHarness) -> None:
+def test_run_can_override_project_of_submission(harness: SchedulerHarness) -> None:
     message = harness.make_submission({"a": call()}, RunSubmission(key="k", project="nisar"), RunSubmission(key="k"))
     message = message.model_copy(update={"project": "swot"})
     runs = [result.run for result in harness.submit_and_get_reply(message).results]

@@ -1,4 +1,4 @@
-"""Who is told when a worker falls silent, and where its tasks stand meanwhile."""
+"""Tests for the alerts and task states that result when a worker stops sending heartbeats."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener_services.scheduler.state.peers import PeerSchedulers
 
 @pytest.fixture
 def two_workers(harness: SchedulerHarness) -> tuple[FakeWorker, FakeWorker]:
-    """Hire a worker that will die, and one that lives; the broker has carried words for a while."""
+    """Provide two workers, one to fail and one to survive, after 20 seconds of normal broker traffic."""
     dies, instances = FakeWorker("job-a", TaskKind.JOB), FakeWorker("job-b", TaskKind.JOB)
     harness.add_workers(dies, instances)
     live(harness, 20, dies, instances)
@@ -27,7 +27,7 @@ def two_workers(harness: SchedulerHarness) -> tuple[FakeWorker, FakeWorker]:
 def live(
     harness: SchedulerHarness, seconds: int, *two_workers: FakeWorker, held: dict[str, list[ClaimGrant]] | None = None
 ) -> None:
-    """Let time pass in which these workers beat."""
+    """Advance the clock while the given workers send a heartbeat every five seconds."""
     for second in range(seconds):
         beats = (
             [worker.heartbeat(*(held or {}).get(worker.name, [])) for worker in two_workers] if second % 5 == 0 else []
@@ -40,7 +40,7 @@ def list_lost_alerts(harness: SchedulerHarness) -> list[tuple[str, bool]]:
     return [(alert.subject, alert.resolved) for alert in harness.alerts if alert.kind == "worker-lost"]
 
 
-def test_the_admins_are_told_once_of_a_worker_that_died_and_once_when_it_is_back(
+def test_one_alert_is_raised_when_worker_dies_and_resolved_when_it_returns(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
     dies, instances = two_workers
@@ -52,7 +52,7 @@ def test_the_admins_are_told_once_of_a_worker_that_died_and_once_when_it_is_back
     assert list_lost_alerts(harness) == [("job-a", False), ("job-a", True)]
 
 
-def test_what_a_silent_worker_holds_is_unreachable_and_runs_again_with_its_next_heartbeat(
+def test_task_of_silent_worker_is_unreachable_until_next_heartbeat(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
     dies, instances = two_workers
@@ -63,7 +63,7 @@ def test_what_a_silent_worker_holds_is_unreachable_and_runs_again_with_its_next_
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 1)
 
 
-def test_what_a_worker_held_that_no_scheduler_in_this_life_has_heard_is_unreachable_too(
+def test_task_is_unreachable_if_worker_is_silent_since_scheduler_restart(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
     dies, instances = two_workers
@@ -74,7 +74,7 @@ def test_what_a_worker_held_that_no_scheduler_in_this_life_has_heard_is_unreacha
     assert list_lost_alerts(harness) == [("job-a", False)]
 
 
-def test_a_scheduler_that_was_restarted_says_when_a_worker_is_back(
+def test_restarted_scheduler_resolves_alert_when_worker_returns(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
     dies, instances = two_workers
@@ -84,7 +84,7 @@ def test_a_scheduler_that_was_restarted_says_when_a_worker_is_back(
     assert list_lost_alerts(harness) == [("job-a", False), ("job-a", True)]
 
 
-def test_nobody_is_told_of_a_worker_that_leaves_is_drained_or_whose_host_failed(
+def test_no_alert_for_worker_that_left_is_drained_or_whose_host_failed(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
     dies, instances = two_workers
@@ -98,7 +98,7 @@ def test_nobody_is_told_of_a_worker_that_leaves_is_drained_or_whose_host_failed(
     assert list_lost_alerts(harness) == []
 
 
-def test_nobody_is_told_of_a_worker_that_restarts_while_its_job_runs_on(
+def test_no_alert_for_worker_that_restarts_while_its_job_keeps_running(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
 ) -> None:
     restarts, instances = two_workers
@@ -111,7 +111,7 @@ def test_nobody_is_told_of_a_worker_that_restarts_while_its_job_runs_on(
     assert list_lost_alerts(harness) == []
 
 
-def test_a_broker_that_carries_nothing_kills_nobody(
+def test_broker_outage_does_not_mark_workers_as_lost(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dies, _ = two_workers
@@ -129,7 +129,7 @@ def gossip(harness: SchedulerHarness, member: str, status: str) -> None:
 
 
 @pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (40, [("job-a", False), ("job-a", True)])])
-def test_the_worker_of_a_returning_host_has_time_to_reconnect(
+def test_worker_of_returning_host_gets_time_to_reconnect(
     harness: SchedulerHarness,
     two_workers: tuple[FakeWorker, FakeWorker],
     reconnects_s: int,
@@ -144,7 +144,7 @@ def test_the_worker_of_a_returning_host_has_time_to_reconnect(
     assert list_lost_alerts(harness) == alerts
 
 
-def test_a_full_worker_does_not_look_empty_after_a_false_failure(harness: SchedulerHarness) -> None:
+def test_full_worker_still_counts_as_full_after_false_failure(harness: SchedulerHarness) -> None:
     full = FakeWorker("job-a", TaskKind.JOB, slots=2)
     harness.add_workers(full)
     run, grant = harness.start_job(full, weight=2)
@@ -162,7 +162,7 @@ def outage(harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch, seconds: 
         live(harness, seconds)
 
 
-def test_a_job_that_ends_during_a_long_outage_of_the_broker_does_not_run_again(
+def test_job_that_finishes_during_long_broker_outage_is_not_repeated(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow, quick = two_workers
@@ -173,7 +173,7 @@ def test_a_job_that_ends_during_a_long_outage_of_the_broker_does_not_run_again(
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.SUCCEEDED, 1)
 
 
-def test_the_job_of_a_worker_that_died_during_an_outage_is_requeued_afterwards(
+def test_job_of_worker_that_died_during_outage_is_requeued_afterwards(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dies, instances = two_workers

@@ -1,4 +1,4 @@
-"""What attempts used, and how far they are: kept, told, and given to the next attempt."""
+"""Tests that resource usage and progress of attempts are stored, published, and passed to the next attempt."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def get_task_view(harness: SchedulerHarness, run: str):
     return harness.transact(poll)
 
 
-def test_what_an_attempt_used_is_kept_with_it(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_resource_usage_is_stored_with_each_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
     first = harness.grant(worker, harness.last_dispatch())
     harness.deliver(worker.report(first, AttemptOutcome.FAILED, cause=FailureCause.EXIT, used=USED))
@@ -51,9 +51,7 @@ def test_what_an_attempt_used_is_kept_with_it(harness: SchedulerHarness, worker:
     assert [event.used.cpu_s for event in harness.events if event.used] == [3.5, 9.0]
 
 
-def test_a_running_attempt_shows_how_far_it_is_and_when_it_will_end(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_running_attempt_shows_progress_and_expected_end(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.deliver(with_progress(worker, grant, HALF))
@@ -63,7 +61,7 @@ def test_a_running_attempt_shows_how_far_it_is_and_when_it_will_end(
     assert task.progress.ends_at == task.progress.at + timedelta(seconds=60)
 
 
-def test_the_same_word_again_writes_nothing(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_unchanged_progress_is_not_written_again(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     for left_s in (60, 50, 40):
@@ -71,7 +69,7 @@ def test_the_same_word_again_writes_nothing(harness: SchedulerHarness, worker: F
     assert len([event for event in harness.events if event.progress]) == 1
 
 
-def test_a_word_without_proof_has_no_effect(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_progress_with_invalid_token_is_ignored(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.deliver(with_progress(worker, grant.model_copy(update={"token": "0" * 32}), HALF))
@@ -79,7 +77,7 @@ def test_a_word_without_proof_has_no_effect(harness: SchedulerHarness, worker: F
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_the_next_attempt_is_told_how_far_the_last_one_came(
+def test_next_attempt_receives_progress_of_previous_attempt(
     harness: SchedulerHarness, worker: FakeWorker, crash: bool
 ) -> None:
     harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
@@ -100,7 +98,7 @@ def test_the_next_attempt_is_told_how_far_the_last_one_came(
     assert harness.last_dispatch().progress == "0.7500 epoch 7"
 
 
-def test_plain_calls_leave_nothing_behind(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_plain_calls_store_no_usage_rows(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.deliver(call_worker.report(harness.last_dispatch()))
     assert harness.transact(lambda tx: tx.tasks.list_usage([TaskRef(run, 0)])) == []

@@ -1,4 +1,4 @@
-"""Concurrency bounds hold however a run starts or restarts, and runs that do not fit are queued."""
+"""Tests that concurrency limits hold however a run starts or restarts, and that excess runs are queued."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ KEYED = {"concurrency": {"key": "k"}}
 
 
 def answered(events_harness: EventsHarness, request: Awaitable[T]) -> T:
-    """Return the answer of a gateway route, while the scheduler works beside it."""
+    """Await a gateway route while running scheduler ticks, and return its response."""
 
     async def both() -> T:
         answer = asyncio.ensure_future(request)
@@ -49,7 +49,7 @@ def answered(events_harness: EventsHarness, request: Awaitable[T]) -> T:
 
 
 def trigger(gateway: GatewayContext, key: str) -> RunId:
-    """Trigger the deployed workflow by hand."""
+    """Trigger the deployed workflow manually, and return the run ID."""
 
     async def request() -> RunId:
         writer = asyncio.create_task(gateway.submission_writer.run())
@@ -72,7 +72,7 @@ def why(events_harness: EventsHarness, run: RunId) -> str:
 
 
 def failed_runs(events_harness: EventsHarness, count: int, top: dict[str, Any]) -> list[RunId]:
-    """Submit runs one after another, and let each of them fail."""
+    """Submit `count` runs one after another, and fail each of them."""
     ids = []
     for _ in range(count):
         ids.append(events_harness.start_run({"a": call(retry=0)}, top=top))
@@ -83,7 +83,8 @@ def failed_runs(events_harness: EventsHarness, count: int, top: dict[str, Any]) 
 
 def assert_one_at_a_time(events_harness: EventsHarness, expected: list[RunId]) -> None:
     for run in expected:
-        for _ in range(2):  # waiting runs are checked once a second, and an inner run may have to follow its outer run
+        # Queued runs are checked once per second, and a child run may have to wait for its parent run.
+        for _ in range(2):
             events_harness.advance_and_settle()
         events_harness.check_invariants()
         assert active(events_harness) == [run]
@@ -92,7 +93,7 @@ def assert_one_at_a_time(events_harness: EventsHarness, expected: list[RunId]) -
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_bounds_hold_for_any_mix_of_starts_and_restarts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, cluster = Random(seed), ClusterHarness(2, seed=seed, step_s=2)
     cluster.add_worker("worker", 50)
     overlap, parallel, key_max = rng.choice([1, 2]), rng.choice([1, 2]), rng.choice([1, 2, 3])
@@ -158,7 +159,7 @@ def test_bounds_hold_for_any_mix_of_starts_and_restarts(seed: int, monkeypatch: 
     )
 
 
-def test_retried_and_triggered_runs_of_a_schedule_respect_overlap() -> None:
+def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@hourly")
     for _ in range(3):
@@ -176,7 +177,7 @@ def test_retried_and_triggered_runs_of_a_schedule_respect_overlap() -> None:
 
 
 @pytest.mark.parametrize("when_full", ["reject", "replace_waiting", "cancel_running"])
-def test_a_backfill_waits_for_a_key_whatever_when_full_says(when_full: str) -> None:
+def test_backfill_waits_for_concurrency_key_regardless_of_when_full(when_full: str) -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("w", schedule="@daily", concurrency={"key": "k", "when_full": when_full})
     first = trigger(events_harness.gateway, "now")
@@ -186,7 +187,7 @@ def test_a_backfill_waits_for_a_key_whatever_when_full_says(when_full: str) -> N
     assert_one_at_a_time(events_harness, [first, *(fire.run for fire in events_harness.list_occurrences()[:3])])
 
 
-def test_a_retry_waits_for_a_later_run_of_a_trigger_that_consumes_the_latest() -> None:
+def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("w", {"a": call(retry=0)}, on={"datasets": ["d"], "consume": "latest"})
     events_harness.client.announce("d")
@@ -201,9 +202,7 @@ def test_a_retry_waits_for_a_later_run_of_a_trigger_that_consumes_the_latest() -
 
 @pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
 @pytest.mark.parametrize("retries_outer", [False, True])
-def test_an_inner_run_that_is_retried_on_its_own_has_the_bounds_of_the_outer_run(
-    top: dict[str, Any], retries_outer: bool
-) -> None:
+def test_directly_retried_child_run_obeys_limits_of_parent_run(top: dict[str, Any], retries_outer: bool) -> None:
     events_harness, inner = EventsHarness(), {"in": {"tasks": {"a": call(retry=0)}}}
     schedule = {"cron": "@hourly", "overlap": "allow" if top else "queue"}
     events_harness.deploy_workflow("w", {"sub": {"workflow": "in"}}, schedule=schedule, workflows=inner, **top)
@@ -216,12 +215,12 @@ def test_an_inner_run_that_is_retried_on_its_own_has_the_bounds_of_the_outer_run
     events_harness.send_command(failed, "retry")
     if retries_outer:
         events_harness.send_command(outer, "retry")
-    events_harness.advance_and_settle(hours=1)  # the next run waits for both
+    events_harness.advance_and_settle(hours=1)  # The next scheduled run waits for both.
     assert_one_at_a_time(events_harness, [later, failed])
     assert events_harness.get_run(outer).state == ("succeeded" if retries_outer else "failed")
 
 
-def test_a_retry_waits_for_the_quota() -> None:
+def test_retry_waits_for_quota() -> None:
     events_harness = EventsHarness()
     file = dump_json({"quotas": {"*": {"max_queued": 1}}})
     events_harness.transact(lambda tx: tx.scheduling.add(ConfigFileRow(1, file, "admin", events_harness.now)))
@@ -234,12 +233,12 @@ def test_a_retry_waits_for_the_quota() -> None:
     assert_one_at_a_time(events_harness, failed)
 
 
-def test_a_bulk_retry_tells_queued_and_refused_runs_from_restarted_ones() -> None:
+def test_bulk_retry_distinguishes_queued_refused_and_restarted_runs() -> None:
     events_harness = EventsHarness()
     failed = failed_runs(events_harness, 3, KEYED)
     events_harness.transact(
         lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(failed[0], "retry", events_harness.now)]))
-    )  # someone else is faster
+    )  # Another user's retry arrives first.
 
     refused, *queued = answered(events_harness, runs.retry_many(BulkRunsRequest(runs=failed), events_harness.gateway))
     assert "the run is running" in refused.problem
@@ -247,7 +246,7 @@ def test_a_bulk_retry_tells_queued_and_refused_runs_from_restarted_ones() -> Non
     assert_one_at_a_time(events_harness, failed)
 
 
-def test_a_restart_that_cannot_work_is_refused_at_once_and_not_queued() -> None:
+def test_invalid_restart_is_refused_immediately_instead_of_queued() -> None:
     events_harness = EventsHarness()
     done = events_harness.start_run({"a": call()}, top=KEYED)
     events_harness.finish_attempts()
@@ -261,7 +260,7 @@ def test_a_restart_that_cannot_work_is_refused_at_once_and_not_queued() -> None:
     )
 
 
-def test_cancelling_a_queued_restart_restores_its_end_and_runs_nothing() -> None:
+def test_cancelling_queued_restart_restores_final_state_and_runs_nothing() -> None:
     events_harness = EventsHarness()
     top = {**KEYED, "finally": ["last"], "notify": {"on": ["ended"]}}
     done = events_harness.start_run({"a": call(), "last": call()}, top=top)
@@ -280,7 +279,7 @@ def test_cancelling_a_queued_restart_restores_its_end_and_runs_nothing() -> None
     assert not events_harness.transact(lambda tx: tx.commands.list_by_run(done))
 
 
-def test_a_run_that_is_reopened_in_parts_holds_its_key_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     events_harness = EventsHarness()
     large = events_harness.start_run({name: call(retry=0) for name in "abcd"}, top=KEYED)
     events_harness.finish_attempts(cause="exit")
@@ -296,7 +295,7 @@ def test_a_run_that_is_reopened_in_parts_holds_its_key_meanwhile(monkeypatch: py
 
 @pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
 @pytest.mark.parametrize("on_data", [False, True], ids=["window", "dataset"])
-def test_a_run_that_only_awaits_a_retry_does_not_lock_it_out(top: dict[str, Any], on_data: bool) -> None:
+def test_run_that_only_waits_for_retried_run_does_not_block_it(top: dict[str, Any], on_data: bool) -> None:
     events_harness = EventsHarness()
     yesterday = "{{ run.logical_time | shift(-1, 'days') | date }}"
     past = {"workflow": "self", "runs": "TODAY-1", "failed": "wait", "before_first": "ignore"}
@@ -318,7 +317,7 @@ def test_a_run_that_only_awaits_a_retry_does_not_lock_it_out(top: dict[str, Any]
     assert_one_at_a_time(events_harness, [first, second])
 
 
-def test_a_waiting_run_can_be_changed_and_its_priority_counts_in_the_queue() -> None:
+def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> None:
     events_harness = EventsHarness()
     top = {"params": {"p": 0, "k": "k"}, "concurrency": {"key": "{{ params.k }}"}}
     (retried,) = failed_runs(events_harness, 1, top)
@@ -342,7 +341,7 @@ def test_a_waiting_run_can_be_changed_and_its_priority_counts_in_the_queue() -> 
     assert '"p":1' in events_harness.get_task(third).section
 
 
-def test_a_rescue_that_waits_for_its_key_can_be_cancelled() -> None:
+def test_rescue_waiting_for_concurrency_key_can_be_cancelled() -> None:
     events_harness = EventsHarness()
     _, waiting = (events_harness.start_run({"a": call()}, top=KEYED) for _ in range(2))
     events_harness.send_command(waiting, "rescue", done={})
@@ -354,14 +353,14 @@ def test_a_rescue_that_waits_for_its_key_can_be_cancelled() -> None:
     ) == ("cancelled", [])
 
 
-def test_a_retry_starts_on_any_scheduler_if_its_workflow_is_not_deployed_here() -> None:
+def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     cluster = ClusterHarness(2)
     cluster.add_worker("worker", 10)
-    for _ in range(8):  # enough for both schedulers to get some
+    for _ in range(8):  # Submit enough runs for both schedulers to get some.
         cluster.try_submit({"a": sleep_job(1, fails=True, retry=0)})
     cluster.run_for(10)
     imported = [*cluster.first_scheduler.transact(lambda tx: tx.runs.list(RunFilter()))]
-    for run in imported:  # as if it came from the archive of an installation where a schedule had started it
+    for run in imported:  # Simulate runs imported from the archive of an installation where a schedule started them.
         run.origin = ""
     cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=imported)))
 

@@ -1,4 +1,4 @@
-"""Branches: which tasks run, are skipped, or make up for others, and how their run ends by that."""
+"""Tests for branching: which tasks run, are skipped or handle failures, and how that decides the run's result."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def succeed(harness: SchedulerHarness, call_worker: FakeWorker, name: str, outpu
     harness.deliver(call_worker.report(harness.last_dispatch(name), output=output))
 
 
-def test_a_switch_at_the_beginning_sends_the_run_one_way(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_switch_at_start_of_run_selects_one_branch(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({
         "kind": {"switch": {"on": "run.owner", "cases": {"me": "mine"}, "default": "theirs"}},
         "mine": call(needs=[{"task": "kind", "case": "mine"}]),
@@ -52,9 +52,7 @@ def test_a_switch_at_the_beginning_sends_the_run_one_way(harness: SchedulerHarne
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_switch_decides_by_an_output_and_fails_if_no_case_fits(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_switch_on_output_fails_if_no_case_matches(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     switch = {"switch": {"on": "tasks.a.output", "cases": {"1": "one"}}}
     run = harness.submit({"a": call(), "s": switch, "one": call(needs=[{"task": "s", "case": "one"}])})
     succeed(harness, call_worker, "a", output=2)
@@ -67,7 +65,7 @@ def test_a_switch_decides_by_an_output_and_fails_if_no_case_fits(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_a_handler_makes_up_for_a_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_successful_handler_recovers_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"]), "mend": call(**FAILS, recovers=True)})
     fail(harness, call_worker, "a")
     assert harness.get_run(run).failed == 1
@@ -81,7 +79,7 @@ def test_a_handler_makes_up_for_a_failure(harness: SchedulerHarness, call_worker
     assert [(alert.subject, alert.resolved) for alert in harness.alerts] == [(f"{run}/a", False), (f"{run}/a", True)]
 
 
-def test_two_handlers_make_up_for_one_failure_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_two_handlers_recover_same_failure_only_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     handlers = {name: call(**FAILS, recovers=True) for name in ("mend", "tell")}
     run = harness.submit({"a": call(), "other": call(), **handlers})
     fail(harness, call_worker, "a")
@@ -91,7 +89,7 @@ def test_two_handlers_make_up_for_one_failure_once(harness: SchedulerHarness, ca
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.FAILED, 1)
 
 
-def test_a_handler_makes_up_for_failures_whichever_ends_first(
+def test_handler_recovers_failures_regardless_of_finish_order(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     either = [{"task": "a", "on": "failed"}, {"task": "b", "on": "failed"}]
@@ -108,14 +106,14 @@ def test_a_handler_makes_up_for_failures_whichever_ends_first(
         assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.SUCCEEDED, 0)
 
 
-def test_a_handler_that_fails_makes_up_for_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failed_handler_recovers_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "mend": call(**FAILS, recovers=True)})
     fail(harness, call_worker, "a")
     fail(harness, call_worker, "mend")
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.FAILED, 2)
 
 
-def test_without_a_failure_its_handler_is_skipped(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failure_handler_is_skipped_without_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "mend": call(**FAILS, recovers=True)})
     succeed(harness, call_worker, "a")
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "mend": TaskState.SKIPPED}
@@ -123,9 +121,7 @@ def test_without_a_failure_its_handler_is_skipped(harness: SchedulerHarness, cal
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_failure_that_is_allowed_fails_no_run_and_alerts_nobody(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_allowed_failure_neither_fails_run_nor_raises_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit(
         {"a": call(allow_failure=True), "b": call(needs=["a"]), "c": call(needs=["a"], join="all_done")}
     )
@@ -136,7 +132,7 @@ def test_a_failure_that_is_allowed_fails_no_run_and_alerts_nobody(
     assert not harness.alerts
 
 
-def test_a_condition_decides_once_the_needs_have_ended(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_condition_is_evaluated_after_dependencies_finish(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({
         "a": call(),
         "small": call(when="tasks.a.output.n < 5", args={"n": "{{ tasks.a.output.n }}"}),
@@ -152,18 +148,20 @@ def test_a_condition_decides_once_the_needs_have_ended(harness: SchedulerHarness
     assert harness.last_dispatch("small").body["args"] == {"n": 3}
 
 
-def test_any_runs_once_however_many_of_its_needs_follow(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_join_any_task_starts_once_even_if_more_dependencies_finish(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = harness.submit({"a": call(), "b": call(), "first": call(needs=["a", "b"], join="any", retry=1)})
     succeed(harness, call_worker, "a")
     fail(harness, call_worker, "first")
     assert harness.get_task(run, 2).state is TaskState.WAITING
-    succeed(harness, call_worker, "b")  # while it waits for its second try
+    succeed(harness, call_worker, "b")  # The task `first` is waiting for its retry.
     assert (harness.get_task(run, 2).state, harness.get_task(run, 2).attempt) == (TaskState.WAITING, 1)
     harness.advance(seconds=20)
     assert harness.get_task(run, 2).attempt == 2
 
 
-def test_a_retry_opens_what_hangs_on_a_failure_and_fills_it_in_anew(
+def test_retry_reopens_and_rerenders_tasks_downstream_of_failure(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({

@@ -1,4 +1,4 @@
-"""`finally` and `cleanup` tasks run to their end once. Only an operator's second cancel stops them."""
+"""Tests that `finally` and `cleanup` tasks run to completion once, unless an operator cancels the run twice."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ each_role = pytest.mark.parametrize("role", ["finally", "cleanup"])
 
 
 def with_teardown(role: str, form: str) -> dict[str, Any]:
-    """Return a workflow in which the task `down` tears down after the task `up`."""
+    """Return a workflow in which the task `down` is the teardown of the task `up`."""
     down = FORMS[form][0]
     if role == "cleanup":
         return {"tasks": {"up": call(), "down": {**down, "cleanup": {"of": "up"}}}}
@@ -32,7 +32,7 @@ def with_teardown(role: str, form: str) -> dict[str, Any]:
 
 @each_role
 @each_form
-def test_teardown_survives_a_pause_automatic_cancels_and_one_operator_cancel(role: str, form: str) -> None:
+def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(role: str, form: str) -> None:
     driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
     driver.succeed("up")
     driver.command("pause")
@@ -55,7 +55,7 @@ def test_second_operator_cancel_stops_teardown(form: str) -> None:
 
 @each_role
 @pytest.mark.parametrize("form", ["map", "workflow"])
-def test_rerun_with_cancel_waits_for_running_teardown_even_in_a_pause(role: str, form: str) -> None:
+def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(role: str, form: str) -> None:
     driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
     driver.succeed("up")
     driver.command("pause")
@@ -65,7 +65,7 @@ def test_rerun_with_cancel_waits_for_running_teardown_even_in_a_pause(role: str,
     assert (driver.finish(), driver.state) == ([*steps, "up", *steps], RunState.SUCCEEDED)
 
 
-def test_cancels_are_counted_again_after_a_retry() -> None:
+def test_retry_resets_count_of_operator_cancels() -> None:
     driver = RunDriver(**with_teardown("finally", "task"))
     driver.cancel()
     driver.finish()
@@ -77,7 +77,7 @@ def test_cancels_are_counted_again_after_a_retry() -> None:
 
 @pytest.mark.parametrize(("role", "has_started"), [("finally", True), ("finally", False), ("cleanup", False)])
 @pytest.mark.parametrize("cause", ["timeout", "fail_fast", "timeout and cancel"])
-def test_inner_run_finishes_its_teardown_whatever_stops_it(role: str, has_started: bool, cause: str) -> None:
+def test_child_run_finishes_its_teardown_however_it_is_stopped(role: str, has_started: bool, cause: str) -> None:
     tasks = {"part": {"workflow": "inner", "timeout": "20s" if "timeout" in cause else "1h"}, "other": call()}
     workflows = {"inner": with_teardown(role, "workflow"), "two-steps": TWO_STEPS}
     driver = RunDriver(tasks, workflows=workflows, on_failure="fail_fast")
@@ -95,7 +95,7 @@ def test_inner_run_finishes_its_teardown_whatever_stops_it(role: str, has_starte
     assert (driver.harness.get_states(driver.run)["part"] is TaskState.SUCCEEDED) == has_started
 
 
-def test_pause_holds_the_teardown_of_an_inner_run_that_was_stopped() -> None:
+def test_pause_delays_teardown_of_stopped_child_run() -> None:
     tasks = {"part": {"workflow": "inner"}, "other": call()}
     driver = RunDriver(tasks, workflows={"inner": with_teardown("finally", "task")}, on_failure="fail_fast")
     driver.command("pause")
@@ -106,7 +106,7 @@ def test_pause_holds_the_teardown_of_an_inner_run_that_was_stopped() -> None:
     assert driver.finish() == ["down"]
 
 
-def test_on_failure_stop_starts_nothing_new_in_an_inner_run() -> None:
+def test_on_failure_stop_starts_nothing_new_in_child_run() -> None:
     tasks = {"part": {"workflow": "two-steps", "retry": 1}, "other": call()}
     driver = RunDriver(tasks, workflows={"two-steps": TWO_STEPS}, on_failure="stop")
     driver.fail("other")

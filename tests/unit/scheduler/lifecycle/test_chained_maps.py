@@ -1,4 +1,4 @@
-"""Maps that follow one another item by item."""
+"""Tests for chained maps, in which each item depends on the corresponding item of the previous map."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CHAIN: dict[str, Any] = {
 }
 
 
-def test_each_item_goes_through_the_chain_by_itself(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_each_item_moves_through_chain_independently(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, CHAIN)
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "get[1]", output="b")
@@ -46,7 +46,7 @@ def test_each_item_goes_through_the_chain_by_itself(harness: SchedulerHarness, c
     harness.check_invariants()
 
 
-def test_a_failed_item_fails_what_follows_it_and_a_retry_runs_only_that(
+def test_failed_item_fails_its_successors_and_retry_runs_only_those(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {**CHAIN, "get": call(for_each=[5, 6], args={"x": "{{ item }}"})})
@@ -73,7 +73,7 @@ def test_a_failed_item_fails_what_follows_it_and_a_retry_runs_only_that(
 @pytest.mark.parametrize("tolerate", [0, 1])
 @pytest.mark.parametrize("inner", [False, True])
 @pytest.mark.parametrize("failing", ["get", "cut", "put"])
-def test_a_merge_runs_only_if_the_map_of_the_failed_item_tolerates_it(
+def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
     harness: SchedulerHarness, call_worker: FakeWorker, failing: str, inner: bool, tolerate: int
 ) -> None:
     def step(name: str, **fields: Any) -> dict[str, Any]:
@@ -106,11 +106,9 @@ def test_a_merge_runs_only_if_the_map_of_the_failed_item_tolerates_it(
     harness.check_invariants()
 
 
-def test_an_expired_item_fails_the_chain_and_a_skipped_item_does_not(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_expired_item_fails_chain_but_skipped_item_does_not(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {
-        "late": job(for_each=[1], grace="5s"),  # no worker takes jobs
+        "late": job(for_each=[1], grace="5s"),  # No worker runs jobs in this test.
         "after-late": call(needs=[{"task": "late", "each": True}]),
         "none": call(for_each=[1], when="item > 1"),
         "after-none": call(needs=[{"task": "none", "each": True}]),
@@ -123,9 +121,7 @@ def test_an_expired_item_fails_the_chain_and_a_skipped_item_does_not(
     assert (states["after-none[0]"], states["after-none"]) == (TaskState.SKIPPED, TaskState.SUCCEEDED)
 
 
-def test_the_merge_runs_once_an_operator_accepts_the_failed_item(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_merge_runs_after_operator_skips_failed_item(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {**CHAIN, "get": call(for_each=[5, 6])})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "get[0]", code=1)
@@ -141,7 +137,7 @@ def test_the_merge_runs_once_an_operator_accepts_the_failed_item(
     harness.check_invariants()
 
 
-def test_the_list_may_be_found_late_and_be_empty(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_chain_succeeds_when_item_list_from_output_is_empty(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {**CHAIN, "a": call(), "get": call(for_each="tasks.a.output")}
     run = submit_run(harness, tasks)
     finish_call(harness, call_worker, "a", output=[])
@@ -150,7 +146,7 @@ def test_the_list_may_be_found_late_and_be_empty(harness: SchedulerHarness, call
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_whole_chain_may_begin_behind_an_item_that_has_failed(
+def test_whole_chain_can_start_after_upstream_item_has_failed(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     cut = call(needs=["a", {"task": "get", "each": True}])
@@ -158,7 +154,8 @@ def test_a_whole_chain_may_begin_behind_an_item_that_has_failed(
     run = submit_run(harness, tasks)
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "get[0]", code=1)
-    for what in ("pause", "resume"):  # so the items of both maps behind begin in one tick
+    # Pausing and resuming makes the items of both downstream maps start in the same tick.
+    for what in ("pause", "resume"):
         harness.transact(
             lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
         )  # type: ignore[misc]
@@ -175,9 +172,7 @@ def test_a_whole_chain_may_begin_behind_an_item_that_has_failed(
     harness.check_invariants()
 
 
-def test_a_chain_waits_for_the_person_who_is_asked_before_its_first_map(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_chain_waits_for_approval_of_its_first_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {
         "a": call(),
         "get": call(for_each=[5], approve=True),
@@ -199,9 +194,7 @@ def test_a_chain_waits_for_the_person_who_is_asked_before_its_first_map(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_retry_goes_on_with_the_items_behind_a_map_that_failed_fast(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_retry_continues_chain_after_map_failed_fast(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     get = call(for_each={"over": [1, 2, 3], "max_parallel": 1, "on_failure": "fail_fast"})
     run = submit_run(harness, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
     harness.advance(seconds=1)
@@ -216,7 +209,7 @@ def test_a_retry_goes_on_with_the_items_behind_a_map_that_failed_fast(
     harness.check_invariants()
 
 
-def test_what_follows_an_item_that_is_cancelled_with_its_map_is_upstream_failed(
+def test_successor_of_item_cancelled_by_fail_fast_is_upstream_failed(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     get = call(for_each={"over": [1, 2], "on_failure": "fail_fast"})
@@ -233,7 +226,7 @@ def test_what_follows_an_item_that_is_cancelled_with_its_map_is_upstream_failed(
 
 
 @pytest.mark.slow
-def test_a_long_list_is_followed_by_many_ticks(harness: SchedulerHarness) -> None:
+def test_long_chained_map_completes_over_many_ticks(harness: SchedulerHarness) -> None:
     caller = FakeWorker("call-a", slots=3_000)
     harness.add_workers(caller)
     each = call(for_each={"over": "tasks.a.output", "max_items": 5_000})
@@ -268,14 +261,14 @@ def test_a_long_list_is_followed_by_many_ticks(harness: SchedulerHarness) -> Non
         ),
     ],
 )
-def test_what_cannot_be_a_chain_is_refused(tasks: dict[str, Any], description: str) -> None:
+def test_invalid_chain_is_rejected(tasks: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError) as reported:
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
     assert description in str(reported.value)
 
 
 @pytest.mark.parametrize(("output", "state"), [([1, 2], TaskState.FAILED), ([], TaskState.SUCCEEDED)])
-def test_the_items_of_a_map_that_was_passed_over_cannot_be_followed(
+def test_chained_map_fails_if_skipped_map_was_given_non_empty_output(
     harness: SchedulerHarness, call_worker: FakeWorker, output: list[int], state: TaskState
 ) -> None:
     run = submit_run(harness, {"first": call(), **CHAIN, "get": call(needs=["first"], for_each=[5, 6])})
@@ -296,7 +289,7 @@ def test_the_items_of_a_map_that_was_passed_over_cannot_be_followed(
     ("get", "state"),
     [({"when": "false"}, TaskState.SKIPPED), ({"for_each": "tasks.a.output"}, TaskState.UPSTREAM_FAILED)],
 )
-def test_a_chain_ends_with_a_map_that_never_had_items(
+def test_chained_map_finishes_when_upstream_map_never_had_items(
     harness: SchedulerHarness, call_worker: FakeWorker, get: dict[str, Any], state: TaskState
 ) -> None:
     cut = call(needs=["a", {"task": "get", "each": True}], join="all_done")
@@ -314,7 +307,7 @@ def test_a_chain_ends_with_a_map_that_never_had_items(
         (7, TaskState.FAILED, TaskState.UPSTREAM_FAILED),
     ],
 )
-def test_a_map_that_has_no_items_any_more_leaves_nothing_of_them(
+def test_old_items_have_no_effect_when_rerun_map_has_no_items(
     harness: SchedulerHarness, call_worker: FakeWorker, found: Any, state: TaskState, follows: TaskState
 ) -> None:
     run = submit_run(harness, {
@@ -342,7 +335,7 @@ def test_a_map_that_has_no_items_any_more_leaves_nothing_of_them(
     harness.check_invariants()
 
 
-def test_a_chain_ends_if_a_person_skips_its_first_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_chain_is_skipped_when_operator_skips_its_first_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     put = call(needs=[{"task": "cut", "each": True}])
     run = submit_run(
         harness, {"get": call(for_each=[1]), "cut": call(needs=[{"task": "get", "each": True}]), "put": put}

@@ -1,4 +1,4 @@
-"""Workflows within a workflow: a run works for a task of another one."""
+"""Tests for sub-workflows, where a task of a parent run is executed as a child run."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def end(
         harness.deliver(call_worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="no"))
 
 
-def test_a_task_runs_a_workflow_and_gets_its_outputs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_runs_sub_workflow_and_receives_its_outputs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {
         "a": call(),
         "clean": {"workflow": "clean", "params": {"file": "{{ tasks.a.output }}"}},
@@ -68,9 +68,7 @@ def test_a_task_runs_a_workflow_and_gets_its_outputs(harness: SchedulerHarness, 
     harness.check_invariants()
 
 
-def test_the_output_of_a_map_within_is_the_list_of_its_items(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_output_of_map_in_child_run_is_list_of_item_outputs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     inner = {"tasks": {"each": call(for_each=["a", "b"]), "none": call(for_each=[]), "no": call(when="false")}}
     submit(
         harness,
@@ -83,7 +81,7 @@ def test_the_output_of_a_map_within_is_the_list_of_its_items(
     assert harness.last_dispatch("then").body["args"] == {"x": {"each": ["A", "B"], "none": []}}
 
 
-def test_a_retry_goes_on_with_what_failed_within(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     clean = {"tasks": {"one": call(), "two": call(needs=["one"])}}
     run = submit(harness, {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}}, clean=clean)
     inner = child(harness, run)
@@ -106,7 +104,7 @@ def test_a_retry_goes_on_with_what_failed_within(harness: SchedulerHarness, call
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_cancel_goes_down(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_cancel_propagates_to_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f"}}}, clean=CLEAN)
     inner = child(harness, run)
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
@@ -115,7 +113,7 @@ def test_a_cancel_goes_down(harness: SchedulerHarness, call_worker: FakeWorker) 
     assert (harness.get_run(run).state, harness.get_run(inner).state) == (RunState.CANCELLED, RunState.CANCELLED)
 
 
-def test_a_second_cancel_ends_what_cleans_up_within(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_second_cancel_stops_cleanup_in_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     inner = {"workflow": "in", "tasks": {"w": call(), "c": call(cleanup={"of": "w"})}}
     run = submit(harness, {"i": {"workflow": "in"}}, **{"in": inner})
     harness.advance(seconds=1)
@@ -134,9 +132,7 @@ def test_a_second_cancel_ends_what_cleans_up_within(harness: SchedulerHarness, c
     harness.check_invariants()
 
 
-def test_what_closes_a_cancelled_run_waits_for_the_runs_within(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_teardown_of_cancelled_run_waits_for_its_child_runs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"clean": {"workflow": "clean"}, "unlock": call(), "stop": call(cleanup={"of": "clean"})}
     inner = {"tasks": {"wash": call(), "dry": call(cleanup={"of": "wash"})}}
     workflow = {"workflow": "w", "tasks": tasks, "workflows": {"clean": inner}, "finally": ["unlock"]}
@@ -158,7 +154,7 @@ def test_what_closes_a_cancelled_run_waits_for_the_runs_within(
     harness.check_invariants()
 
 
-def test_an_inner_run_that_failed_in_a_pause_goes_on_with_a_retry(
+def test_child_run_that_failed_while_paused_resumes_on_retry(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
@@ -174,7 +170,7 @@ def test_an_inner_run_that_failed_in_a_pause_goes_on_with_a_retry(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_paused_run_begins_no_inner_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_paused_run_starts_no_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit(
         harness, {"a": call(), "clean": {"workflow": "clean", "needs": ["a"]}}, clean={"tasks": {"wash": call()}}
     )
@@ -192,7 +188,7 @@ def test_a_paused_run_begins_no_inner_run(harness: SchedulerHarness, call_worker
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_pause_goes_down_and_so_does_the_end_of_it(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_pause_and_resume_propagate_to_nested_child_runs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     deep = {
         "middle": {"tasks": {"t": {"workflow": "deepest"}}},
         "deepest": {"tasks": {"a": call(), "b": call(needs=["a"])}},
@@ -213,7 +209,7 @@ def test_a_pause_goes_down_and_so_does_the_end_of_it(harness: SchedulerHarness, 
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_workflow_runs_for_each_item(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_sub_workflow_runs_for_each_item(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = {"workflow": "clean", "params": {"file": "{{ item }}"}, "for_each": ["a", "b"]}
     run = submit(harness, {"each": each, "last": call(args={"all": "{{ tasks.each.output }}"})}, clean=CLEAN)
     files = {dispatch.body["args"]["it"]: dispatch for dispatch in harness.dispatches if dispatch.task_name == "wash"}
@@ -230,7 +226,7 @@ def test_a_workflow_runs_for_each_item(harness: SchedulerHarness, call_worker: F
 
 
 @pytest.mark.parametrize("each", [{}, {"for_each": [1]}])
-def test_the_parameters_of_a_workflow_may_name_the_attempt(
+def test_sub_workflow_parameters_can_use_attempt_number(
     harness: SchedulerHarness, call_worker: FakeWorker, each: dict[str, Any]
 ) -> None:
     run = submit(harness, {"clean": {"workflow": "clean", "params": {"file": "f{{ attempt }}"}, **each}}, clean=CLEAN)
@@ -255,7 +251,7 @@ def test_the_parameters_of_a_workflow_may_name_the_attempt(
         ({**call(), "params": {"x": 1}}, {}, "tasks.t.params: only a task with workflow: has parameters"),
     ],
 )
-def test_what_cannot_run_is_refused_with_its_place(
+def test_invalid_sub_workflow_is_rejected_with_error_location(
     task: dict[str, Any], workflows: dict[str, Any], description: str
 ) -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
@@ -263,13 +259,13 @@ def test_what_cannot_run_is_refused_with_its_place(
     assert description in "\n".join(caught.value.problems)
 
 
-def test_workflows_that_run_one_another_too_deep_are_refused() -> None:
+def test_too_deeply_nested_workflows_are_rejected() -> None:
     deep = {f"w{n}": {"tasks": {"t": {"workflow": f"w{n + 1}"} if n < 25 else call()}} for n in range(26)}
     with pytest.raises(InvalidWorkflowError, match="more than 20 levels deep"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"workflow": "w0"}}, "workflows": deep})
 
 
-def test_a_workflow_in_python_runs_another_one() -> None:
+def test_python_workflow_can_run_sub_workflow() -> None:
     inner = Workflow("inner", params={"x": 1})
     inner.call("a.b", it=inner.params["x"])
     outer = Workflow("outer")
@@ -278,7 +274,7 @@ def test_a_workflow_in_python_runs_another_one() -> None:
     assert outer.parse().children["inner"].task_names == ("b",)
 
 
-def test_many_inner_runs_begin_over_several_ticks(harness: SchedulerHarness) -> None:
+def test_many_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {"each": {"workflow": "inner", "for_each": list(range(12))}}, inner=inner)
     begun = [len(harness.get_states(run)) - 1]
@@ -290,7 +286,7 @@ def test_many_inner_runs_begin_over_several_ticks(harness: SchedulerHarness) -> 
     harness.check_invariants()
 
 
-def test_inner_runs_of_tasks_side_by_side_wait_for_the_next_tick_too(harness: SchedulerHarness) -> None:
+def test_child_runs_of_parallel_tasks_also_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {f"a{n}": {"workflow": "inner"} for n in range(12)}, inner=inner)
     assert set(harness.get_states(run).values()) == {TaskState.DEFERRED, TaskState.WAITING}
@@ -300,7 +296,7 @@ def test_inner_runs_of_tasks_side_by_side_wait_for_the_next_tick_too(harness: Sc
 
 
 @pytest.mark.parametrize("is_over", [False, True])
-def test_a_person_may_retry_the_inner_run_before_its_task_does(
+def test_operator_can_retry_child_run_before_parent_task_retries(
     harness: SchedulerHarness, call_worker: FakeWorker, is_over: bool
 ) -> None:
     run = submit(
@@ -321,7 +317,9 @@ def test_a_person_may_retry_the_inner_run_before_its_task_does(
     assert json.loads(harness.get_task(run).output or "") == {"run": inner, "outputs": {"wash": 7}}
 
 
-def test_what_a_person_has_mended_within_is_not_done_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
     inner = child(harness, run)
     end(harness, call_worker, "wash", well=False)
@@ -343,7 +341,7 @@ def test_what_a_person_has_mended_within_is_not_done_again(harness: SchedulerHar
     assert (harness.get_states(run), len(harness.list_runs())) == ({"clean": TaskState.DEFERRED}, 3)
 
 
-def test_items_within_items_have_a_bound(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_total_task_count_of_nested_maps_is_limited(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     deepest = {"tasks": {f"t{n}": call() for n in range(3)}}
     middle = {"tasks": {"each": {"workflow": "deepest", "for_each": {"over": list(range(1_000)), "max_parallel": 1}}}}
     outer = {"outer": {"workflow": "middle", "for_each": {"over": "tasks.a.output", "max_parallel": 1}}, "a": call()}
@@ -358,7 +356,7 @@ def test_items_within_items_have_a_bound(harness: SchedulerHarness, call_worker:
     assert any("3,000,000 tasks; 1,000,000 are taken at most" in (row.message or "") for row in rows)
 
 
-def test_a_cancel_reaches_an_inner_run_that_began_in_the_same_tick(harness: SchedulerHarness) -> None:
+def test_cancel_reaches_child_run_started_in_same_tick(harness: SchedulerHarness) -> None:
     run = submit_run(harness, {"a": {"workflow": "in", "approve": True}}, workflows={"in": {"tasks": {"b": call()}}})
     harness.advance(seconds=1)
     commands = [

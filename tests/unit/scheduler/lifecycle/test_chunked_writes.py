@@ -1,4 +1,4 @@
-"""Large runs that have ended and go on: in parts, with the same end as a small one."""
+"""Tests that reopening a finished large run in chunks gives the same result as reopening it in one tick."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, det
 
 
 def work(harness: SchedulerHarness, call_worker: FakeWorker, run: RunId, seed: int) -> None:
-    """Do what is ordered until the run is over; the seed and the name of a task decide how it ends."""
+    """Finish dispatched tasks until the run ends. The seed and the task name determine each task's result."""
     for _ in range(80):
         harness.advance(seconds=2)
         for name in [name for name, state in harness.get_states(run).items() if state is TaskState.DISPATCHED]:
@@ -64,7 +64,10 @@ def ended(harness: SchedulerHarness, call_worker: FakeWorker, seed: int) -> RunI
 
 
 def go_on(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) -> int:
-    """Tick until nothing is wanted of the run any more, and return how often; lose the memory at one of these ticks."""
+    """Run ticks until no command is pending, and return the index of the last tick.
+
+    The scheduler crashes and restarts before tick `crash_at`, if that is given.
+    """
     for tick in range(100):
         if tick == crash_at:
             workers = list(harness.workers.values())
@@ -77,7 +80,7 @@ def go_on(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) ->
 
 
 def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
-    """Return what is there of a run, without moments."""
+    """Return the stored state of a run and its tasks, for comparison with another run."""
     rows = {
         row.name: (row.state, row.unmet, row.joined, row.excused, row.attempt, row.output, row.cause, row.message)
         for row in harness.transact(lambda tx: tx.tasks.list_by_run(run))
@@ -95,7 +98,7 @@ COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize("seed", sample(range(400), case_count(40)))
-def test_a_run_goes_on_in_parts_as_it_would_at_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reopening_in_chunks_matches_reopening_in_one_tick(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
     what, detail = rng.choice(COMMANDS)
     found = []
@@ -119,7 +122,7 @@ def test_a_run_goes_on_in_parts_as_it_would_at_once(seed: int, monkeypatch: pyte
     assert found[1] == found[0], (what, detail)
 
 
-def test_no_part_has_much_more_than_its_bytes(
+def test_chunks_stay_close_to_byte_limit(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     long = call(needs=["a"], args={"x": "x" * 400})
@@ -140,7 +143,7 @@ INNER = {"w": call(), "v": call(needs=["w"]), "x": call()}
 
 
 def begin_within(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[RunId, RunId]:
-    """Begin a run whose only task has an inner one; it has failed, and both with it."""
+    """Start a run whose only task has a child run, fail both runs, and return their IDs."""
     run = submit_run(harness, {"i": {"workflow": "in"}}, workflows={"in": {"tasks": INNER}})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "w", code=1)
@@ -153,11 +156,12 @@ def begin_within(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[Ru
 
 @pytest.mark.parametrize("ticks", range(5))
 @pytest.mark.parametrize("is_large", [False, True])
-def test_a_cancel_and_a_pause_reach_an_inner_run_that_is_about_to_go_on(
+def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
 ) -> None:
     run, child = begin_within(harness, call_worker)
-    with force_chunking(monkeypatch, 1 if is_large else 99):  # the outer one has one task
+    # The parent run has one task, so only the child run counts as large.
+    with force_chunking(monkeypatch, 1 if is_large else 99):
         for what in ("pause", "resume", "cancel"):
             send_command(harness, run, "retry" if what == "pause" else what, {})
             for _ in range(ticks if what == "pause" else 0):
@@ -175,7 +179,7 @@ def test_a_cancel_and_a_pause_reach_an_inner_run_that_is_about_to_go_on(
 
 @pytest.mark.parametrize("ticks", range(5))
 @pytest.mark.parametrize("is_large", [False, True])
-def test_a_task_that_is_cancelled_takes_along_the_inner_run_that_is_about_to_go_on(
+def test_cancelling_task_cancels_its_child_run_that_is_being_reopened(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
 ) -> None:
     run, child = begin_within(harness, call_worker)
@@ -191,7 +195,7 @@ def test_a_task_that_is_cancelled_takes_along_the_inner_run_that_is_about_to_go_
 
 
 @pytest.mark.parametrize("is_large", [False, True])
-def test_a_run_that_ended_while_it_was_paused_goes_on(
+def test_run_that_finished_while_paused_is_not_paused_after_retry(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, *, is_large: bool
 ) -> None:
     run = submit_run(harness, {"a": call()})
@@ -206,7 +210,7 @@ def test_a_run_that_ended_while_it_was_paused_goes_on(
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
-def test_a_run_that_goes_on_in_parts_can_be_cancelled_meanwhile(
+def test_run_can_be_cancelled_while_being_reopened_in_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = ended(harness, call_worker, 1)
@@ -220,7 +224,7 @@ def test_a_run_that_goes_on_in_parts_can_be_cancelled_meanwhile(
     assert (harness.get_run(run).state, harness.get_run(run).is_reopening) == (RunState.CANCELLED, False)
 
 
-def test_a_run_that_goes_on_in_parts_does_not_leave_the_store(
+def test_retention_does_not_delete_run_being_reopened_in_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run, later = ended(harness, call_worker, 1), harness.now + timedelta(days=99)
@@ -232,20 +236,21 @@ def test_a_run_that_goes_on_in_parts_does_not_leave_the_store(
         harness.advance(seconds=1)
         while harness.get_run(run).state in FINAL_RUN_STATES:
             assert not harness.transact(lambda tx: tx.retention.find_expired_rows(shard, later, 999))
-            harness.transact(lambda tx: tx.retention.delete_rows(old, later))  # what was found before the wish
+            # Try to delete the rows that had expired before the command.
+            harness.transact(lambda tx: tx.retention.delete_rows(old, later))
             harness.advance(seconds=0)
     work(harness, call_worker, run, 2)
     harness.check_invariants()
 
 
 def kill_planning_process(harness: SchedulerHarness, run: RunId) -> None:
-    """Let the process die that thinks a run through."""
+    """Simulate the death of the subprocess that plans the changes to a run."""
     command = harness.engine.state.expansions.pop(run).command
     assert command is not None
     quarantine_row(harness.engine.state, (run, command.id), "no memory", harness.now)
 
 
-def test_a_cancel_withdraws_what_cannot_be_thought_through(
+def test_cancel_withdraws_command_whose_planning_failed(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = ended(harness, call_worker, 1)
@@ -264,7 +269,7 @@ def test_a_cancel_withdraws_what_cannot_be_thought_through(
     assert reported == [("rerun", "the run was cancelled before it could go on"), ("cancel", None)]
 
 
-def test_a_cancel_ends_the_tasks_that_the_first_parts_have_opened(
+def test_cancel_ends_tasks_reopened_by_earlier_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = ended(harness, call_worker, 1)

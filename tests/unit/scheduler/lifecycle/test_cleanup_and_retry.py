@@ -1,4 +1,4 @@
-"""Cleanup and closing tasks when a run is retried or rerun."""
+"""Tests for `cleanup` and `finally` tasks when a run is retried or rerun."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ def end(harness: SchedulerHarness, call_worker: FakeWorker, codes: dict[str, int
         finish_call(harness, call_worker, name, code=code)
 
 
-def test_what_a_map_has_taken_back_is_made_anew(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_resource_cleaned_up_by_map_is_recreated_on_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {**WORK, "back": CLEANUP | {"for_each": [1]}})
     end(harness, call_worker, {"make": 0, "use": 1, "back[0]": 0})
-    reader: Any = harness.store  # all that a rescue file needs of a gateway
+    reader: Any = harness.store  # The rescue file route uses only the gateway's read method, which the store also has.
     assert asyncio.run(get_rescue_file(run, reader))["tasks"] == {}
     send_command(harness, run, "retry")
     assert (harness.get_states(run)["make"], harness.get_states(run)["use"]) == (
@@ -48,7 +48,7 @@ def test_what_a_map_has_taken_back_is_made_anew(harness: SchedulerHarness, call_
     )
 
 
-def test_rerun_of_one_task_between_the_tries_of_a_cleanup_recreates_the_resource(
+def test_single_task_rerun_between_cleanup_attempts_recreates_resource(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
@@ -64,7 +64,7 @@ def test_rerun_of_one_task_between_the_tries_of_a_cleanup_recreates_the_resource
 
 
 @pytest.mark.parametrize("order", [("succeeded", "failed"), ("failed", "succeeded")])
-def test_of_two_aborts_the_failure_counts_also_after_a_retry(
+def test_failed_abort_wins_over_successful_abort_also_after_retry(
     harness: SchedulerHarness, call_worker: FakeWorker, order: tuple[str, str]
 ) -> None:
     aborts = {outcome: call(abort_on={"exit": 0, "as": outcome}) for outcome in order}

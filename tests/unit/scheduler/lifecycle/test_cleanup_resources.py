@@ -1,4 +1,4 @@
-"""Whatever a cleanup has torn down is created again before it is used, and cleanups run in reverse order."""
+"""Tests that a cleaned-up resource is recreated before it is used, and that cleanups run in reverse order."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CLUSTER = {"start": call(), "train": call(needs=["start"]), "stop": call(cleanup
 
 
 @pytest.mark.parametrize("cancel", [False, True])
-def test_what_was_created_last_is_cleaned_up_first(cancel: bool) -> None:
+def test_resources_are_cleaned_up_in_reverse_order_of_creation(cancel: bool) -> None:
     driver = RunDriver(NESTED)
     driver.succeed("net", "subnet", "vm")
     if cancel:
@@ -34,14 +34,14 @@ def test_what_was_created_last_is_cleaned_up_first(cancel: bool) -> None:
 
 
 @pytest.mark.parametrize("alone", [False, True])
-def test_rerun_creates_nested_resources_again_in_order(alone: bool) -> None:
+def test_rerun_recreates_nested_resources_in_order(alone: bool) -> None:
     driver = RunDriver(NESTED)
     driver.finish()
     driver.command("rerun", tasks=["work"], alone=alone)
     assert (driver.finish(), driver.state) == (IN_ORDER, RunState.SUCCEEDED)
 
 
-def test_rerun_of_one_task_leaves_other_users_of_the_resource_alone() -> None:
+def test_single_task_rerun_does_not_repeat_other_users_of_resource() -> None:
     driver = RunDriver({**CLUSTER, "compare": call(needs=["start"]), "publish": call(needs=["train"])})
     driver.finish()
     driver.command("rerun", tasks=["train"], alone=True)
@@ -50,7 +50,7 @@ def test_rerun_of_one_task_leaves_other_users_of_the_resource_alone() -> None:
     assert driver.finish() == ["publish"]
 
 
-def test_resource_that_exists_again_is_not_created_twice() -> None:
+def test_recreated_resource_is_not_created_twice() -> None:
     driver = RunDriver({**CLUSTER, "compare": call(needs=["start"])})
     driver.finish()
     driver.command("rerun", tasks=["train"])
@@ -62,7 +62,7 @@ def test_resource_that_exists_again_is_not_created_twice() -> None:
 @pytest.mark.parametrize(
     ("start", "parts"), [(call(for_each=[0, 1]), ["start[0]", "start[1]"]), ({"workflow": "inner"}, ["one", "two"])]
 )
-def test_retry_creates_all_of_a_partly_created_resource_again(start: dict[str, Any], parts: list[str]) -> None:
+def test_retry_fully_recreates_partly_created_resource(start: dict[str, Any], parts: list[str]) -> None:
     driver = RunDriver({**CLUSTER, "start": start}, workflows={"inner": {"tasks": {"one": call(), "two": call()}}})
     driver.succeed(parts[0])
     driver.fail(parts[1])
@@ -71,14 +71,14 @@ def test_retry_creates_all_of_a_partly_created_resource_again(start: dict[str, A
     assert driver.finish() == [*parts, "train", "stop"]
 
 
-def test_rerun_of_one_item_creates_all_cleaned_up_items_again() -> None:
+def test_rerun_of_one_item_recreates_all_cleaned_up_items() -> None:
     driver = RunDriver({**CLUSTER, "start": call(for_each=[0, 1])})
     driver.finish()
     driver.command("rerun", tasks=["start[1]"])
     assert driver.finish() == ["start[0]", "start[1]", "train", "stop"]
 
 
-def test_added_task_gets_a_resource_that_was_already_cleaned_up() -> None:
+def test_cleaned_up_resource_is_recreated_for_generated_task() -> None:
     driver = RunDriver({**CLUSTER, "plan": call(adds=True)})
     driver.succeed("start", "train", "stop")
     driver.succeed("plan", output={"tasks": {"late": call(needs=["start"])}})
@@ -87,7 +87,7 @@ def test_added_task_gets_a_resource_that_was_already_cleaned_up() -> None:
 
 @pytest.mark.parametrize("name", ["start", "stop"])
 @pytest.mark.parametrize("form", [call(cache=True), {"workflow": "middle"}], ids=["task", "workflow"])
-def test_cache_is_rejected_where_a_hit_would_contradict_a_cleanup(name: str, form: dict[str, Any]) -> None:
+def test_cache_is_rejected_where_hit_would_contradict_cleanup(name: str, form: dict[str, Any]) -> None:
     workflows = {"middle": {"tasks": {"a": {"workflow": "inner"}}}, "inner": {"tasks": {"b": call(cache=True)}}}
     tasks = {**CLUSTER, name: {**form, **({"cleanup": {"of": "start"}} if name == "stop" else {})}}
     with pytest.raises(InvalidWorkflowError, match=f"tasks.{name}.*a cache hit would"):

@@ -1,4 +1,4 @@
-"""Tasks that clean up after another one."""
+"""Tests for tasks that clean up after another task."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, detail: str |
     harness.advance(seconds=1)
 
 
-def test_a_run_that_is_cancelled_at_once_ends(harness: SchedulerHarness) -> None:
+def test_run_cancelled_before_start_skips_cleanup_and_finishes(harness: SchedulerHarness) -> None:
     run = insert_run(harness, CLUSTER)
     send_command(harness, run, "cancel")
     assert harness.get_run(run).state == RunState.CANCELLED
@@ -38,7 +38,7 @@ def test_a_run_that_is_cancelled_at_once_ends(harness: SchedulerHarness) -> None
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_a_clean_up_begins_once_everything_that_needs_its_task_has_ended(
+def test_cleanup_starts_after_all_direct_dependents_of_its_task_finish(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     run = submit_run(harness, CLUSTER)
@@ -56,7 +56,7 @@ def test_a_clean_up_begins_once_everything_that_needs_its_task_has_ended(
     harness.check_invariants()
 
 
-def test_nothing_is_cleaned_up_that_never_began(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_cleanup_is_skipped_if_its_task_never_started(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"a": call(), "make": call(needs=["a"]), "use": call(needs=["make"]), "drop": call(cleanup={"of": "make"})}
     run = submit_run(harness, tasks)
     finish_call(harness, call_worker, "a", code=1)
@@ -64,7 +64,7 @@ def test_nothing_is_cleaned_up_that_never_began(harness: SchedulerHarness, call_
     assert harness.get_task(run, 3).message == "make has not begun"
 
 
-def test_a_failed_task_is_cleaned_up_too(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failed_task_is_cleaned_up(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"make": call(), "use": call(needs=["make"]), "drop": call(cleanup={"of": "make"})})
     finish_call(harness, call_worker, "make", code=1)
     finish_call(harness, call_worker, "drop")
@@ -75,7 +75,9 @@ def test_a_failed_task_is_cleaned_up_too(harness: SchedulerHarness, call_worker:
     }
 
 
-def test_a_cancel_cleans_up_and_the_second_one_ends_that(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_first_cancel_runs_cleanup_and_second_cancel_stops_it(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = submit_run(harness, CLUSTER)
     finish_call(harness, call_worker, "make")
     send_command(harness, run, "cancel")
@@ -93,9 +95,7 @@ def test_a_cancel_cleans_up_and_the_second_one_ends_that(harness: SchedulerHarne
     harness.check_invariants()
 
 
-def test_a_cancel_lets_a_clean_up_go_on_that_a_pause_has_held(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_cancel_releases_cleanup_blocked_by_pause(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"make": call(), "drop": call(cleanup={"of": "make"})})
     send_command(harness, run, "pause")
     finish_call(harness, call_worker, "make")
@@ -105,7 +105,7 @@ def test_a_cancel_lets_a_clean_up_go_on_that_a_pause_has_held(
     harness.check_invariants()
 
 
-def test_what_was_cleaned_up_is_made_anew_for_a_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_cleaned_up_resource_is_recreated_on_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, CLUSTER)
     finish_call(harness, call_worker, "make")
     finish_call(harness, call_worker, "one")
@@ -119,7 +119,7 @@ def test_what_was_cleaned_up_is_made_anew_for_a_retry(harness: SchedulerHarness,
     harness.check_invariants()
 
 
-def test_a_map_behind_what_is_made_anew_begins_with_its_new_list_only(
+def test_map_downstream_of_recreated_resource_uses_only_new_list(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"make": call(), "use": call(for_each="tasks.make.output"), "drop": call(cleanup={"of": "make"})}
@@ -140,7 +140,7 @@ def test_a_map_behind_what_is_made_anew_begins_with_its_new_list_only(
     harness.check_invariants()
 
 
-# ── one item behind a task that was cleaned up ──────────────────────────────────────────────────────────────────
+# ── Commands for a single map item whose resource was cleaned up ──────────────────────────────────────────────────
 
 LOADING = {"db": call(), "drop": call(cleanup={"of": "db"}), "load": call(needs=["db"], for_each=[1, 2])}
 
@@ -154,7 +154,7 @@ def loaded(harness: SchedulerHarness, call_worker: FakeWorker, code: int) -> Run
 
 
 @pytest.mark.parametrize("code", [0, 1])
-def test_an_item_runs_again_once_and_only_after_what_was_cleaned_up_is_back(
+def test_item_is_rerun_once_and_only_after_resource_is_recreated(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     run = loaded(harness, call_worker, code)
@@ -168,9 +168,7 @@ def test_an_item_runs_again_once_and_only_after_what_was_cleaned_up_is_back(
     harness.check_invariants()
 
 
-def test_the_skip_of_an_item_is_refused_if_its_map_would_begin_anew(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_skipping_item_is_refused_if_its_map_would_restart(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = loaded(harness, call_worker, 1)
     before = len(harness.dispatches)
     send_command(harness, run, "skip", '{"tasks": ["load[1]"], "succeeded": true}')

@@ -1,4 +1,4 @@
-"""Ends, intents and revisions that meet in one run, often in one tick."""
+"""Tests for task completions, commands and revisions that affect the same run, often in the same tick."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def define(harness: SchedulerHarness, tasks: dict[str, Any]) -> str:
 
 
 def want(harness: SchedulerHarness, run: RunId, what: CommandAction, *beside: Any, **detail: Any) -> str | None:
-    """Want something in the tick of these messages; return why it had no effect."""
+    """Apply a run command in the same tick as the given messages, and return its recorded problem, if any."""
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))])
@@ -51,7 +51,7 @@ def want(harness: SchedulerHarness, run: RunId, what: CommandAction, *beside: An
 
 
 def finish_all(harness: SchedulerHarness, call_worker: FakeWorker) -> list[str]:
-    """Let all ordered tasks succeed, and those behind them; return their names."""
+    """Report success for all dispatched tasks and their successors, and return their names."""
     names = []
     while harness.dispatches:
         dispatch = harness.dispatches.pop(0)
@@ -61,7 +61,7 @@ def finish_all(harness: SchedulerHarness, call_worker: FakeWorker) -> list[str]:
 
 
 @pytest.mark.parametrize("task", [call(), {"workflow": "inner"}])
-def test_a_task_that_is_held_in_the_tick_that_makes_room_goes_on(
+def test_task_throttled_in_tick_that_frees_capacity_still_starts(
     harness: SchedulerHarness, call_worker: FakeWorker, task: dict[str, Any]
 ) -> None:
     run = start(harness, {"late": {**task, "delay": 2}, "in": {"workflow": "inner"}}, max_parallel=1)
@@ -70,7 +70,7 @@ def test_a_task_that_is_held_in_the_tick_that_makes_room_goes_on(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_one_item_of_a_closing_map_runs_again_without_the_others(
+def test_one_item_of_finally_map_can_be_rerun_without_others(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"a": call(), "z": call(for_each=[1, 2]), "mail": call()}, "z", "mail")
@@ -80,7 +80,7 @@ def test_one_item_of_a_closing_map_runs_again_without_the_others(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_closing_map_finds_fresh_items_in_the_tick_in_which_its_item_fails(
+def test_finally_map_gets_fresh_items_in_same_tick_as_item_failure(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"a": call(), "z": call(for_each="{{ [run.state, 1] }}")}, "z")
@@ -92,7 +92,7 @@ def test_a_closing_map_finds_fresh_items_in_the_tick_in_which_its_item_fails(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_closing_task_that_runs_again_beside_another_reads_the_same_outcome(
+def test_finally_task_rerun_while_another_is_active_sees_same_run_state(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     last = {"bad": call(), "z": call(for_each=[1]), "mail": call(args={"went": "{{ run.state }}"})}
@@ -106,9 +106,7 @@ def test_a_closing_task_that_runs_again_beside_another_reads_the_same_outcome(
     ] * 2
 
 
-def test_a_change_that_builds_on_a_refused_one_does_not_bring_that_in(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_change_based_on_refused_change_is_also_refused(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "b": call(needs=["a"])})
     first, refused = harness.get_run(run).digest, define(harness, {"a": call("demo.g")})
     assert "would run twice" in want(harness, run, "rerun", digest=refused, was={"digest": first})
@@ -117,7 +115,7 @@ def test_a_change_that_builds_on_a_refused_one_does_not_bring_that_in(
     assert harness.get_states(run)["b"] is TaskState.WAITING
 
 
-def test_a_second_change_does_not_put_new_work_on_the_old_list_of_a_map(
+def test_second_change_does_not_apply_new_spec_to_old_item_list(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"m": call("demo.keep", args=ARGS, for_each={"over": [1, 2], "max_parallel": 1})})
@@ -128,9 +126,7 @@ def test_a_second_change_does_not_put_new_work_on_the_old_list_of_a_map(
     assert harness.last_dispatch("m[1]").body["function"] == "demo.keep"
 
 
-def test_fresh_items_are_those_of_the_list_that_a_change_has_brought(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_fresh_items_come_from_list_of_changed_definition(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"m": call(args=ARGS, for_each=[1, 2])})
     assert not want(harness, run, "change", digest=define(harness, {"m": call(args=ARGS, for_each=[7, 8, 9])}))
     finish_all(harness, call_worker)
@@ -138,7 +134,7 @@ def test_fresh_items_are_those_of_the_list_that_a_change_has_brought(
     assert [dispatch.body["args"]["item"] for dispatch in harness.dispatches] == [7, 8, 9]
 
 
-def test_an_inner_run_keeps_the_priority_that_a_person_gave_it_when_a_deadline_comes(harness: SchedulerHarness) -> None:
+def test_child_run_keeps_operator_priority_when_deadline_is_added(harness: SchedulerHarness) -> None:
     run = start(harness, {"in": {"workflow": "inner"}})
     inner = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
     assert not want(harness, inner, "change", priority=9)
@@ -146,7 +142,7 @@ def test_an_inner_run_keeps_the_priority_that_a_person_gave_it_when_a_deadline_c
     assert harness.get_task(inner).priority == 9
 
 
-def test_items_keep_their_grace_when_a_task_adds_others_to_their_inner_run(
+def test_items_keep_start_timeout_when_tasks_are_generated_in_child_run(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     inner = {"tasks": {"m": call("nobody.f", for_each=[1], grace=20), "more": call(adds=True)}}
@@ -162,7 +158,7 @@ def test_items_keep_their_grace_when_a_task_adds_others_to_their_inner_run(
     )
 
 
-def test_an_inner_run_that_has_added_tasks_goes_on_after_its_timeout(
+def test_child_run_with_generated_tasks_resumes_after_timeout(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     task = {"workflow": "inner", "timeout": 4, "retry": {"count": 1, "delay": 1}}
@@ -174,9 +170,7 @@ def test_an_inner_run_that_has_added_tasks_goes_on_after_its_timeout(
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["more"]
 
 
-def test_tasks_behind_a_skipped_one_have_the_form_of_the_last_change(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_tasks_downstream_of_skipped_task_use_latest_change(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "b": call(needs=["a"], args={"x": "{{ params.x }}"}), "c": call()})
     finish_call(harness, call_worker, "a", code=1)
     assert not want(harness, run, "change", params={"x": "new"})
@@ -184,9 +178,7 @@ def test_tasks_behind_a_skipped_one_have_the_form_of_the_last_change(
     assert harness.last_dispatch("b").body["args"] == {"x": "new"}
 
 
-def test_a_map_that_was_never_reached_has_the_list_of_the_last_change(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_map_that_never_started_uses_list_of_latest_change(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "m": call(needs=["a"], args=ARGS, for_each="{{ [params.x] }}"), "c": call()})
     finish_call(harness, call_worker, "a", code=1)
     assert not want(harness, run, "change", params={"x": "new"})
@@ -195,9 +187,7 @@ def test_a_map_that_was_never_reached_has_the_list_of_the_last_change(
     assert harness.last_dispatch("m[0]").body["args"] == {"x": "new", "item": "new"}
 
 
-def test_the_items_of_a_closing_map_wait_for_work_that_runs_again(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "z": call(for_each=[1]), "mail": call()}, "z", "mail")
     finish_all(harness, call_worker)
     assert not want(harness, run, "rerun", tasks=["a"])
@@ -206,7 +196,7 @@ def test_the_items_of_a_closing_map_wait_for_work_that_runs_again(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_an_inner_run_begins_in_the_tick_in_which_a_task_adds_others(
+def test_child_run_starts_in_same_tick_as_tasks_are_generated(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"a": call(adds=True), "in": {"workflow": "inner", "needs": ["a"]}})
@@ -214,7 +204,7 @@ def test_an_inner_run_begins_in_the_tick_in_which_a_task_adds_others(
     assert harness.get_states(run)["in"] is TaskState.DEFERRED
 
 
-def test_a_map_that_is_skipped_and_rerun_in_one_tick_does_not_succeed_without_work(
+def test_map_skipped_and_rerun_in_one_tick_still_runs_its_items(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"m": call(for_each=[1, 2])})
@@ -235,7 +225,7 @@ def test_a_map_that_is_skipped_and_rerun_in_one_tick_does_not_succeed_without_wo
 
 
 @pytest.mark.parametrize("code", [0, 1])
-def test_an_approval_is_not_the_cause_of_the_end_of_a_map(
+def test_approval_is_not_recorded_as_cause_of_map_result(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     run = start(harness, {"m": call(for_each=[1], approve=True)})
@@ -247,7 +237,7 @@ def test_an_approval_is_not_the_cause_of_the_end_of_a_map(
     )
 
 
-def test_the_parts_of_a_pause_and_of_its_end_follow_one_another_at_once(harness: SchedulerHarness, monkeypatch) -> None:
+def test_batches_of_pause_and_resume_are_applied_in_consecutive_ticks(harness: SchedulerHarness, monkeypatch) -> None:
     monkeypatch.setattr(pausing, "_BATCH_SIZE", 2)
     run = start(harness, {f"t{n}": call() for n in range(5)})
     for what, state in (("pause", TaskState.WAITING), ("resume", TaskState.READY)):
@@ -261,7 +251,7 @@ def test_the_parts_of_a_pause_and_of_its_end_follow_one_another_at_once(harness:
         assert not harness.transact(lambda tx: tx.commands.list_by_run(run))
 
 
-def test_an_item_whose_condition_does_not_hold_is_skipped_again_when_it_is_rerun(
+def test_item_with_false_condition_is_skipped_again_on_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"m": call(for_each=[1], when="item > 1")})

@@ -1,4 +1,4 @@
-"""Large runs: written over many ticks, whatever happens in between."""
+"""Tests for large runs, whose tasks are written in chunks over many ticks while other events occur."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from warrener_services.scheduler.lifecycle import expansion as parts
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let few tasks be many."""
+    """Lower the size thresholds so that a run with a few tasks counts as large."""
     monkeypatch.setattr(parts, "LARGE_RUN_TASKS", 5)
     monkeypatch.setattr(parts, "CHUNK_ROWS", 4)
     monkeypatch.setattr(commands, "CANCEL_BATCH_SIZE", 3)
 
 
 def web(size: int) -> dict[str, object]:
-    """Return tasks that need some of those before them."""
+    """Return `size` tasks, each of which depends on up to two random earlier tasks."""
     rng = Random(size)
     return {
         f"t{n}": call() | {"needs": [f"t{one}" for one in rng.sample(range(n), min(n, rng.randrange(3)))]}
@@ -37,7 +37,7 @@ def web(size: int) -> dict[str, object]:
 
 
 def finish(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
-    """Do everything that is ordered, until the run is over."""
+    """Report success for all dispatches until the run finishes."""
     done = 0
     for _ in range(100):
         dispatches, done = harness.dispatches[done:], len(harness.dispatches)
@@ -48,7 +48,7 @@ def finish(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
 
 
 @pytest.mark.parametrize("crashes", [(), (1,), (2, 3), (5,)])
-def test_a_large_run_is_written_in_parts_and_nothing_twice(harness: SchedulerHarness, crashes: tuple[int, ...]) -> None:
+def test_large_run_is_written_in_chunks_without_duplicates(harness: SchedulerHarness, crashes: tuple[int, ...]) -> None:
     worker = FakeWorker("a", slots=100)
     harness.add_workers(worker)
     run = insert_run(harness, web(30))
@@ -72,7 +72,7 @@ def test_a_large_run_is_written_in_parts_and_nothing_twice(harness: SchedulerHar
     )
 
 
-def test_its_tasks_start_before_all_of_it_is_written(harness: SchedulerHarness) -> None:
+def test_tasks_start_before_run_is_fully_written(harness: SchedulerHarness) -> None:
     worker = FakeWorker("a", slots=100)
     harness.add_workers(worker)
     run = harness.submit({f"t{n}": call() for n in range(20)})
@@ -85,7 +85,7 @@ def test_its_tasks_start_before_all_of_it_is_written(harness: SchedulerHarness) 
 
 
 def begin(harness: SchedulerHarness, tasks: dict[str, object], top: dict[str, object]) -> tuple[FakeWorker, RunId]:
-    """Submit a run, and let it be written until its first task is ordered."""
+    """Submit a run, and run ticks until its first task is dispatched."""
     worker = FakeWorker("a", slots=100)
     harness.add_workers(worker)
     request = SubmitMessage(
@@ -98,14 +98,14 @@ def begin(harness: SchedulerHarness, tasks: dict[str, object], top: dict[str, ob
     return worker, run
 
 
-def test_a_large_run_closes_though_its_tasks_end_as_soon_as_they_are_written(harness: SchedulerHarness) -> None:
+def test_large_run_executes_finally_task_when_all_tasks_are_skipped_on_write(harness: SchedulerHarness) -> None:
     tasks = {f"t{n}": call(when="run.id == ''") for n in range(8)} | {"end": call()}
     worker, run = begin(harness, tasks, {"finally": ["end"]})
     finish(harness, worker, run)
     assert harness.get_states(run)["end"] is TaskState.SUCCEEDED
 
 
-def test_a_failure_halts_a_run_that_is_still_being_written(harness: SchedulerHarness) -> None:
+def test_failure_stops_run_that_is_still_being_written(harness: SchedulerHarness) -> None:
     tasks = {"first": call()} | {f"t{n}": call(delay="1h") for n in range(30)}
     worker, run = begin(harness, tasks, {"on_failure": "stop"})
     harness.deliver(worker.report(harness.dispatches[0], AttemptOutcome.FAILED))
@@ -113,7 +113,7 @@ def test_a_failure_halts_a_run_that_is_still_being_written(harness: SchedulerHar
     assert harness.get_run(run).cancelled == 30
 
 
-def test_a_task_that_adds_others_is_written_last(harness: SchedulerHarness) -> None:
+def test_task_that_generates_tasks_is_written_last(harness: SchedulerHarness) -> None:
     worker, run = begin(harness, {"first": call(adds=True)} | {f"t{n}": call(delay="1h") for n in range(30)}, {})
     harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
     for _ in range(10):
@@ -121,13 +121,13 @@ def test_a_task_that_adds_others_is_written_last(harness: SchedulerHarness) -> N
     assert harness.get_run(run).tasks == len(harness.get_states(run)) == 32
 
 
-def test_a_task_that_adds_to_a_half_written_run_fails_and_says_why(harness: SchedulerHarness) -> None:
+def test_task_generating_tasks_in_partly_written_run_fails_with_reason(harness: SchedulerHarness) -> None:
     worker, run = begin(harness, {f"t{n}": call(adds=True) for n in range(9)}, {})
     harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
     assert "still being written" in harness.get_task(run, harness.dispatches[0].n).message
 
 
-def test_a_small_run_does_not_wait_for_a_large_one(harness: SchedulerHarness) -> None:
+def test_small_run_does_not_wait_for_large_run(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("a", slots=100))
     insert_run(harness, web(100))
     harness.advance(seconds=1)
@@ -137,7 +137,7 @@ def test_a_small_run_does_not_wait_for_a_large_one(harness: SchedulerHarness) ->
 
 
 @pytest.mark.parametrize("after", [0, 1, 3, 20])
-def test_a_large_run_is_cancelled_over_many_ticks_whenever_that_is_asked(harness: SchedulerHarness, after: int) -> None:
+def test_large_run_can_be_cancelled_at_any_point_of_expansion(harness: SchedulerHarness, after: int) -> None:
     worker = FakeWorker("a", slots=2)
     harness.add_workers(worker)
     run = insert_run(harness, web(40))

@@ -1,4 +1,4 @@
-"""Tasks that add tasks to their run."""
+"""Tests for tasks whose output adds generated tasks to their run."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ PLANNED: dict[str, Any] = {
 MORE = {"note": 7, "tasks": {"one": call(), "two": call(args={"x": "{{ tasks.one.output }}"})}}
 
 
-def test_an_output_adds_tasks_and_others_wait_for_them(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_output_generates_tasks_and_dependents_wait_for_them(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = submit_run(harness, PLANNED)
     finish_call(harness, call_worker, "plan", output=MORE)
     assert harness.get_states(run) == {
@@ -42,7 +44,7 @@ def test_an_output_adds_tasks_and_others_wait_for_them(harness: SchedulerHarness
     harness.check_invariants()
 
 
-def test_a_rerun_replaces_what_was_added(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, PLANNED)
     finish_call(harness, call_worker, "plan", output=MORE)
     for name in ("one", "two", "all", "then"):
@@ -73,7 +75,7 @@ def test_a_rerun_replaces_what_was_added(harness: SchedulerHarness, call_worker:
         ({"tasks": {f"x{n}": call(adds=True) for n in range(100)}}, "more than 100 tasks add others"),
     ],
 )
-def test_what_cannot_be_added_fails_the_task(
+def test_invalid_generated_tasks_fail_generator(
     harness: SchedulerHarness, call_worker: FakeWorker, output: Any, description: str
 ) -> None:
     run = submit_run(harness, PLANNED)
@@ -83,7 +85,7 @@ def test_what_cannot_be_added_fails_the_task(
     harness.check_invariants()
 
 
-def test_a_task_may_add_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_generator_can_generate_no_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, PLANNED)
     finish_call(harness, call_worker, "plan", output={"tasks": {}, "note": 1})
     finish_call(harness, call_worker, "all")
@@ -92,7 +94,7 @@ def test_a_task_may_add_nothing(harness: SchedulerHarness, call_worker: FakeWork
 
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **detail: Any) -> str:
-    """Intervene; return why it had no effect."""
+    """Send a run command, and return its recorded problem, or an empty string if it was applied."""
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail))])
@@ -103,7 +105,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
-def test_an_output_that_a_person_gives_adds_tasks(
+def test_output_supplied_by_operator_generates_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker, *, has_failed: bool
 ) -> None:
     run = submit_run(harness, PLANNED if has_failed else {**PLANNED, "plan": call(adds=True, delay="1h")})
@@ -120,7 +122,7 @@ def test_an_output_that_a_person_gives_adds_tasks(
     harness.check_invariants()
 
 
-def test_an_output_of_a_person_without_tasks_takes_the_former_ones_away(
+def test_operator_output_without_tasks_removes_earlier_generated_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"plan": call(adds=True)})
@@ -133,7 +135,7 @@ def test_an_output_of_a_person_without_tasks_takes_the_former_ones_away(
     harness.check_invariants()
 
 
-def test_a_change_that_added_tasks_have_overtaken_is_refused(
+def test_change_is_refused_if_tasks_were_generated_in_the_meantime(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, PLANNED)
@@ -145,9 +147,7 @@ def test_a_change_that_added_tasks_have_overtaken_is_refused(
     assert harness.get_states(run)["two"] is TaskState.WAITING
 
 
-def test_a_task_that_was_taken_away_runs_when_it_is_added_again(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_removed_task_runs_when_generated_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run, more = submit_run(harness, {"plan": call(adds=True)}), {"tasks": {"one": call()}}
     for output in (more, {"tasks": {}}):
         finish_call(harness, call_worker, "plan", output=output)
@@ -159,7 +159,7 @@ def test_a_task_that_was_taken_away_runs_when_it_is_added_again(
     harness.check_invariants()
 
 
-def test_two_tasks_add_others_in_one_tick(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_two_tasks_generate_tasks_in_same_tick(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     last = call(needs=[{"task": name, "with_added": True} for name in "ab"])
     run = submit_run(harness, {"a": call(adds=True), "b": call(adds=True), "last": last})
     for added in "xy":
@@ -178,7 +178,7 @@ def test_two_tasks_add_others_in_one_tick(harness: SchedulerHarness, call_worker
         assert not send_command(harness, run, "rerun", tasks=["a", "b"])
 
 
-def test_a_task_adds_others_in_the_tick_in_which_items_begin(
+def test_tasks_can_be_generated_in_same_tick_as_map_items_start(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     maps = {"get": call(needs=["first"], for_each=[1]), "cut": call(needs=[{"task": "get", "each": True}])}

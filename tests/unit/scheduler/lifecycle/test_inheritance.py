@@ -1,4 +1,4 @@
-"""Moving tasks into a sub-workflow does not change the settings that apply to them."""
+"""Tests that moving tasks into a sub-workflow does not change the settings that apply to them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def with_limits(**maximums: int) -> SchedulerHarness:
 
 
 def nested(tasks: dict[str, Any]) -> dict[str, Any]:
-    """Return workflows in which `middle` runs these tasks two levels down."""
+    """Return workflow definitions in which `middle` runs `inner`, which contains the given tasks."""
     return {"middle": {"tasks": {"down": {"workflow": "inner"}}}, "inner": {"tasks": tasks}}
 
 
@@ -53,7 +53,7 @@ def settings_of(row: TaskRow) -> tuple[Any, ...]:
     return policy, row.limits, row.site, row.priority, row.weight, row.deadline_at
 
 
-def test_every_default_applies_to_inner_tasks_as_it_does_to_outer_ones() -> None:
+def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
     assert SETTINGS.keys() == {field.alias or name for name, field in TaskDefaultsSpec.model_fields.items()}
     own = {"limits": [], "weight": 1, "retry": 5}
     driver = RunDriver(
@@ -70,7 +70,7 @@ def test_every_default_applies_to_inner_tasks_as_it_does_to_outer_ones() -> None
     assert [parse_policy(rows[name].policy).retry.count for name in ("part", "down")] == [0, 0]
 
 
-def test_fields_of_the_calling_task_apply_to_inner_tasks() -> None:
+def test_fields_of_calling_task_apply_to_child_tasks() -> None:
     fields = {name: value for name, value in SETTINGS.items() if name not in ("timeout", "expect", "retry")}
     driver = RunDriver(
         {"flat": job(**fields, retry=0), "part": {"workflow": "middle", **fields, "retry": 0}},
@@ -87,7 +87,7 @@ def test_fields_of_the_calling_task_apply_to_inner_tasks() -> None:
 
 
 @pytest.mark.parametrize("where", ["task", "defaults"])
-def test_limit_bounds_the_tasks_of_all_inner_runs(where: str) -> None:
+def test_limit_applies_to_tasks_of_all_child_runs(where: str) -> None:
     limited: dict[str, Any] = {"limits": ["licence"]}
     driver = RunDriver(
         {"each": {"workflow": "inner", "for_each": [0, 1], **(limited if where == "task" else {})}},
@@ -102,7 +102,7 @@ def test_limit_bounds_the_tasks_of_all_inner_runs(where: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_max_parallel_is_shared_with_inner_runs(seed: int) -> None:
+def test_max_parallel_is_shared_with_child_runs(seed: int) -> None:
     rng = Random(seed)
     wide = {"wide": call(for_each=[0, 1, 2]), "one": call(), "two": call()}
     workflows = {"middle": {"tasks": {"down": {"workflow": "inner"}, "beside": call()}}, "inner": {"tasks": wide}}
@@ -117,16 +117,16 @@ def test_max_parallel_is_shared_with_inner_runs(seed: int) -> None:
     assert driver.state == RunState.SUCCEEDED
 
 
-def test_fail_fast_stops_all_tasks_when_an_inner_task_fails() -> None:
+def test_fail_fast_stops_all_tasks_when_child_task_fails() -> None:
     tasks = {"part": {"workflow": "middle"}, "outside": call()}
     driver = RunDriver(tasks, workflows=nested({"breaks": call(), "beside": call()}), on_failure="fail_fast")
     driver.fail("breaks")
-    assert driver.running == ["outside"]  # until the inner runs have ended
+    assert driver.running == ["outside"]  # This task keeps running until the child runs have finished.
     driver.settle(seconds=6)
     assert driver.running == []
 
 
-def test_pause_of_a_workflow_by_name_holds_its_inner_tasks() -> None:
+def test_pausing_workflow_by_name_also_pauses_its_child_tasks() -> None:
     driver = RunDriver({"part": {"workflow": "middle"}}, workflows=nested({"one": call(), "two": call(needs=["one"])}))
     driver.harness.drain("workflow", "w")
     driver.settle(seconds=2)

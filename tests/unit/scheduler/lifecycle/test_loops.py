@@ -1,4 +1,4 @@
-"""Tasks that run again and again, until a condition holds."""
+"""Tests for tasks that repeat until a condition is true."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ REFINE = call(
 )
 
 
-def test_a_task_repeats_itself_with_its_last_output_until_a_condition_holds(
+def test_task_repeats_with_previous_output_until_condition_is_true(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"refine": REFINE, "then": call(args={"x": "{{ tasks.refine.output }}"})})
@@ -37,7 +37,7 @@ def test_a_task_repeats_itself_with_its_last_output_until_a_condition_holds(
     harness.check_invariants()
 
 
-def test_a_task_whose_condition_never_holds_fails(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_fails_if_until_condition_never_becomes_true(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"refine": REFINE})
     harness.advance(seconds=1)
     for _ in range(4):
@@ -50,7 +50,7 @@ def test_a_task_whose_condition_never_holds_fails(harness: SchedulerHarness, cal
     assert harness.last_dispatch("refine").body["args"] == {"n": 1, "last": 0}
 
 
-def test_its_condition_is_looked_at_before_the_first_iteration_only_and_again_when_it_is_run_again(
+def test_when_condition_is_evaluated_only_before_first_iteration_and_on_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     again = call(when="tasks.a.output == iteration", repeat={"max": 2})
@@ -69,7 +69,7 @@ def test_its_condition_is_looked_at_before_the_first_iteration_only_and_again_wh
     assert harness.get_states(run)["again"] is TaskState.SKIPPED
 
 
-def test_without_a_condition_a_task_runs_so_often(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_without_until_condition_repeats_max_times(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"again": call(repeat={"max": 2})})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "again", output="a")
@@ -78,7 +78,7 @@ def test_without_a_condition_a_task_runs_so_often(harness: SchedulerHarness, cal
     assert (harness.get_run(run).state, harness.get_task(run).output) == (RunState.SUCCEEDED, '"b"')
 
 
-def test_each_iteration_has_its_own_tries(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_each_iteration_has_its_own_retries(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"again": call(repeat={"max": 3}, retry={"count": 1, "delay": "1s"})})
     harness.advance(seconds=1)
     for code in (1, 0, 1, 0, 1, 0):
@@ -87,7 +87,7 @@ def test_each_iteration_has_its_own_tries(harness: SchedulerHarness, call_worker
     assert (harness.get_run(run).state, harness.get_task(run).attempt) == (RunState.SUCCEEDED, 6)
 
 
-def test_a_person_is_asked_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_approval_is_requested_only_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"again": call(repeat={"max": 2}, approve=True)})
     harness.advance(seconds=1)
     harness.transact(
@@ -102,7 +102,7 @@ def test_a_person_is_asked_once(harness: SchedulerHarness, call_worker: FakeWork
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_cancelled_task_is_not_done_because_one_iteration_was(
+def test_cancelled_loop_does_not_succeed_when_one_iteration_succeeds(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"refine": REFINE})
@@ -114,7 +114,7 @@ def test_a_cancelled_task_is_not_done_because_one_iteration_was(
     harness.check_invariants()
 
 
-def test_a_workflow_can_be_repeated(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_sub_workflow_can_be_repeated(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     outer = {"loop": {"workflow": "step", "repeat": {"max": 5, "until": "output.outputs.go == 'done'"}}}
     run = submit_run(harness, outer, workflows={"step": {"tasks": {"go": call()}}})
     harness.advance(seconds=1)
@@ -137,13 +137,13 @@ def test_a_workflow_can_be_repeated(harness: SchedulerHarness, call_worker: Fake
         (call(args={"x": "{{ former }}"}), "former"),
     ],
 )
-def test_what_cannot_repeat_is_refused(task: dict[str, Any], description: str) -> None:
+def test_invalid_repeat_is_rejected(task: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError) as reported:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
     assert description in str(reported.value)
 
 
-def test_a_job_that_asks_to_be_continued_has_not_failed(harness: SchedulerHarness) -> None:
+def test_job_that_exits_with_checkpoint_code_continues_without_failing(harness: SchedulerHarness) -> None:
     worker = make_job_worker("job-a")
     harness.add_workers(worker)
     run, grant = harness.start_job(worker, job={"argv": ["true"], "checkpoint": {"exit": 85}})
@@ -153,7 +153,7 @@ def test_a_job_that_asks_to_be_continued_has_not_failed(harness: SchedulerHarnes
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
 
 
-def test_dispatch_of_a_job_names_its_iteration(harness: SchedulerHarness) -> None:
+def test_job_dispatch_includes_iteration_number(harness: SchedulerHarness) -> None:
     worker = make_job_worker("job-a")
     harness.add_workers(worker)
     submit_run(harness, {"step": {"job": {"argv": ["true"]}, "repeat": {"max": 2}, "retry": {"count": 1, "delay": 0}}})

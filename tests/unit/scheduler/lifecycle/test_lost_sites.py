@@ -1,4 +1,4 @@
-"""Runs stay at the site where something of them is done."""
+"""Tests that a run stays pinned to its site once a task has succeeded there, and otherwise leaves a lost site."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
 
-def test_a_run_stays_at_its_site(harness: SchedulerHarness) -> None:
+def test_run_stays_at_its_site(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job(needs=["a"]), "c": job(needs=["b"])})
@@ -26,7 +26,7 @@ def test_a_run_stays_at_its_site(harness: SchedulerHarness) -> None:
     assert harness.routes[-1] == ("worker.job-n", ["c"], True)
 
 
-def test_a_run_whose_site_is_lost_begins_at_another_one(harness: SchedulerHarness) -> None:
+def test_run_without_finished_tasks_moves_from_lost_site(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
@@ -39,7 +39,7 @@ def test_a_run_whose_site_is_lost_begins_at_another_one(harness: SchedulerHarnes
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_run_waits_for_the_lost_site_where_something_of_it_is_done(harness: SchedulerHarness) -> None:
+def test_run_with_finished_tasks_waits_for_lost_site(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
@@ -54,7 +54,7 @@ def test_a_run_waits_for_the_lost_site_where_something_of_it_is_done(harness: Sc
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_run_that_begins_anew_leaves_a_lost_site(harness: SchedulerHarness) -> None:
+def test_run_leaves_lost_site_when_rerun_from_start(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
@@ -77,7 +77,7 @@ def test_a_run_that_begins_anew_leaves_a_lost_site(harness: SchedulerHarness) ->
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_retried_run_goes_back_to_its_site(harness: SchedulerHarness) -> None:
+def test_retried_run_returns_to_its_site(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job()})

@@ -1,4 +1,4 @@
-"""Maps over a file that a task has made: the real performer of staging reads it, page by page."""
+"""Tests for maps over a file that a task has written. The real staging executor reads the file page by page."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ TWO_PAGES = f"{'a' * 40_000}\n{'b' * 40_000}\n"
 
 
 class MapReaderRun:
-    """A run whose task `list` makes the file of the map `each`."""
+    """A run in which the task `list` writes the item file of the map `each`."""
 
     def __init__(self, harness: SchedulerHarness, call_worker: FakeWorker, root: Path) -> None:
         self.harness, self.call_worker, self.site = harness, call_worker, SiteLayout("local", root)
@@ -114,7 +114,7 @@ def reading(harness: SchedulerHarness, call_worker: FakeWorker, tmp_path: Path) 
         ({"json_lines": "names"}, "\ufeff", []),
     ],
 )
-def test_each_line_is_an_item_that_others_can_follow(
+def test_each_line_becomes_item_that_other_maps_can_chain_to(
     reading: MapReaderRun, fields: dict[str, Any], text: str, items: list[Any]
 ) -> None:
     reading.begin(text, {**fields, "made_by": "list"}, next=call(needs=[{"task": "each", "each": True}], **ITEM))
@@ -124,14 +124,14 @@ def test_each_line_is_an_item_that_others_can_follow(
     assert [reading.harness.last_dispatch(name).body["args"]["x"] for name in names] == items * 2
 
 
-def test_fifty_thousand_names_arrive_in_their_order_and_are_kept_once(reading: MapReaderRun) -> None:
+def test_fifty_thousand_items_keep_their_order_and_are_stored_once(reading: MapReaderRun) -> None:
     names = [f"photos/2026/img-{n:06}.png" for n in range(50_000)]
     reading.begin("\n".join(names), {**FILE, "max_items": 50_000, "max_parallel": 2})
     reading.read()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (names, [])
 
 
-def test_crashes_and_repeated_reports_neither_lose_nor_double_a_page(
+def test_crashes_and_duplicate_reports_neither_lose_nor_duplicate_pages(
     reading: MapReaderRun, harness: SchedulerHarness
 ) -> None:
     reading.begin(TWO_PAGES)
@@ -146,7 +146,7 @@ def test_crashes_and_repeated_reports_neither_lose_nor_double_a_page(
     reading.succeeds_with("each[0]", "each[1]")
 
 
-def test_a_file_that_changes_between_pages_fails_the_map_and_a_retry_reads_it_anew(reading: MapReaderRun) -> None:
+def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
     reading.harness.deliver(reading.page())
     reading.file.write_text("c")
@@ -175,7 +175,7 @@ def test_a_file_that_changes_between_pages_fails_the_map_and_a_retry_reads_it_an
         (lambda file: file.write_text("1\n1"), "the same key"),
     ],
 )
-def test_a_hostile_file_fails_the_map_before_any_item(
+def test_malicious_file_fails_map_before_any_item_starts(
     reading: MapReaderRun, make: Callable[[Path], object], description: str
 ) -> None:
     follower = call(needs=[{"task": "each", "each": True}])
@@ -187,13 +187,13 @@ def test_a_hostile_file_fails_the_map_before_any_item(
     assert reading.states["next"] is TaskState.UPSTREAM_FAILED
 
 
-def test_a_template_cannot_lead_out_of_the_folder_of_the_run(reading: MapReaderRun) -> None:
+def test_templated_path_cannot_escape_run_directory(reading: MapReaderRun) -> None:
     reading.begin("", {**FILE, "lines": "{{ '..' }}/names"})
     reading.has_failed("below the run's folder")
 
 
 @pytest.mark.parametrize("output", [None, {"items": 1, "next": None}, {"items": [], "next": {}}])
-def test_a_report_without_lines_fails_the_map(reading: MapReaderRun, harness: SchedulerHarness, output: Any) -> None:
+def test_malformed_reader_output_fails_map(reading: MapReaderRun, harness: SchedulerHarness, output: Any) -> None:
     reading.begin("")
     harness.deliver(
         reading.stager.report(harness.grant(reading.stager, harness.last_dispatch("each[]")), output=output)
@@ -202,13 +202,13 @@ def test_a_report_without_lines_fails_the_map(reading: MapReaderRun, harness: Sc
     reading.has_failed("something else than lines")
 
 
-def test_a_skipped_map_reads_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_skipped_map_reads_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"list": call(), "each": call(for_each=FILE, when="tasks.list.output")})
     finish_call(harness, call_worker, "list", output=False)
     assert harness.get_states(run) == {"list": TaskState.SUCCEEDED, "each": TaskState.SKIPPED}
 
 
-def test_a_map_that_is_cancelled_while_it_reads_has_one_reader_after_a_retry(reading: MapReaderRun) -> None:
+def test_map_cancelled_while_reading_has_one_reader_after_retry(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
     report = reading.page()
     reading.send_command("cancel")
@@ -220,7 +220,7 @@ def test_a_map_that_is_cancelled_while_it_reads_has_one_reader_after_a_retry(rea
     reading.succeeds_with("each[0]", "each[1]")
 
 
-def test_half_a_file_is_no_list_though_a_person_calls_its_reader_succeeded(reading: MapReaderRun) -> None:
+def test_partly_read_file_fails_map_even_if_reader_is_marked_succeeded(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
     report = reading.page()
     reading.send_command("pause")
@@ -242,18 +242,18 @@ def test_half_a_file_is_no_list_though_a_person_calls_its_reader_succeeded(readi
         ({"made_by": "list"}, "made_by goes with one file"),
     ],
 )
-def test_a_wrong_source_is_refused_at_submission(each: dict[str, Any], description: str) -> None:
+def test_invalid_item_source_is_rejected_at_submission(each: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"list": call(), "each": call(for_each=each)}})
 
 
-def test_the_client_leaves_the_file_of_a_task_alone(tmp_path: Path) -> None:
+def test_client_does_not_read_item_file_written_by_task(tmp_path: Path) -> None:
     workflow = {"workflow": "w", "tasks": {"list": call(), "each": call(for_each=FILE)}}
     (tmp_path / "w.yaml").write_text(json.dumps(workflow))
     assert load_workflow(tmp_path / "w.yaml").definition == workflow
 
 
-def test_a_rerun_keeps_the_list_unless_fresh_items_are_asked_for(
+def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
     reading: MapReaderRun, harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     reading.begin("a\nb", next=call(needs=[{"task": "each", "each": True}], **ITEM), last=call(needs=["each", "next"]))
@@ -271,7 +271,7 @@ def test_a_rerun_keeps_the_list_unless_fresh_items_are_asked_for(
 
 
 @pytest.mark.parametrize("over", [["na"], "[tasks.list.output]"])
-def test_fresh_items_are_for_whole_maps_of_any_source(
+def test_fresh_items_apply_only_to_whole_maps_of_any_source(
     reading: MapReaderRun, harness: SchedulerHarness, over: Any
 ) -> None:
     reading.begin("", {"over": over})
@@ -283,7 +283,7 @@ def test_fresh_items_are_for_whole_maps_of_any_source(
     reading.succeeds_with("each[0]")
 
 
-def test_a_reader_stays_a_task_of_staging_when_its_run_is_changed(reading: MapReaderRun) -> None:
+def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
     reading.send_command("cancel")
     reading.harness.drain("worker", "stager")
@@ -293,13 +293,13 @@ def test_a_reader_stays_a_task_of_staging_when_its_run_is_changed(reading: MapRe
     assert (reader.name, reader.state, reader.lane) == ("each[]", TaskState.READY, "stage")
 
 
-def test_maps_that_open_together_have_a_reader_each(reading: MapReaderRun) -> None:
+def test_maps_that_start_together_each_have_own_reader(reading: MapReaderRun) -> None:
     reading.begin("a", other=call(for_each=FILE), third=call(for_each="[tasks.list.output]"))
     reading.read()
     assert {"each[]", "each[0]", "other[]", "third[0]"} <= reading.states.keys()
 
 
-def test_a_closing_map_reads_its_file_anew_after_its_maker_has_run_again(reading: MapReaderRun) -> None:
+def test_finally_map_rereads_file_after_its_writer_is_rerun(reading: MapReaderRun) -> None:
     reading.begin("a", closing=("each",))
     reading.read()
     reading.succeeds_with("each[0]")
@@ -312,7 +312,7 @@ def test_a_closing_map_reads_its_file_anew_after_its_maker_has_run_again(reading
     reading.succeeds_with("each[0]")
 
 
-def test_a_worker_cannot_report_tiny_pages_without_end(reading: MapReaderRun, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(map_readers, "_MAX_STORED_BYTES", 20_000)
     reading.begin("a")
     for _ in range(3):

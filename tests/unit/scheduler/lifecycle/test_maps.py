@@ -1,4 +1,4 @@
-"""Maps: items become tasks bit by bit, and the map ends by them."""
+"""Tests for maps: items become tasks incrementally, and their results determine the result of the map."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def begin(harness: SchedulerHarness, tasks: dict[str, Any]) -> RunId:
     return run
 
 
-def test_a_task_runs_for_each_item_and_its_output_is_a_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_map_runs_task_for_each_item_and_outputs_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(
         harness, {"each": call(for_each=[5, 6, 7], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})}
     )
@@ -53,7 +53,7 @@ def test_a_task_runs_for_each_item_and_its_output_is_a_list(harness: SchedulerHa
     harness.check_invariants()
 
 
-def test_an_empty_list_succeeds(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_map_over_empty_list_succeeds(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each=[], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})})
     assert harness.last_dispatch("all").body["args"] == {"them": []}
     assert harness.get_states(run)["each"] is TaskState.SUCCEEDED
@@ -65,7 +65,7 @@ def test_an_empty_list_succeeds(harness: SchedulerHarness, call_worker: FakeWork
     ids=["skipped", "failed"],
 )
 @pytest.mark.parametrize("number", [3, MAX_ITEMS_PER_TICK + 3])
-def test_items_that_end_as_they_begin_have_their_places_in_the_output(
+def test_items_that_finish_on_creation_keep_their_position_in_output(
     harness: SchedulerHarness, call_worker: FakeWorker, each: dict[str, Any], state: str, number: int
 ) -> None:
     over = {"over": "tasks.a.output", "max_items": number, "tolerate": "100%"}
@@ -76,13 +76,13 @@ def test_items_that_end_as_they_begin_have_their_places_in_the_output(
     assert harness.last_dispatch("all").body["args"] == {"them": [None] * number, "states": [state] * number}
 
 
-def test_an_empty_map_has_no_states(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_empty_map_has_empty_state_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     count = call(needs=[{"task": "each", "on": "done"}], args={"n": "{{ tasks.each.states | length }}"})
     begin(harness, {"each": call(for_each=[], **ITEM), "count": count})
     assert harness.last_dispatch("count").body["args"] == {"n": 0}
 
 
-def test_the_items_may_come_from_an_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_items_can_come_from_task_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = call(for_each={"over": "tasks.a.output.files", "key": "item.name"}, args={"x": "{{ item.n }}"})
     run = begin(harness, {"a": call(), "each": each, "last": call(needs=["each"])})
     end(harness, call_worker, "a", output={"files": [{"name": "one", "n": 1}, {"name": "two", "n": 2}]})
@@ -93,14 +93,14 @@ def test_the_items_may_come_from_an_output(harness: SchedulerHarness, call_worke
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_key_may_name_an_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_item_key_can_use_task_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = call(for_each={"over": "tasks.a.output.files", "key": "tasks.a.output.day ~ item"}, **ITEM)
     run = begin(harness, {"a": call(), "each": each})
     end(harness, call_worker, "a", output={"day": "mon", "files": [1]})
     assert harness.get_states(run)["each[mon1]"] is TaskState.DISPATCHED
 
 
-def test_an_item_is_not_called_like_the_number_of_the_attempt() -> None:
+def test_item_variable_cannot_be_named_attempt() -> None:
     each = call(for_each={"over": [7], "as": "attempt"}, args={"x": "{{ attempt }}"})
     with pytest.raises(InvalidWorkflowError, match="'attempt' has a meaning in expressions already"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"each": each}})
@@ -114,7 +114,7 @@ def test_an_item_is_not_called_like_the_number_of_the_attempt() -> None:
         (list(range(11)), "task 'each', for_each: 11 items; max_items allows 10: raise it if they are meant"),
     ],
 )
-def test_what_cannot_be_gone_through_fails_the_map_before_any_item(
+def test_invalid_item_list_fails_map_before_any_item_starts(
     harness: SchedulerHarness, call_worker: FakeWorker, output: Any, description: str
 ) -> None:
     each = call(for_each={"over": "tasks.a.output", "key": "item", "max_items": 10}, **ITEM)
@@ -127,7 +127,7 @@ def test_what_cannot_be_gone_through_fails_the_map_before_any_item(
 @pytest.mark.parametrize(
     ("tolerate", "state"), [(0, TaskState.FAILED), (1, TaskState.SUCCEEDED), ("33%", TaskState.FAILED)]
 )
-def test_failures_are_tolerated_as_the_map_says(
+def test_item_failures_are_tolerated_up_to_configured_amount(
     harness: SchedulerHarness, call_worker: FakeWorker, tolerate: Any, state: TaskState
 ) -> None:
     each = call(for_each={"over": [1, 2, 3], "tolerate": tolerate}, **ITEM)
@@ -145,13 +145,13 @@ def test_failures_are_tolerated_as_the_map_says(
         assert "1 of its 3 items failed" in (harness.get_task(run).message or "")
 
 
-def test_a_map_that_fails_fast_begins_no_more_and_cancels_the_rest(
+def test_fail_fast_map_starts_no_more_items_and_cancels_active_ones(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     each = call(for_each={"over": list(range(9)), "max_parallel": 3, "on_failure": "fail_fast"}, **ITEM)
     run = begin(harness, {"each": each})
     end(harness, call_worker, "each[1]", well=False)
-    harness.advance(seconds=10)  # direct calls have a moment to end by themselves
+    harness.advance(seconds=10)  # Direct calls get a short time to finish before they count as cancelled.
     found = harness.get_states(run)
     assert found == {
         "each": TaskState.FAILED,
@@ -162,7 +162,7 @@ def test_a_map_that_fails_fast_begins_no_more_and_cancels_the_rest(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_a_map_that_fails_fast_cancels_the_rest_though_all_have_begun(
+def test_fail_fast_map_cancels_active_items_when_all_have_started(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = begin(harness, {"each": call(for_each={"over": [1, 2], "on_failure": "fail_fast"}, **ITEM)})
@@ -175,7 +175,7 @@ def test_a_map_that_fails_fast_cancels_the_rest_though_all_have_begun(
     }
 
 
-def test_max_parallel_holds_and_a_condition_skips_single_items(
+def test_max_parallel_is_respected_and_condition_skips_single_items(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     each = call(for_each={"over": [1, 2, 3, 4, 5], "max_parallel": 2}, when="item != 2", **ITEM)
@@ -189,7 +189,7 @@ def test_max_parallel_holds_and_a_condition_skips_single_items(
 
 
 @pytest.mark.slow
-def test_a_long_map_costs_rows_only_for_the_items_that_run_or_are_done(
+def test_long_map_creates_rows_only_for_active_and_finished_items(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = begin(harness, {"each": call(for_each={"over": [*range(5_000)], "max_items": 5_000}, **ITEM)})
@@ -208,7 +208,7 @@ def test_a_long_map_costs_rows_only_for_the_items_that_run_or_are_done(
     harness.check_invariants()
 
 
-def test_items_with_large_inner_runs_begin_over_several_ticks(harness: SchedulerHarness) -> None:
+def test_items_with_large_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     tasks = {"each": {"workflow": "inner", "for_each": [*range(12)]}}
     submit = harness.make_submission(tasks)
@@ -222,7 +222,7 @@ def test_items_with_large_inner_runs_begin_over_several_ticks(harness: Scheduler
     assert begun == [5, 10, 12]
 
 
-def test_a_throttled_run_begins_items_as_others_end(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_throttled_run_starts_items_as_other_tasks_finish(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     submit = harness.make_submission({"a": call(), "b": call(), "each": call(for_each=[*range(9)], **ITEM)})
     harness.submit_and_get_reply(submit.model_copy(update={"workflow": {**submit.workflow, "max_parallel": 2}}))
     harness.advance(seconds=1)
@@ -233,7 +233,7 @@ def test_a_throttled_run_begins_items_as_others_end(harness: SchedulerHarness, c
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_map_goes_on_after_a_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_map_continues_after_scheduler_crash(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each={"over": [1, 2, 3, 4], "max_parallel": 1}, **ITEM)})
     for n in range(4):
         end(harness, call_worker, f"each[{n}]")
@@ -243,19 +243,17 @@ def test_a_map_goes_on_after_a_crash(harness: SchedulerHarness, call_worker: Fak
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_cancelling_a_run_ends_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_cancelling_run_ends_its_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each={"over": [*range(9)], "max_parallel": 2}, **ITEM)})
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
     harness.advance(seconds=1)
-    harness.advance(seconds=10)  # direct calls have a moment to end by themselves
+    harness.advance(seconds=10)  # Direct calls get a short time to finish before they count as cancelled.
     assert harness.get_run(run).state == RunState.CANCELLED
     assert harness.get_run(run).tasks == 3
     assert not harness.transact(lambda tx: tx.maps.list_open(harness.epochs))
 
 
-def test_a_retry_runs_the_failed_items_again_and_the_missing_ones(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     each = call(for_each={"over": [5, 6, 7], "max_parallel": 1}, **ITEM)
     run = begin(harness, {"each": each, "all": call(args={"them": "{{ tasks.each.output }}"})})
     for n, well in enumerate([True, False, True]):
@@ -275,7 +273,7 @@ def test_a_retry_runs_the_failed_items_again_and_the_missing_ones(
 
 
 @pytest.mark.parametrize("what", ["skip", "rerun"])
-def test_a_map_waits_for_all_items_though_a_person_helps_one(
+def test_map_waits_for_all_items_after_operator_skips_or_reruns_one(
     harness: SchedulerHarness, call_worker: FakeWorker, what: Any
 ) -> None:
     run = begin(harness, {"each": call(for_each=[1, 2], **ITEM)})
@@ -293,7 +291,7 @@ def test_a_map_waits_for_all_items_though_a_person_helps_one(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_retry_leaves_the_items_of_an_earlier_list_alone(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_retry_ignores_items_of_earlier_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"a": call(), "each": call(for_each="tasks.a.output", **ITEM)})
     for failing in (0, 1):
         end(harness, call_worker, "a", output=[1, 2])
@@ -312,9 +310,7 @@ def test_a_retry_leaves_the_items_of_an_earlier_list_alone(harness: SchedulerHar
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_retry_fills_in_an_item_anew_whose_templates_failed(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each=[{"n": 1}, {}], args={"x": "{{ item.n }}"})})
     end(harness, call_worker, "each[0]")
     description = harness.get_task(run, 2).message
@@ -328,7 +324,7 @@ def test_a_retry_fills_in_an_item_anew_whose_templates_failed(
     )
 
 
-def test_a_map_that_succeeded_runs_again_with_all_items(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_of_succeeded_map_runs_all_items_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each=[1, 2, 3], when="item != 2", **ITEM)})
     for _ in range(2):
         end(harness, call_worker, "each[0]")
@@ -344,7 +340,7 @@ def test_a_map_that_succeeded_runs_again_with_all_items(harness: SchedulerHarnes
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["each[0]", "each[2]"]
 
 
-def test_a_failed_map_is_passed_over_with_its_items(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = begin(harness, {"each": call(for_each=[1, 2], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})})
     end(harness, call_worker, "each[0]")
     end(harness, call_worker, "each[1]", well=False)
@@ -359,7 +355,7 @@ def test_a_failed_map_is_passed_over_with_its_items(harness: SchedulerHarness, c
 
 
 @pytest.mark.slow
-def test_items_with_costly_conditions_begin_over_several_ticks(
+def test_items_with_expensive_conditions_start_over_several_ticks(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     costly = f"[{', '.join(['item.same == item.same'] * 200)}] == [] or item.n >= 0"
@@ -374,7 +370,7 @@ def test_items_with_costly_conditions_begin_over_several_ticks(
     harness.check_invariants()
 
 
-def test_outputs_that_are_too_long_together_fail_what_wants_them_and_are_not_read(
+def test_oversized_combined_outputs_fail_consumer_without_being_read(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = begin(
@@ -396,7 +392,7 @@ LONG = {"long": "x" * 200_000}
     [{"when": "item > 9 and params.long != ''"}, {"args": {"x": "{{ (params.long | length) / item }}"}}],
     ids=["skipped", "failed"],
 )
-def test_items_that_end_as_they_begin_keep_no_copy_of_the_parameters(
+def test_items_that_finish_on_creation_store_no_copy_of_parameters(
     harness: SchedulerHarness, each: dict[str, Any]
 ) -> None:
     over = {"over": "tasks.a.output", "tolerate": "100%"}
@@ -411,7 +407,7 @@ def test_items_that_end_as_they_begin_keep_no_copy_of_the_parameters(
 
 
 @pytest.mark.parametrize("needs", [{"for_each": [*range(200)]}, {"needs": [{"task": "first", "each": True}]}])
-def test_a_tick_makes_few_items_that_each_keep_a_long_parameter(
+def test_tick_creates_few_items_when_each_stores_long_parameter(
     harness: SchedulerHarness, needs: dict[str, Any]
 ) -> None:
     harness.add_workers(FakeWorker("call-a", slots=1_000))

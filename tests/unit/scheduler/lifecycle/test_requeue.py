@@ -1,4 +1,4 @@
-"""Every way back to `ready` has a back-off and a limit, and no task starts after its grace."""
+"""Tests that every kind of requeue has a backoff and a limit, and that no task starts after its start timeout."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def sit_out_backoff(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -
 
 
 @pytest.mark.parametrize("fault", [lose, grant_too_late, lose_queue, never_claim])
-def test_repeated_attempts_slow_down_and_end(
+def test_repeated_requeues_back_off_and_eventually_fail_task(
     harness: SchedulerHarness,
     worker: FakeWorker,
     fault: Callable[[SchedulerHarness, FakeWorker], None],
@@ -79,7 +79,7 @@ def test_repeated_attempts_slow_down_and_end(
     assert all(gap_s >= min_s for gap_s, min_s in zip(gaps_s[3:9], (1, 2, 4, 8, 16, 32), strict=True))
 
 
-def test_waiting_for_a_busy_worker_never_fails_a_task(
+def test_waiting_for_busy_worker_never_fails_task(
     harness: SchedulerHarness, worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(requeue, "MAX_REQUEUES", 3)
@@ -90,7 +90,7 @@ def test_waiting_for_a_busy_worker_never_fails_a_task(
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 6)
 
 
-def test_a_failed_try_resets_the_count(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_ordinary_failure_resets_count_of_lost_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry={"count": 1, "delay": 5})})
     for _ in range(2):
         for _ in range(MAX_LOST_ATTEMPTS - 1):
@@ -105,7 +105,7 @@ def test_a_failed_try_resets_the_count(harness: SchedulerHarness, worker: FakeWo
     assert (harness.get_task(run).cause, harness.get_task(run).tries) == ("exit", 2)
 
 
-def test_a_lease_that_is_too_short_to_start_anything_is_rejected(harness: SchedulerHarness) -> None:
+def test_too_short_lease_is_rejected(harness: SchedulerHarness) -> None:
     answer = harness.submit_and_get_reply(harness.make_submission({"a": job(lease="1ms")})).results[0]
     assert "must be 2s or more" in str(answer.problems)
 
@@ -117,9 +117,7 @@ def assert_expired(harness: SchedulerHarness, run: RunId) -> None:
 
 @pytest.mark.parametrize("task", [job(grace="3s"), job(grace="3s", weight=2), call(grace="3s")])
 @pytest.mark.parametrize("first", ["claim", "timer", "restart"])
-def test_a_dispatched_task_expires_at_the_end_of_its_grace(
-    harness: SchedulerHarness, task: dict[str, Any], first: str
-) -> None:
+def test_dispatched_task_expires_at_start_timeout(harness: SchedulerHarness, task: dict[str, Any], first: str) -> None:
     worker = make_job_worker("a", slots=2) if "job" in task else FakeWorker("a")
     harness.add_workers(worker)
     run = harness.submit({"a": task})
@@ -135,7 +133,7 @@ def test_a_dispatched_task_expires_at_the_end_of_its_grace(
     assert_expired(harness, run)
 
 
-def test_grants_that_start_nothing_do_not_stop_the_grace(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_grants_that_start_nothing_do_not_stop_start_timeout(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(grace="5s")})
     while harness.now < START + timedelta(seconds=5):
         grant_too_late(harness, worker)
@@ -145,7 +143,7 @@ def test_grants_that_start_nothing_do_not_stop_the_grace(harness: SchedulerHarne
     assert harness.get_task(run).finished_at == START + timedelta(seconds=5)
 
 
-def test_a_task_that_has_started_once_does_not_expire(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_that_has_started_once_does_not_expire(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(grace="3s")})
     lose(harness, worker)
     harness.advance(seconds=9)
@@ -153,20 +151,20 @@ def test_a_task_that_has_started_once_does_not_expire(harness: SchedulerHarness,
     assert harness.get_task(run).state is TaskState.RUNNING
 
 
-def test_a_task_without_any_grace_period_runs_on_an_idle_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_task_with_zero_start_timeout_runs_on_idle_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(grace=0)})
     harness.advance(milliseconds=100)
     harness.grant(worker, harness.last_dispatch())
     assert harness.get_task(run).state is TaskState.RUNNING
 
 
-def test_a_call_with_a_distant_grace_needs_no_claim(harness: SchedulerHarness) -> None:
+def test_call_with_distant_start_timeout_needs_no_claim(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("a"))
     harness.submit({"a": call(grace="7d")})
     assert harness.last_dispatch().token is not None
 
 
-def test_a_task_does_not_wait_behind_an_overbooked_worker_while_another_is_idle(harness: SchedulerHarness) -> None:
+def test_task_does_not_wait_for_overbooked_worker_while_another_is_idle(harness: SchedulerHarness) -> None:
     first, second = make_job_worker("a", slots=2), make_job_worker("b", slots=2)
     harness.add_workers(first, second)
     harness.submit({"shared": job()})

@@ -1,4 +1,4 @@
-"""`rerun --cancel` stops tasks and runs them again. The run is never over in between."""
+"""Tests that `rerun --cancel` stops tasks and reruns them without the run finishing in between."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TOP = {"concurrency": {"key": "k"}, "notify": {"on": ["ended"]}}
 
 
 class StoppableRun:
-    """A run whose jobs `a` and `b` are running, on a worker that stops them when the test says so."""
+    """A run whose jobs `a` and `b` are running on a worker that stops one each time `stop_next` is called."""
 
     def __init__(self, tasks: dict[str, Any], top: dict[str, Any]) -> None:
         self.harness, self.worker = EventsHarness(), make_job_worker("worker", slots=9)
@@ -36,7 +36,7 @@ class StoppableRun:
 
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize("shape", ["plain", "teardown", "inner"])
-def test_nothing_sees_the_run_end_while_its_tasks_stop(shape: str, crashes: bool) -> None:
+def test_run_never_appears_finished_while_its_tasks_stop(shape: str, crashes: bool) -> None:
     tasks, top = {"a": job(), "b": job()}, dict[str, Any](TOP)
     if shape == "teardown":
         tasks |= {"clean": call(cleanup={"of": "a"}), "clean-b": call(cleanup={"of": "b"}), "last": call()}
@@ -61,7 +61,7 @@ def test_nothing_sees_the_run_end_while_its_tasks_stop(shape: str, crashes: bool
     assert events_harness.get_run(case.outer).state == "succeeded"
 
 
-def test_a_cancel_overtakes_a_rerun_that_waits_for_tasks_to_stop() -> None:
+def test_cancel_supersedes_rerun_that_waits_for_tasks_to_stop() -> None:
     tasks = {"a": job(), "b": job(), "clean": call(cleanup={"of": "a"}), "last": call()}
     case = StoppableRun(tasks, {"finally": ["last"]})
     events_harness = case.harness

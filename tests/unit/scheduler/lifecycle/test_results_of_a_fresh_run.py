@@ -1,4 +1,4 @@
-"""Added tasks, rescued tasks and staged files: what an earlier execution left must not change the result."""
+"""Tests that generated tasks, rescued tasks and staged files of an earlier execution do not change a run's result."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STAGE = {"stage": [{"from": "file:///data/", "to": "in/"}]}
 
 
 @pytest.mark.parametrize("on", ["done", "failed"])
-def test_follower_does_not_wait_for_added_tasks_if_their_adder_fails_in_a_rerun(on: str) -> None:
+def test_dependent_does_not_wait_for_generated_tasks_if_generator_fails_in_rerun(on: str) -> None:
     follower = call(needs=[{"task": "look", "on": on, "with_added": True}])
     driver = RunDriver({"look": call(adds=True, allow_failure=True), "tell": follower})
     driver.succeed("look", output={"tasks": {"dig": call()}})
@@ -29,7 +29,7 @@ def test_follower_does_not_wait_for_added_tasks_if_their_adder_fails_in_a_rerun(
 
 
 @pytest.mark.parametrize("join", ["any", "none_failed", "all_done"])
-def test_added_task_does_not_run_again_unless_it_is_added_again(join: str) -> None:
+def test_generated_task_is_not_rerun_unless_generated_again(join: str) -> None:
     tasks = {"other": call(), "ask": call(), "look": call(adds=True, when="tasks.ask.output")}
     driver = RunDriver(tasks)
     driver.succeed("other", "ask", output=True)
@@ -42,7 +42,7 @@ def test_added_task_does_not_run_again_unless_it_is_added_again(join: str) -> No
     assert driver.harness.get_states(driver.run)["dig"] is TaskState.SKIPPED
 
 
-def test_adder_that_finishes_during_a_cancel_adds_its_tasks_in_the_retry() -> None:
+def test_generator_that_finishes_during_cancel_generates_its_tasks_on_retry() -> None:
     driver = RunDriver({"look": call(adds=True), "other": call()})
     output, dispatch = {"tasks": {"dig": call()}}, driver.get_dispatch("look")
     driver.cancel()
@@ -53,7 +53,7 @@ def test_adder_that_finishes_during_a_cancel_adds_its_tasks_in_the_retry() -> No
     assert sorted(driver.finish()) == ["dig", "other"]
 
 
-def test_adder_does_not_satisfy_the_join_of_an_added_task() -> None:
+def test_generator_does_not_satisfy_join_of_generated_task() -> None:
     driver = RunDriver({"look": call(adds=True)})
     added = {"a": call(), "b": call(), "first": call(needs=["a", "b"], join="any")}
     driver.succeed("look", output={"tasks": added})
@@ -62,7 +62,7 @@ def test_adder_does_not_satisfy_the_join_of_an_added_task() -> None:
     assert driver.running == ["a", "first"]
 
 
-def test_outputs_of_a_task_that_is_not_added_again_are_stale() -> None:
+def test_outputs_of_task_that_is_not_generated_again_are_stale() -> None:
     merge = {"job": {"argv": ["true"]}, "needs": [{"task": "look", "with_added": True}]}
     driver = RunDriver({"look": {"job": {"argv": ["true"]}, "adds": True}, "merge": merge}, kind=TaskKind.JOB)
     driver.succeed("look", output={"tasks": {"dig": {"job": {"argv": ["true"], "outputs": ["out/dig"]}}}})
@@ -73,7 +73,7 @@ def test_outputs_of_a_task_that_is_not_added_again_are_stale() -> None:
     assert driver.get_dispatch("merge").stale_outputs == [(n, n, 1)]
 
 
-def test_files_of_a_stage_task_that_is_skipped_in_a_rerun_are_stale() -> None:
+def test_files_of_stage_task_skipped_in_rerun_are_stale() -> None:
     tasks = {
         "ask": STAGE,
         "get": STAGE | {"when": "tasks.ask.output"},
@@ -87,7 +87,7 @@ def test_files_of_a_stage_task_that_is_skipped_in_a_rerun_are_stale() -> None:
     assert driver.get_dispatch("put").stale_outputs == [(1, 1, 1)]
 
 
-def test_stage_task_is_told_its_iteration() -> None:
+def test_stage_dispatch_includes_iteration_number() -> None:
     driver = RunDriver({"get": STAGE | {"repeat": {"max": 2}}}, kind=TaskKind.STAGE)
     driver.succeed("get")
     assert driver.get_dispatch("get").iteration == 2
@@ -107,7 +107,7 @@ def test_rescued_task_is_cleaned_up() -> None:
     assert rescued({"make": 1}).finish() == ["rest", "use", "drop"]
 
 
-def test_resource_is_created_again_if_its_cleanup_was_rescued() -> None:
+def test_resource_is_recreated_if_its_cleanup_was_rescued() -> None:
     driver = rescued({"make": 1, "use": 1, "drop": 1})
     assert driver.finish() == ["rest"]
     driver.command("rerun", tasks=["use"])

@@ -1,4 +1,4 @@
-"""Only a retry of the same work resumes. Any other task that runs again starts from nothing."""
+"""Tests that only a retry of unchanged work resumes. In all other cases a task that runs again starts over."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ COMMANDS: dict[str, tuple[Callable[[RunDriver], None], bool]] = {
     "rerun --only source, retry": (rerun_source_alone_then_retry, False),
     "rerun --with": (rerun_with_another_source, False),
 }
-"""Ways to run the failed task `work` again, and whether it resumes."""
+"""The commands that run the failed task `work` again, each with whether the task is expected to resume."""
 
 
 def run_again(driver: RunDriver, command: str) -> bool:
@@ -54,7 +54,7 @@ def run_again(driver: RunDriver, command: str) -> bool:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_inner_run_is_resumed_only_by_a_retry(command: str) -> None:
+def test_child_run_is_resumed_only_by_retry(command: str) -> None:
     tasks = {"source": call(), "work": {"workflow": "inner", "needs": ["source"]}}
     driver = RunDriver(tasks, workflows={"inner": INNER})
     driver.succeed("source", "load")
@@ -64,7 +64,7 @@ def test_inner_run_is_resumed_only_by_a_retry(command: str) -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_checkpoint_and_progress_are_handed_only_to_a_retry(command: str) -> None:
+def test_checkpoint_and_progress_are_passed_only_to_retry(command: str) -> None:
     driver = RunDriver({"source": call(), "work": call(needs=["source"], retry={"count": 1, "delay": "1s"})})
     driver.succeed("source")
     driver.fail("work", **PROGRESS)
@@ -84,7 +84,7 @@ def test_checkpoint_and_progress_are_handed_only_to_a_retry(command: str) -> Non
 
 
 @pytest.mark.parametrize("command", ["retry", "rerun --from source", "rerun --from work", "rerun --only work"])
-def test_map_keeps_its_finished_items_only_in_a_retry(command: str) -> None:
+def test_map_keeps_finished_items_only_on_retry(command: str) -> None:
     driver = RunDriver({"source": call(), "work": call(needs=["source"], for_each=[0, 1])})
     driver.succeed("source", "work[0]")
     driver.fail("work[1]")
@@ -95,7 +95,7 @@ def test_map_keeps_its_finished_items_only_in_a_retry(command: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["finally", "join"])
-def test_retry_does_not_resume_a_task_whose_upstream_task_runs_again(how: str) -> None:
+def test_retry_does_not_resume_task_whose_upstream_task_runs_again(how: str) -> None:
     work: dict[str, Any] = {"workflow": "inner"}
     if how == "join":
         work["needs"] = [{"task": "source", "on": "done"}]
@@ -108,7 +108,7 @@ def test_retry_does_not_resume_a_task_whose_upstream_task_runs_again(how: str) -
     assert driver.finish() == ["source", "load", "check"]
 
 
-def test_retry_does_not_resume_a_task_whose_parameters_were_changed() -> None:
+def test_retry_does_not_resume_task_whose_parameters_changed() -> None:
     driver = RunDriver({"work": call(args={"p": "{{ params.p }}"})}, params={"p": 1})
     driver.command("change", params={"p": 2})
     driver.fail("work")
@@ -116,16 +116,16 @@ def test_retry_does_not_resume_a_task_whose_parameters_were_changed() -> None:
     assert (driver.get_dispatch("work").body["args"], driver.get_dispatch("work").first_attempt) == ({"p": 2}, 2)
 
 
-def test_each_iteration_of_a_loop_starts_from_nothing() -> None:
+def test_each_loop_iteration_starts_over() -> None:
     driver = RunDriver({"work": call(repeat={"max": 3})})
     driver.succeed("work")
     assert driver.get_dispatch("work").first_attempt == 2
     driver.fail("work")
-    driver.command("retry")  # it goes back to the first iteration
+    driver.command("retry")  # A retry returns to the first iteration.
     assert driver.get_dispatch("work").first_attempt == 3
 
 
-def test_retry_of_a_loop_does_not_resume_the_inner_run_of_a_later_iteration() -> None:
+def test_retry_of_loop_does_not_resume_child_run_of_later_iteration() -> None:
     driver = RunDriver({"work": {"workflow": "inner", "repeat": {"max": 2}}}, workflows={"inner": INNER})
     driver.succeed("load", "check", "load")
     driver.fail("check")
@@ -134,7 +134,7 @@ def test_retry_of_a_loop_does_not_resume_the_inner_run_of_a_later_iteration() ->
 
 
 @pytest.mark.parametrize("is_finished", [False, True])
-def test_rerun_does_not_adopt_an_inner_run_that_an_operator_retried(is_finished: bool) -> None:
+def test_rerun_does_not_adopt_child_run_retried_by_operator(is_finished: bool) -> None:
     driver = RunDriver({"work": {"workflow": "inner"}}, workflows={"inner": INNER})
     driver.succeed("load")
     inner = driver.get_dispatch("check").run
@@ -146,7 +146,7 @@ def test_rerun_does_not_adopt_an_inner_run_that_an_operator_retried(is_finished:
     assert driver.finish() == ["load", "check"]
 
 
-def test_delay_applies_again_after_a_rerun_of_the_upstream_task() -> None:
+def test_delay_applies_again_after_rerun_of_upstream_task() -> None:
     driver = RunDriver({"ship": call(), "verify": call(needs=["ship"], delay="10s")})
     driver.finish()
     driver.command("rerun", tasks=["ship"])
@@ -155,7 +155,7 @@ def test_delay_applies_again_after_a_rerun_of_the_upstream_task() -> None:
     assert driver.finish() == ["verify"]
 
 
-def test_later_jobs_are_told_which_output_files_a_rerun_has_made_stale() -> None:
+def test_later_dispatches_list_output_files_made_stale_by_rerun() -> None:
     def writes(name: str, **fields: Any) -> dict[str, Any]:
         return {"job": {"argv": ["true"], "outputs": [name]}, **fields}
 
@@ -175,7 +175,7 @@ def test_later_jobs_are_told_which_output_files_a_rerun_has_made_stale() -> None
     driver.succeed("list", output=["a"])
     assert driver.get_dispatch("each[0]").stale_outputs == [
         (large, large, 1)
-    ]  # it could still be a cache hit of an old item
+    ]  # The outputs of the old items are not stale yet, because a new item could still be a cache hit for one of them.
     driver.harness.crash()
     driver.succeed("each[0]")
     assert driver.get_dispatch("merge").stale_outputs == [(first, last, 1), (large, large, 1)]

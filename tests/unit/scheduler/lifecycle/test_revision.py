@@ -1,4 +1,4 @@
-"""Runs that go on with another definition, other parameters or another priority."""
+"""Tests for runs that continue with a different definition, different parameters or a different priority."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def revise(
     top: Any = None,
     **more: Any,
 ) -> str:
-    """Ask for a revision; return why it had no effect."""
+    """Send a revision command, and return its recorded problem, or an empty string if it was applied."""
     rows = []
     if tasks is not None:
         definition = WorkflowDefinition.parse({"workflow": "w", "params": PARAMS, "tasks": tasks, **(top or {})})
@@ -50,7 +50,7 @@ def revise(
     return reported.problem or ""
 
 
-def test_what_has_not_begun_takes_the_new_parameters(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_unstarted_tasks_use_new_parameters(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     assert not revise(harness, run, params={"x": 2}, priority=9)
     assert harness.last_dispatch("first").body["args"] == {"x": 1}
@@ -68,9 +68,7 @@ def test_what_has_not_begun_takes_the_new_parameters(harness: SchedulerHarness, 
     harness.check_invariants()
 
 
-def test_a_task_that_began_before_a_change_takes_its_new_form_when_it_runs_again(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_task_started_before_change_uses_new_spec_on_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     assert not revise(harness, run, params={"x": 2})
     finish_call(harness, call_worker, "first")
@@ -84,7 +82,7 @@ def test_a_task_that_began_before_a_change_takes_its_new_form_when_it_runs_again
     harness.check_invariants()
 
 
-def test_a_list_in_other_parts_leaves_nothing_of_the_one_before(
+def test_new_item_list_with_different_chunks_fully_replaces_old_list(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(map_items, "CHUNK_MAX_CHARS", 12)
@@ -107,7 +105,7 @@ def test_a_list_in_other_parts_leaves_nothing_of_the_one_before(
     assert seen == after
 
 
-def test_tasks_are_added_to_a_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_tasks_can_be_added_to_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {**TASKS, "each": call(for_each=[1, 2])}, params=PARAMS)
     harness.advance(seconds=1)
     more = {
@@ -129,7 +127,7 @@ def test_tasks_are_added_to_a_run(harness: SchedulerHarness, call_worker: FakeWo
     harness.check_invariants()
 
 
-def test_a_mended_workflow_runs_again_what_has_changed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_with_revised_workflow_repeats_changed_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {**TASKS, "other": call()}, params=PARAMS)
     for name in ("first", "other"):
         finish_call(harness, call_worker, name)
@@ -152,7 +150,7 @@ def test_a_mended_workflow_runs_again_what_has_changed(harness: SchedulerHarness
     harness.check_invariants()
 
 
-def test_a_task_that_is_taken_out_is_skipped(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_removed_task_is_skipped(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     assert not revise(harness, run, tasks={"first": TASKS["first"], "second": TASKS["second"]})
     assert harness.get_states(run)["third"] is TaskState.SKIPPED
@@ -162,7 +160,7 @@ def test_a_task_that_is_taken_out_is_skipped(harness: SchedulerHarness, call_wor
     harness.check_invariants()
 
 
-def test_a_need_that_is_taken_away_holds_nothing_up(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_removed_dependency_no_longer_blocks_task(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     assert not revise(harness, run, tasks={**TASKS, "second": call()})
     assert harness.get_states(run)["second"] is TaskState.DISPATCHED
@@ -171,7 +169,7 @@ def test_a_need_that_is_taken_away_holds_nothing_up(harness: SchedulerHarness, c
     harness.check_invariants()
 
 
-def test_what_has_begun_is_not_changed_by_name(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_explicit_change_of_started_task_is_refused(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     assert "first has begun" in revise(harness, run, tasks={**TASKS, "first": call()}, must=["first"])
     assert "required" in revise(harness, run, tasks=TASKS, top={"params": {"x": 1, "y": {"type": "integer"}}})
@@ -179,7 +177,7 @@ def test_what_has_begun_is_not_changed_by_name(harness: SchedulerHarness, call_w
 
 
 @pytest.mark.parametrize("what", ["change", "rerun"])
-def test_a_run_that_is_over_can_only_be_rerun(
+def test_finished_run_can_be_revised_only_by_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker, what: CommandAction
 ) -> None:
     run = submit_run(harness, {"a": call()}, params=PARAMS)
@@ -189,7 +187,9 @@ def test_a_run_that_is_over_can_only_be_rerun(
     assert (harness.get_run(run).state == RunState.SUCCEEDED) == bool(problem)
 
 
-def test_what_an_earlier_run_has_done_is_not_done_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rescue_does_not_repeat_tasks_completed_by_earlier_run(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = insert_run(harness, {**TASKS, "last": call()}, params=PARAMS, paused=True, **{"finally": ["last"]})
     detail = json.dumps({"done": {"first": 1, "second": 2, "gone": 3}})
     harness.transact(
@@ -210,7 +210,7 @@ def mapped(*items: str, x: int = 1, **more: Any) -> dict[str, Any]:
     return {"first": call(), "map": one, "behind": call(needs=[{"task": "map", "each": True}]), **more}
 
 
-def test_a_map_that_has_not_begun_takes_its_new_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_unstarted_map_uses_new_item_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, mapped("a", "b"), params=PARAMS)
     assert not revise(harness, run, tasks=mapped("c", "d", "e"))
     finish_call(harness, call_worker, "first")
@@ -222,7 +222,7 @@ def test_a_map_that_has_not_begun_takes_its_new_list(harness: SchedulerHarness, 
     harness.check_invariants()
 
 
-def test_a_mended_map_runs_again_with_its_new_form_and_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_revised_map_is_rerun_with_new_spec_and_item_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, mapped("a", "b"), params=PARAMS)
     finish_call(harness, call_worker, "first")
     finish_call(harness, call_worker, "map[0]")
@@ -240,7 +240,7 @@ def test_a_mended_map_runs_again_with_its_new_form_and_list(harness: SchedulerHa
 
 
 @pytest.mark.parametrize("mended", [{"x": 2}, {"y": 5}])
-def test_a_mended_workflow_within_begins_anew(
+def test_revised_sub_workflow_starts_over(
     harness: SchedulerHarness, call_worker: FakeWorker, mended: dict[str, int]
 ) -> None:
     def tasks(x: int = 1) -> dict[str, Any]:
@@ -265,7 +265,7 @@ def test_a_mended_workflow_within_begins_anew(
 
 
 @pytest.mark.parametrize("what", ["retry", "rerun"])
-def test_what_runs_again_after_a_change_has_the_new_form(
+def test_task_retried_or_rerun_after_change_uses_new_spec(
     harness: SchedulerHarness, call_worker: FakeWorker, what: CommandAction
 ) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
@@ -285,7 +285,7 @@ def end(harness: SchedulerHarness, call_worker: FakeWorker, *names: str) -> None
         finish_call(harness, call_worker, name, output=name)
 
 
-def test_two_changes_of_one_moment_follow_each_other(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_two_simultaneous_changes_are_applied_in_order(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     digests = []
     for tasks in ({**TASKS, "second": call()}, TASKS):
@@ -302,7 +302,7 @@ def test_two_changes_of_one_moment_follow_each_other(harness: SchedulerHarness, 
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_task_can_be_added_behind_a_map_that_goes_on(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_tasks_can_be_added_downstream_of_active_map(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"get": call(for_each=[1, 2])}
     run = submit_run(harness, tasks, params=PARAMS)
     harness.advance(seconds=1)
@@ -321,7 +321,7 @@ def test_a_task_can_be_added_behind_a_map_that_goes_on(harness: SchedulerHarness
     harness.check_invariants()
 
 
-def test_maps_that_follow_each_other_go_on_in_a_changed_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_chained_maps_continue_after_run_is_changed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"get": call(for_each=[1, 2]), "cut": call(needs=[{"task": "get", "each": True}])}
     run = submit_run(harness, {**tasks, "last": call(needs=["cut"])}, params=PARAMS)
     harness.advance(seconds=1)
@@ -331,7 +331,7 @@ def test_maps_that_follow_each_other_go_on_in_a_changed_run(harness: SchedulerHa
     harness.check_invariants()
 
 
-def test_a_map_gets_other_items_before_it_begins(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_map_items_can_be_changed_before_map_starts(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"first": call(), "get": call(needs=["first"], for_each=[1])}, params=PARAMS)
     get = call(needs=["first"], for_each=[7, 8], args={"x": "{{ item }}"})
     assert not revise(harness, run, tasks={"first": call(), "get": get})
@@ -348,7 +348,7 @@ def test_a_map_gets_other_items_before_it_begins(harness: SchedulerHarness, call
         ({}, {"m": 0}, ["m"], {"succeeded": 1}),
     ],
 )
-def test_replaced_items_are_neither_shown_nor_counted_nor_found(
+def test_replaced_items_are_not_shown_counted_or_found(
     harness: SchedulerHarness,
     call_worker: FakeWorker,
     *,
@@ -376,9 +376,7 @@ def test_replaced_items_are_neither_shown_nor_counted_nor_found(
     harness.check_invariants()
 
 
-def test_what_was_a_map_can_be_a_task_and_the_other_way_round(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_map_can_become_plain_task_and_vice_versa(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     plain, many = {"a": call(args={"x": 1})}, {"a": call(for_each=[1, 2])}
     run = submit_run(harness, many, params=PARAMS)
     harness.advance(seconds=1)
@@ -396,9 +394,7 @@ def test_what_was_a_map_can_be_a_task_and_the_other_way_round(
     harness.check_invariants()
 
 
-def test_a_run_ends_without_the_closing_task_that_was_taken_out(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_run_finishes_without_removed_finally_task(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"a": call(), "b": call(), "c": call()}
     run = submit_run(harness, tasks, params=PARAMS, **{"finally": ["b", "c"]})
     assert not revise(harness, run, tasks={"a": call(), "b": call()}, top={"finally": ["b"]})
@@ -408,7 +404,7 @@ def test_a_run_ends_without_the_closing_task_that_was_taken_out(
     harness.check_invariants()
 
 
-def test_a_closing_task_that_was_added_waits_for_the_others(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_added_finally_task_waits_for_other_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call()}, params=PARAMS)
     assert not revise(harness, run, tasks={"a": call(), "last": call()}, top={"finally": ["last"]})
     assert harness.get_states(run)["last"] is TaskState.WAITING
@@ -417,9 +413,7 @@ def test_a_closing_task_that_was_added_waits_for_the_others(harness: SchedulerHa
     harness.check_invariants()
 
 
-def test_a_map_goes_on_without_the_workflow_that_was_taken_out(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_active_map_fails_when_its_sub_workflow_is_removed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     many = {"workflow": "step", "for_each": {"over": [1, 2], "max_parallel": 1}}
     top = {"workflows": {"step": {"tasks": {"go": call()}}}}
     run = submit_run(harness, {"a": call(), "many": many}, params=PARAMS, **top)
@@ -431,9 +425,7 @@ def test_a_map_goes_on_without_the_workflow_that_was_taken_out(
     harness.check_invariants()
 
 
-def test_a_clean_up_that_was_added_hears_of_a_cancelled_task(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_added_cleanup_runs_after_its_task_is_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"make": call()}, params=PARAMS)
     assert not revise(harness, run, "add", {"make": call(), "drop": call(cleanup={"of": "make"})})
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
@@ -443,7 +435,7 @@ def test_a_clean_up_that_was_added_hears_of_a_cancelled_task(
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_what_waits_to_run_again_takes_its_new_form(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_waiting_for_rerun_uses_new_spec(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     end(harness, call_worker, "first", "second")
     finish_call(harness, call_worker, "third", code=1)
@@ -459,7 +451,9 @@ def test_what_waits_to_run_again_takes_its_new_form(harness: SchedulerHarness, c
     harness.check_invariants()
 
 
-def test_a_run_that_is_over_needs_something_to_do(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_of_finished_run_is_refused_if_nothing_would_run(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = submit_run(harness, {"a": call(), "b": call()}, params=PARAMS)
     end(harness, call_worker, "a", "b")
     assert revise(harness, run, "rerun", {"a": call()}) == NOTHING_CHANGED
@@ -467,7 +461,7 @@ def test_a_run_that_is_over_needs_something_to_do(harness: SchedulerHarness, cal
     harness.check_invariants()
 
 
-def test_what_is_done_is_not_begun_while_its_run_waits_to_be_rescued(
+def test_completed_tasks_do_not_start_while_run_waits_for_rescue(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"get": call(for_each=[1, 2]), "ask": {"approve": {"fields": {"x": 1}}}, "last": call(needs=["get", "ask"])}
@@ -486,7 +480,7 @@ def test_what_is_done_is_not_begun_while_its_run_waits_to_be_rescued(
     harness.check_invariants()
 
 
-def test_a_task_stays_done_though_its_need_runs_again_for_its_files(
+def test_rescued_task_stays_done_when_its_dependency_runs_again(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = insert_run(
@@ -515,7 +509,7 @@ def rescue(harness: SchedulerHarness, tasks: dict[str, Any], done: dict[str, Any
 
 
 @pytest.mark.parametrize("top", [{}, {"max_parallel": 1}])
-def test_the_rest_begins_behind_more_done_tasks_than_a_tick_lets_go(
+def test_remaining_tasks_start_when_rescued_tasks_exceed_one_batch(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, top: dict[str, Any]
 ) -> None:
     monkeypatch.setattr(pausing, "_BATCH_SIZE", 2)
@@ -525,13 +519,13 @@ def test_the_rest_begins_behind_more_done_tasks_than_a_tick_lets_go(
     harness.check_invariants()
 
 
-def test_a_rescued_map_hands_on_no_more_than_one_that_ran(harness: SchedulerHarness) -> None:
+def test_output_size_limit_applies_to_rescued_map(harness: SchedulerHarness) -> None:
     tasks = {"map": call(for_each=[1]), "use": call(args={"x": "{{ tasks.map.output[0] }}"})}
     run = rescue(harness, tasks, {"map": [0] * 1_100_000})
     assert "the outputs of the items of 'map' have 2,200,001 bytes" in (harness.get_task(run, 1).message or "")
 
 
-def test_tasks_that_read_a_long_output_begin_over_several_ticks(
+def test_tasks_that_read_large_output_start_over_several_ticks(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.scheduler.tick.tick.MAX_PLANNING_COST", 10_000_000)
@@ -543,9 +537,7 @@ def test_tasks_that_read_a_long_output_begin_over_several_ticks(
     assert TaskState.WAITING not in harness.get_states(run).values()
 
 
-def test_a_run_succeeds_without_the_failed_tasks_that_were_taken_out(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_run_succeeds_after_failed_tasks_are_removed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {**TASKS, "each": call(for_each=[1]), "other": call()}, params=PARAMS)
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "first")
@@ -557,7 +549,7 @@ def test_a_run_succeeds_without_the_failed_tasks_that_were_taken_out(
     harness.check_invariants()
 
 
-def test_a_task_that_only_gets_a_group_keeps_its_result(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_keeps_result_when_only_its_group_changes(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "b": call(needs=["a"])}, params=PARAMS)
     finish_call(harness, call_worker, "a")
     finish_call(harness, call_worker, "b", code=1)

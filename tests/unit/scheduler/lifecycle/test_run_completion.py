@@ -1,4 +1,4 @@
-"""The end of a run: closing tasks, failures that halt it, and tasks that wait for time or for people."""
+"""Tests for how a run finishes: `finally` tasks, failures that stop it, and tasks with a delay or an approval."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LAST = {"first": call(), "other": call(), "tidy": call(), "tell": call(needs=["t
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_closing_tasks_begin_once_all_others_have_ended(
+def test_finally_tasks_start_after_all_other_tasks_finish(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
@@ -45,7 +45,7 @@ def test_closing_tasks_begin_once_all_others_have_ended(
 
 
 @pytest.mark.parametrize(("column", "value"), [("section", "{"), ("policy", "broken")])
-def test_a_closing_task_whose_row_is_damaged_fails_and_the_run_ends(
+def test_finally_task_with_corrupt_row_fails_and_run_finishes(
     harness: SchedulerHarness, call_worker: FakeWorker, column: str, value: str
 ) -> None:
     run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
@@ -63,7 +63,7 @@ def test_a_closing_task_whose_row_is_damaged_fails_and_the_run_ends(
 
 @pytest.mark.parametrize("column", ["section", "policy"])
 @pytest.mark.parametrize("damaged_before", ["first", "other"])
-def test_a_repaired_closing_task_is_retried(
+def test_repaired_finally_task_can_be_retried(
     harness: SchedulerHarness, call_worker: FakeWorker, column: str, damaged_before: str
 ) -> None:
     run = submit_run(harness, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
@@ -87,7 +87,7 @@ def test_a_repaired_closing_task_is_retried(
     harness.check_invariants()
 
 
-def test_closing_tasks_run_after_a_cancel_and_end_with_the_second_one(
+def test_finally_tasks_run_after_first_cancel_and_stop_on_second(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
@@ -102,7 +102,7 @@ def test_closing_tasks_run_after_a_cancel_and_end_with_the_second_one(
 
 
 @pytest.mark.parametrize("what", ["retry", "skip"])
-def test_closing_tasks_end_a_run_anew_that_goes_on(
+def test_finally_tasks_run_again_when_run_is_reopened(
     harness: SchedulerHarness, call_worker: FakeWorker, what: Any
 ) -> None:
     run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
@@ -132,7 +132,7 @@ def test_closing_tasks_end_a_run_anew_that_goes_on(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_closing_tasks_run_after_the_cancel_of_a_paused_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_finally_tasks_run_after_paused_run_is_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "tidy": call()}, **{"finally": ["tidy"]})
     for what in ("pause", "cancel"):
         harness.transact(
@@ -144,7 +144,7 @@ def test_closing_tasks_run_after_the_cancel_of_a_paused_run(harness: SchedulerHa
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_closing_tasks_wait_for_all_others_though_one_of_them_is_skipped(
+def test_finally_tasks_still_wait_for_other_tasks_if_one_is_skipped(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {name: call() for name in ("first", "other", "tidy", "tell")}
@@ -162,7 +162,7 @@ def test_closing_tasks_wait_for_all_others_though_one_of_them_is_skipped(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_run_that_is_cancelled_as_it_begins_is_closed_all_the_same(
+def test_finally_tasks_run_even_if_run_is_cancelled_at_start(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = insert_run(harness, LAST, **{"finally": ["tidy", "tell"]})
@@ -174,7 +174,7 @@ def test_a_run_that_is_cancelled_as_it_begins_is_closed_all_the_same(
 
 
 @pytest.mark.parametrize(("code", "state"), [(0, RunState.SUCCEEDED), (3, RunState.FAILED)])
-def test_one_closing_task_may_decide_the_outcome(
+def test_finally_task_can_set_run_result(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int, state: RunState
 ) -> None:
     run = submit_run(harness, {"a": call(), "judge": call(decides=True)}, **{"finally": ["judge"]})
@@ -184,7 +184,7 @@ def test_one_closing_task_may_decide_the_outcome(
 
 
 @pytest.mark.parametrize(("rule", "busy"), [("stop", TaskState.SUCCEEDED), ("fail_fast", TaskState.CANCELLED)])
-def test_a_failure_halts_a_run_as_it_says(
+def test_failure_stops_run_according_to_on_failure(
     harness: SchedulerHarness, call_worker: FakeWorker, rule: str, busy: TaskState
 ) -> None:
     tasks = {"a": call(), "busy": call(), "then": call(needs=["busy"]), "last": call()}
@@ -206,7 +206,7 @@ def test_a_failure_halts_a_run_as_it_says(
 
 @pytest.mark.parametrize("is_mended", [True, False])
 @pytest.mark.parametrize("slots", [1, 4])
-def test_a_failure_halts_nothing_until_it_is_known_whether_a_task_makes_up_for_it(
+def test_failure_does_not_stop_run_until_its_handler_has_finished(
     harness: SchedulerHarness, slots: int, is_mended: bool
 ) -> None:
     caller = FakeWorker("call-a", slots=slots)
@@ -231,7 +231,7 @@ def test_a_failure_halts_nothing_until_it_is_known_whether_a_task_makes_up_for_i
     harness.check_invariants()
 
 
-def test_a_failure_halts_a_run_again_after_a_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failure_stops_run_again_after_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "b": call(delay="1h")}, on_failure="stop")
     for _ in range(2):
         finish_call(harness, call_worker, "a", code=1)
@@ -241,7 +241,7 @@ def test_a_failure_halts_a_run_again_after_a_retry(harness: SchedulerHarness, ca
         harness.advance(seconds=2)
 
 
-def test_a_run_with_thousands_of_busy_tasks_is_halted(harness: SchedulerHarness) -> None:
+def test_failure_stops_run_with_thousands_of_active_tasks(harness: SchedulerHarness) -> None:
     caller = FakeWorker("call-a", slots=3_000)
     harness.add_workers(caller)
     tasks = {f"t{n}": call() for n in range(2_100)}
@@ -253,7 +253,7 @@ def test_a_run_with_thousands_of_busy_tasks_is_halted(harness: SchedulerHarness)
 
 
 @pytest.mark.parametrize("outcome", ["succeeded", "failed"])
-def test_an_exit_code_ends_the_whole_run_at_once(
+def test_abort_on_exit_code_ends_whole_run_immediately(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
     run = submit_run(
@@ -267,9 +267,7 @@ def test_an_exit_code_ends_the_whole_run_at_once(
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_a_retry_forgets_how_an_exit_code_ended_the_run(
-    harness: SchedulerHarness, call_worker: FakeWorker, code: int
-) -> None:
+def test_retry_clears_earlier_abort(harness: SchedulerHarness, call_worker: FakeWorker, code: int) -> None:
     run = submit_run(harness, {"a": call(abort_on={"exit": code})})
     finish_call(harness, call_worker, "a", code=code)
     harness.advance(seconds=1)
@@ -285,7 +283,7 @@ def test_a_retry_forgets_how_an_exit_code_ended_the_run(
     assert harness.get_run(run).state == (RunState.FAILED if code == 0 else RunState.SUCCEEDED)
 
 
-def test_a_task_waits_for_its_delay_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_delay_applies_only_before_first_attempt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "late": call(needs=["a"], delay="5m", retry={"count": 1, "delay": "1s"})})
     finish_call(harness, call_worker, "a")
     harness.advance(minutes=4)
@@ -299,7 +297,7 @@ def test_a_task_waits_for_its_delay_once(harness: SchedulerHarness, call_worker:
 
 
 @pytest.mark.parametrize("answer", ["approve", "reject"])
-def test_a_task_waits_for_a_person(harness: SchedulerHarness, call_worker: FakeWorker, answer: Any) -> None:
+def test_task_waits_for_approval(harness: SchedulerHarness, call_worker: FakeWorker, answer: Any) -> None:
     run = submit_run(harness, {"ship": call(approve=True)})
     harness.advance(seconds=1)
     harness.advance(hours=9)
@@ -325,7 +323,7 @@ def test_a_task_waits_for_a_person(harness: SchedulerHarness, call_worker: FakeW
         (call(retry={"count": 1, "delay": 0}), "t"),
     ],
 )
-def test_every_sort_of_task_waits_for_its_delay_and_then_for_a_person_once(
+def test_every_task_type_waits_once_for_delay_and_then_for_approval(
     harness: SchedulerHarness, call_worker: FakeWorker, task: dict[str, Any], begun: str
 ) -> None:
     run = submit_run(harness, {"t": {**task, "delay": "5m", "approve": True}, "then": call(needs=["t"])})
@@ -350,7 +348,7 @@ def test_every_sort_of_task_waits_for_its_delay_and_then_for_a_person_once(
 NEEDS_APPROVAL = {"approve": {"fields": {"limit": {"type": "integer", "min": 1}, "note": ""}, "timeout": "1h"}}
 
 
-def test_the_answer_of_a_person_is_the_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_approval_answer_becomes_task_output(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"ask": NEEDS_APPROVAL, "then": call(args={"x": "{{ tasks.ask.output.limit }}"})})
     harness.advance(seconds=1)
     assert harness.get_states(run)["ask"] is TaskState.DEFERRED
@@ -363,14 +361,14 @@ def test_the_answer_of_a_person_is_the_output(harness: SchedulerHarness, call_wo
     harness.check_invariants()
 
 
-def test_without_an_answer_its_fields_have_their_defaults(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_approval_fields_use_defaults_after_timeout(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"ask": {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}}})
     harness.advance(seconds=1)
     harness.advance(seconds=61)
     assert (harness.get_run(run).state, harness.get_task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
 
 
-def test_a_question_whose_tries_may_differ_still_has_its_fields(
+def test_approval_with_per_attempt_parameters_keeps_its_fields(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     make_request = {"approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"}, "when": "params.x == 1"}
@@ -396,14 +394,14 @@ def test_a_question_whose_tries_may_differ_still_has_its_fields(
         ({"approve": True}, "a task has exactly one of"),
     ],
 )
-def test_what_cannot_be_asked_is_named(task: dict[str, Any], description: str) -> None:
+def test_invalid_approval_is_rejected_with_reason(task: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError) as reported:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
     assert description in str(reported.value)
 
 
 @pytest.mark.parametrize(("default", "state"), [("approve", TaskState.DISPATCHED), ("reject", TaskState.FAILED)])
-def test_without_an_answer_in_time_the_task_says_what_happens(
+def test_approval_timeout_applies_default_decision(
     harness: SchedulerHarness, call_worker: FakeWorker, default: str, state: TaskState
 ) -> None:
     run = submit_run(harness, {"ship": call(approve={"timeout": "1h", "default": default})})
@@ -425,14 +423,14 @@ def test_without_an_answer_in_time_the_task_says_what_happens(
         ({"a": call()}, "finally[0]: there is no task 'last'"),
     ],
 )
-def test_what_cannot_close_a_run_is_refused(tasks: dict[str, Any], description: str) -> None:
+def test_invalid_finally_tasks_are_rejected(tasks: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "finally": ["last"]})
     assert description in "\n".join(caught.value.problems)
 
 
 @pytest.mark.parametrize(("last", "top"), [({}, {"finally": ["last"]}), ({"cleanup": {"of": "a"}}, {})])
-def test_a_map_may_close_a_cancelled_run(
+def test_map_can_be_teardown_of_cancelled_run(
     harness: SchedulerHarness, call_worker: FakeWorker, last: dict[str, Any], top: dict[str, Any]
 ) -> None:
     run = submit_run(harness, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2], **last)}, **top)
@@ -447,7 +445,7 @@ def test_a_map_may_close_a_cancelled_run(
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_clean_up_waits_for_items_that_are_still_being_stopped(harness: SchedulerHarness, *, crashes: bool) -> None:
+def test_cleanup_waits_for_items_that_are_still_stopping(harness: SchedulerHarness, *, crashes: bool) -> None:
     worker = make_job_worker("job-a", slots=2)
     harness.add_workers(worker, FakeWorker("call-a"))
     run = submit_run(
@@ -476,7 +474,7 @@ def test_a_clean_up_waits_for_items_that_are_still_being_stopped(harness: Schedu
     harness.check_invariants()
 
 
-def test_a_clean_up_that_is_damaged_during_a_cancel_fails_and_the_run_ends(harness: SchedulerHarness) -> None:
+def test_cleanup_corrupted_during_cancel_fails_and_run_finishes(harness: SchedulerHarness) -> None:
     harness.add_workers(worker := make_job_worker("job-a"))
     run = submit_run(harness, {"a": job(), "last": job(cleanup={"of": "a"})})
     grant = harness.grant(worker, harness.last_dispatch("a"))

@@ -1,4 +1,4 @@
-"""Closing tasks read how their run went."""
+"""Tests for the run result that `finally` tasks can read, and for how `abort_on` determines it."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ def change(harness: SchedulerHarness, run: RunId, tasks: dict[str, Any]) -> None
 
 
 def finish_and_get_args(harness: SchedulerHarness, call_worker: FakeWorker, name: str = "last") -> Any:
-    """Let a task succeed, and return what it has read."""
+    """Report success for a task, and return the run result that was rendered into its arguments."""
     dispatch = harness.last_dispatch(name)
-    harness.dispatches.remove(dispatch)  # nobody takes it for the next one
+    harness.dispatches.remove(dispatch)  # Remove it so that it is not mistaken for the task's next dispatch.
     harness.deliver(call_worker.report(dispatch))
     return dispatch.body["args"]["went"]
 
@@ -48,7 +48,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
 
 
 @pytest.mark.parametrize("maximum", [0, 100])
-def test_a_closing_task_reads_the_outcome_anew_after_a_retry(
+def test_finally_task_reads_updated_result_after_retry(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, maximum: int
 ) -> None:
     run = submit_run(harness, {"a": call(), "last": call(args=READS)}, **LAST)
@@ -65,7 +65,7 @@ def test_a_closing_task_reads_the_outcome_anew_after_a_retry(
     harness.check_invariants()
 
 
-def test_a_closing_task_that_runs_again_alone_reads_the_present_ends(
+def test_finally_task_reads_current_states_after_single_task_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"a": call(), "last": call(args=READS, decides=True)}, **LAST)
@@ -78,14 +78,14 @@ def test_a_closing_task_that_runs_again_alone_reads_the_present_ends(
     assert finish_and_get_args(harness, call_worker) == WELL
 
 
-def test_a_closing_task_reads_a_cancel(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_finally_task_sees_that_run_was_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(delay="1h"), "last": call(args=READS)}, **LAST)
     send_command(harness, run, "cancel")
     assert finish_and_get_args(harness, call_worker) == ["cancelled", 0, 1, False, "cancelled"]
 
 
 @pytest.mark.parametrize("outcome", ["succeeded", "failed"])
-def test_an_abort_stands_also_when_the_closing_task_runs_again(
+def test_abort_persists_when_finally_task_is_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 3, "as": outcome}), "b": call(delay="1h"), "last": call(args=READS)}
@@ -100,7 +100,7 @@ def test_an_abort_stands_also_when_the_closing_task_runs_again(
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
 @pytest.mark.parametrize("closes", [True, False], ids=["finally", "cleanup"])
-def test_an_abort_stands_when_its_run_is_changed(
+def test_abort_persists_when_run_is_changed(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, closes: bool
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(delay="1h")}
@@ -115,7 +115,7 @@ def test_an_abort_stands_when_its_run_is_changed(
 
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
-def test_an_abort_stands_when_a_task_adds_others_at_that_moment(
+def test_abort_persists_when_tasks_are_generated_in_same_tick(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(adds=True), "last": call(args=READS)}
@@ -131,7 +131,7 @@ def test_an_abort_stands_when_a_task_adds_others_at_that_moment(
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
 @pytest.mark.parametrize("decides", [False, True])
-def test_an_abort_stands_when_added_work_is_done_and_the_run_closes_again(
+def test_abort_persists_after_added_tasks_finish(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, decides: bool
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "tidy": call(cleanup={"of": "a"})}
@@ -148,7 +148,7 @@ def test_an_abort_stands_when_added_work_is_done_and_the_run_closes_again(
         send_command(harness, run, "rerun", tasks=["last"])
 
 
-def test_an_abort_is_forgotten_once_the_run_went_on(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_abort_is_cleared_when_ordinary_task_is_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(
         harness, {"b": call(abort_on={"exit": 0}), "a": call(delay="2s"), "last": call(args=READS)}, **LAST
     )
@@ -165,7 +165,7 @@ def test_an_abort_is_forgotten_once_the_run_went_on(harness: SchedulerHarness, c
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
 @pytest.mark.parametrize("more", [{"repeat": {"max": 3}}, {"adds": True}], ids=["loop", "unfit-output"])
-def test_an_abort_stands_however_its_task_ends(
+def test_abort_persists_regardless_of_how_its_task_finishes(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, more: dict[str, Any]
 ) -> None:
     run = submit_run(
@@ -179,9 +179,7 @@ def test_an_abort_stands_however_its_task_ends(
     assert (finish_and_get_args(harness, call_worker), harness.get_run(run).state) == (first, outcome)
 
 
-def test_an_abort_stands_when_its_run_gets_a_first_closing_task(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_abort_persists_when_first_finally_task_is_added(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"a": call(abort_on={"exit": 0}), "tidy": call(cleanup={"of": "a"})}
     run = submit_run(harness, tasks)
     finish_call(harness, call_worker, "a")
@@ -192,7 +190,7 @@ def test_an_abort_stands_when_its_run_gets_a_first_closing_task(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_the_abort_of_a_closing_task_stands_until_that_runs_again(
+def test_abort_by_finally_task_persists_until_that_task_is_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"a": call(), "last": call(), "judge": call(abort_on={"exit": 3, "as": "succeeded"})}
@@ -206,7 +204,7 @@ def test_the_abort_of_a_closing_task_stands_until_that_runs_again(
         assert harness.get_run(run).state == state
 
 
-def test_a_task_whose_abort_was_forgotten_can_abort_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_can_abort_again_after_its_abort_was_cleared(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(abort_on={"exit": 0}), "last": call(args=READS)}, **LAST)
     for again in ("a", "last"):
         finish_call(harness, call_worker, "a")
@@ -217,7 +215,7 @@ def test_a_task_whose_abort_was_forgotten_can_abort_again(harness: SchedulerHarn
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_the_failure_of_a_closing_task_is_no_part_of_the_outcome(
+def test_failure_of_finally_task_is_excluded_from_result_it_reads(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     tasks = {"a": call(), "tidy": call(), "last": call(args=READS, needs=[{"task": "tidy", "on": "done"}])}
@@ -230,7 +228,7 @@ def test_the_failure_of_a_closing_task_is_no_part_of_the_outcome(
 
 
 @pytest.mark.parametrize("code", [0, 3])
-def test_a_task_that_decides_only_after_a_failure_leaves_a_success_alone(
+def test_skipped_result_setting_task_leaves_run_succeeded(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     run = submit_run(harness, {"a": call(), "last": call(when="run.state == 'failed'", decides=True)}, **LAST)
@@ -240,7 +238,7 @@ def test_a_task_that_decides_only_after_a_failure_leaves_a_success_alone(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_a_closing_map_finds_its_items_anew_by_the_outcome(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_finally_map_recomputes_items_from_run_result(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     last = call(for_each={"over": "[params.to ~ run.state]"}, args={"went": "{{ item }}"})
     run = submit_run(harness, {"a": call(), "last": last}, params={"to": "ada: "}, **LAST)
     for code, state in ((3, "failed"), (0, "succeeded")):
@@ -250,7 +248,7 @@ def test_a_closing_map_finds_its_items_anew_by_the_outcome(harness: SchedulerHar
         send_command(harness, run, "retry")
 
 
-def test_a_closing_map_that_is_changed_at_work_still_knows_the_outcome(
+def test_finally_map_changed_while_active_can_still_read_run_result(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     each = {"over": [1, 2], "max_parallel": 1}
@@ -267,7 +265,7 @@ def test_a_closing_map_that_is_changed_at_work_still_knows_the_outcome(
     ("name", "when", "description"),
     [("a", "run.failed > 0", "run.failed: only a task of finally"), ("last", "tasks.tidy.state == ''", "add 'tidy'")],
 )
-def test_no_task_reads_what_may_still_change(name: str, when: str, description: str) -> None:
+def test_reading_state_that_may_still_change_is_rejected(name: str, when: str, description: str) -> None:
     tasks = {"a": call(), "tidy": call(), "last": call(), name: call(when=when)}
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "finally": ["tidy", "last"]})

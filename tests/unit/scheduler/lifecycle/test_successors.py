@@ -1,4 +1,4 @@
-"""What follows a task that has ended."""
+"""Tests for what happens to downstream tasks when a task finishes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 
 
-def test_outputs_go_into_what_follows(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_outputs_are_passed_to_downstream_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({
         "left": call(), "right": call(),
         "sum": call(args={"x": "{{ tasks.left.output.x }}", "y": "{{ tasks.right.output }}"}),
@@ -24,13 +24,13 @@ def test_outputs_go_into_what_follows(harness: SchedulerHarness, call_worker: Fa
     assert harness.list_published_states(run) == ["running", "succeeded"]
 
 
-def test_outputs_of_one_tick_meet(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_outputs_reported_in_same_tick_are_combined(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     harness.submit({"a": call(), "b": call(), "c": call(args={"v": "{{ tasks.a.output + tasks.b.output }}"})})
     harness.deliver(*(call_worker.report(harness.last_dispatch(name), output=5) for name in "ab"))
     assert harness.last_dispatch("c").body["args"] == {"v": 10}
 
 
-def test_an_output_that_a_template_cannot_use_fails_the_task(
+def test_output_that_template_cannot_use_fails_downstream_task(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call(), "b": call(args={"x": "{{ tasks.a.output.x }}"}), "c": call(needs=["b"])})
@@ -40,7 +40,7 @@ def test_an_output_that_a_template_cannot_use_fails_the_task(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_failure_goes_down_all_the_way(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failure_propagates_to_all_downstream_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"]), "c": call(needs=["b"]), "d": call()})
     harness.deliver(
         call_worker.report(
@@ -61,7 +61,7 @@ def test_failure_goes_down_all_the_way(harness: SchedulerHarness, call_worker: F
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_a_task_that_is_too_large_with_its_outputs_fails(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_fails_if_upstream_outputs_make_it_too_large(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     many = [f"t{n}" for n in range(10)]
     joined = {name: f"{{{{ tasks.{name}.output }}}}" for name in many}
     run = harness.submit({**{name: call() for name in many}, "all": call(needs=many, args=joined)})

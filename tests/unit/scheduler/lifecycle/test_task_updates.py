@@ -1,4 +1,4 @@
-"""What a change means for tasks that have begun, and what a task hands down to the run that works for it."""
+"""Tests for how changes to a run affect its started tasks, and for the settings that a child run inherits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def want(
     form: dict[str, Any] | None = None,
     **detail: Any,
 ) -> str | None:
-    """Want something of a run, perhaps with other tasks; return why it had no effect."""
+    """Send a run command, optionally with new task definitions, and return its recorded problem, if any."""
     rows = []
     if form is not None:
         definition = WorkflowDefinition.parse({"workflow": "w", "params": PARAMS, "tasks": form, "workflows": INNER})
@@ -57,14 +57,14 @@ def child(harness: SchedulerHarness, run: RunId) -> RunId:
     return harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
 
 
-def test_a_task_that_waits_for_a_person_has_not_begun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_waiting_for_approval_counts_as_not_started(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(args={"x": "{{ params.x }}"}, approve=True)})
     assert not want(harness, run, params={"x": "new"}, must=["a"])
     assert not want(harness, run, "approve", tasks=["a"])
     assert harness.last_dispatch("a").body["args"] == {"x": "new"}
 
 
-def test_items_that_are_not_made_yet_take_the_new_form(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_items_not_yet_created_use_new_spec(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"m": call(args=ARGS, for_each={"over": [5, 6], "max_parallel": 1})})
     assert not want(harness, run, params={"x": "new"}, priority=9)
     harness.crash()
@@ -77,7 +77,7 @@ def test_items_that_are_not_made_yet_take_the_new_form(harness: SchedulerHarness
     assert harness.get_task(run, 2).priority == 9
 
 
-def test_items_in_line_and_those_behind_them_take_the_new_form(harness: SchedulerHarness) -> None:
+def test_ready_items_and_their_successors_use_new_spec(harness: SchedulerHarness) -> None:
     behind = call(args={**ARGS, "got": "{{ tasks.m.output }}"}, needs=[{"task": "m", "each": True}])
     run = start(harness, {"m": call(args=ARGS, for_each=[5, 6]), "n": behind})
     assert not want(harness, run, params={"x": "new"}, priority=9)
@@ -88,9 +88,7 @@ def test_items_in_line_and_those_behind_them_take_the_new_form(harness: Schedule
     assert harness.last_dispatch("n[1]").body["args"] == {"x": "new", "item": 6, "got": 7}
 
 
-def test_an_item_that_runs_again_after_a_change_has_the_new_form(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_item_rerun_after_change_uses_new_spec(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"m": call(args=ARGS, for_each=[5, 6])})
     assert not want(harness, run, params={"x": "new"})
     finish_call(harness, call_worker, "m[0]")
@@ -100,7 +98,7 @@ def test_an_item_that_runs_again_after_a_change_has_the_new_form(
     assert harness.get_states(run)["m[0]"] is TaskState.SUCCEEDED
 
 
-def test_a_map_that_goes_on_takes_other_bounds_and_no_other_list(
+def test_active_map_accepts_new_max_parallel_but_not_new_item_list(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"m": call(for_each={"over": [5, 6], "max_parallel": 1})})
@@ -109,7 +107,9 @@ def test_a_map_that_goes_on_takes_other_bounds_and_no_other_list(
     assert harness.get_states(run)["m[1]"] is TaskState.DISPATCHED
 
 
-def test_more_time_lets_only_what_failed_run_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_rerun_with_longer_timeout_repeats_only_failed_tasks(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = start(harness, {"a": call(timeout=5), "m": call(for_each=[5, 6], timeout=5)})
     for name, code in {"a": 0, "m[0]": 0, "m[1]": 1}.items():
         finish_call(harness, call_worker, name, code=code)
@@ -119,7 +119,7 @@ def test_more_time_lets_only_what_failed_run_again(harness: SchedulerHarness, ca
     assert harness.last_dispatch("a").timeout_s == 50
 
 
-def test_a_task_that_waits_for_its_retry_takes_the_new_priority_and_keeps_its_tries(
+def test_task_waiting_for_retry_gets_new_priority_and_keeps_retry_count(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"a": call(retry={"count": 1, "delay": "1m"})})
@@ -133,7 +133,7 @@ def test_a_task_that_waits_for_its_retry_takes_the_new_priority_and_keeps_its_tr
 
 
 @pytest.mark.parametrize(("text", "priority"), [({}, 2), ({"priority": 9}, 9)])
-def test_an_inner_run_has_the_priority_and_deadline_of_its_task(
+def test_child_run_inherits_priority_and_deadline_of_its_task(
     harness: SchedulerHarness, text: dict[str, int], priority: int
 ) -> None:
     due_at = harness.now + timedelta(hours=1)
@@ -143,7 +143,7 @@ def test_an_inner_run_has_the_priority_and_deadline_of_its_task(
     assert (second.priority, second.deadline_at) == (priority, due_at)
 
 
-def test_a_new_priority_and_deadline_go_down_to_an_inner_run(harness: SchedulerHarness) -> None:
+def test_new_priority_and_deadline_propagate_to_child_run(harness: SchedulerHarness) -> None:
     run = start(harness, {"in": {"workflow": "inner"}})
     assert not want(harness, run, form={"in": {"workflow": "inner", "deadline": "1h"}})
     assert harness.get_task(child(harness, run), 1).deadline_at == harness.get_run(run).accepted_at + timedelta(hours=1)
@@ -152,7 +152,7 @@ def test_a_new_priority_and_deadline_go_down_to_an_inner_run(harness: SchedulerH
 
 
 @pytest.mark.parametrize("how", ["resume", "fresh"])
-def test_an_inner_run_that_takes_too_long_is_cancelled_and_tried_again(harness: SchedulerHarness, how: str) -> None:
+def test_child_run_that_times_out_is_cancelled_and_retried(harness: SchedulerHarness, how: str) -> None:
     run = start(harness, {"in": {"workflow": "inner", "timeout": 5, "retry": {"count": 1, "delay": 1, "child": how}}})
     first = child(harness, run)
     for _ in range(20):
@@ -166,5 +166,5 @@ def test_an_inner_run_that_takes_too_long_is_cancelled_and_tried_again(harness: 
     assert (child(harness, run) == first) == (how == "resume")
 
 
-def test_the_default_timeout_is_not_that_of_a_whole_inner_run(harness: SchedulerHarness) -> None:
+def test_default_timeout_does_not_apply_to_whole_child_run(harness: SchedulerHarness) -> None:
     assert harness.get_task(start(harness, {"in": {"workflow": "inner"}}, defaults={"timeout": 5})).due_at is None

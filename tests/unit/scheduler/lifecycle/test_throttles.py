@@ -1,4 +1,4 @@
-"""How many tasks of a run go on at once."""
+"""Tests for `max_parallel` and groups, which limit the number of concurrent tasks in a run."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def list_dispatched(harness: SchedulerHarness, run: RunId, prefix: str = "") -> 
     ]
 
 
-def test_a_damaged_row_among_held_tasks_stops_no_other(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_corrupt_throttled_task_does_not_block_others(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit(harness, {f"t{n}": call() for n in range(3)}, max_parallel=1)
     (first,) = list_dispatched(harness, run)
     held = next(name for name in harness.get_states(run) if name != first)
@@ -47,9 +47,7 @@ def test_a_damaged_row_among_held_tasks_stops_no_other(harness: SchedulerHarness
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_no_more_tasks_of_a_run_and_of_a_group_go_on_than_it_says(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_concurrent_tasks_respect_run_and_group_limits(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {f"a{n}": call(group="few", retry=1) for n in range(5)} | {f"b{n}": call() for n in range(5)}
     run = submit(harness, tasks, max_parallel=4, groups={"few": {"max": 2}})
     ended = 0
@@ -68,7 +66,9 @@ def test_no_more_tasks_of_a_run_and_of_a_group_go_on_than_it_says(
     harness.check_invariants()
 
 
-def test_a_retry_gives_its_place_to_another_one(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_waiting_for_retry_frees_capacity_for_another_task(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
     run = submit(harness, {"a": call(retry={"count": 1, "delay": "5s"}), "b": call()}, max_parallel=1)
     harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_states(run) == {"a": TaskState.WAITING, "b": TaskState.DISPATCHED}
@@ -79,7 +79,7 @@ def test_a_retry_gives_its_place_to_another_one(harness: SchedulerHarness, call_
 
 
 @pytest.mark.parametrize("top", [{"max_parallel": 2}, {"groups": {"few": {"max": 2}}}], ids=["run", "group"])
-def test_tasks_with_runs_of_their_own_are_bounded_like_others(
+def test_sub_workflow_tasks_are_throttled_like_other_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker, top: dict[str, Any]
 ) -> None:
     inner = {"workflow": "inner", "group": "few"} if "groups" in top else {"workflow": "inner"}
@@ -102,7 +102,7 @@ def test_tasks_with_runs_of_their_own_are_bounded_like_others(
     harness.check_invariants()
 
 
-def test_a_long_throttled_run_goes_on_after_a_pause_and_hears_the_next_wish(
+def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit(harness, {f"a{n}": call() for n in range(2_100)}, max_parallel=2)
@@ -115,7 +115,7 @@ def test_a_long_throttled_run_goes_on_after_a_pause_and_hears_the_next_wish(
         assert (harness.get_run(run).paused_at is None) == (what == "resume")
 
 
-def test_a_long_group_hides_no_other(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_large_group_does_not_block_other_groups(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {f"a{n}": call(group="long") for n in range(2_100)} | {f"b{n}": call(group="é%") for n in range(2)}
     run = submit(harness, tasks, groups={"long": {"max": 1}, "é%": {"max": 1}})
     harness.deliver(call_worker.report(harness.last_dispatch("a0")))
@@ -124,13 +124,13 @@ def test_a_long_group_hides_no_other(harness: SchedulerHarness, call_worker: Fak
     assert [name for name, state in states.items() if state in (TaskState.READY, TaskState.DISPATCHED)] == ["a1", "b1"]
 
 
-def test_a_group_may_be_called_like_a_word_of_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_group_can_have_same_name_as_task_field(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit(harness, {"a": call(group="allow_failure")}, groups={"allow_failure": {"max": 2}})
     harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_an_unknown_group_is_refused() -> None:
+def test_unknown_group_is_rejected() -> None:
     tasks = {"a": call(group="fwe")}
     with pytest.raises(
         InvalidWorkflowError, match=r"tasks\.a\.group: there is no group 'fwe' in groups:; did you mean 'few'"
@@ -138,7 +138,7 @@ def test_an_unknown_group_is_refused() -> None:
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
 
 
-def test_of_very_many_unknown_groups_only_some_are_taken_for_misspelt(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_first_few_unknown_groups_are_checked_for_misspelling(monkeypatch: pytest.MonkeyPatch) -> None:
     compared: list[str] = []
     monkeypatch.setattr("warrener.workflow.spec.task_parser.suggest_name", lambda name, _: compared.append(name) or "")
     tasks = {f"a{n}": call(group=f"other-{n}") for n in range(100)}
@@ -147,7 +147,7 @@ def test_of_very_many_unknown_groups_only_some_are_taken_for_misspelt(monkeypatc
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_max_parallel_of_each_map_also_bounds_items_that_run_again(
+def test_max_parallel_of_each_map_also_limits_retried_items(
     harness: SchedulerHarness, call_worker: FakeWorker, restarts: bool
 ) -> None:
     bounded = call(for_each={"over": [1, 2, 3], "max_parallel": 1})

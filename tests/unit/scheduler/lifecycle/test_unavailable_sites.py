@@ -1,4 +1,4 @@
-"""Tasks whose site is lost wait or fail."""
+"""Tests that tasks wait or fail when their site is lost."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PAIR = {"a": job(), "b": job(needs=["a"])}
 
 
 class Sites:
-    """Two sites and a worker of calls. Runs begin in the north."""
+    """Two sites, `north` and `south`, and a worker for calls. Runs start at `north`."""
 
     def __init__(self, harness: SchedulerHarness) -> None:
         self.harness = harness
@@ -68,7 +68,7 @@ def sites(harness: SchedulerHarness) -> Sites:
 
 
 @pytest.mark.parametrize(("description", "state"), [("wait", TaskState.READY), ("fail", TaskState.FAILED)])
-def test_a_stranded_task_waits_or_fails(
+def test_task_at_lost_site_waits_or_fails_as_configured(
     harness: SchedulerHarness, sites: Sites, description: str, state: TaskState
 ) -> None:
     run = sites.begin(PAIR, "a", description=description)
@@ -79,13 +79,14 @@ def test_a_stranded_task_waits_or_fails(
 
 
 @pytest.mark.parametrize("doubt", ["restart", "broker", "one worker", "pause", "just ready"])
-def test_the_time_begins_anew_after_a_doubt(harness: SchedulerHarness, sites: Sites, doubt: str) -> None:
+def test_site_lost_timer_restarts_after_interruption(harness: SchedulerHarness, sites: Sites, doubt: str) -> None:
     run = sites.begin({"a": job(), "b": job(needs=["a"], delay="55s" if doubt == "just ready" else "0s")}, "a")
     sites.heartbeat_only(sites.south, 20)
     if doubt == "restart":
         harness.crash()
     elif doubt == "broker":
-        harness.advance(seconds=LONG_S)  # without an echo
+        # No messages arrive, not even the scheduler's own, so this looks like a broker outage.
+        harness.advance(seconds=LONG_S)
     elif doubt == "one worker":
         sites.heartbeat_only(sites.north[1:], state="draining")
     elif doubt == "pause":
@@ -100,7 +101,7 @@ def test_the_time_begins_anew_after_a_doubt(harness: SchedulerHarness, sites: Si
     assert harness.get_states(run)["b"] is TaskState.FAILED
 
 
-def test_a_job_that_outlives_its_worker_is_not_failed_with_its_site(harness: SchedulerHarness, sites: Sites) -> None:
+def test_job_that_outlives_its_worker_does_not_fail_with_its_site(harness: SchedulerHarness, sites: Sites) -> None:
     run = sites.begin({**PAIR, "long": job()}, "a")
     harness.deliver(sites.north[0].heartbeat(outlives=True))
     harness.grant(sites.north[0], harness.last_dispatch("long"))
@@ -109,13 +110,13 @@ def test_a_job_that_outlives_its_worker_is_not_failed_with_its_site(harness: Sch
     assert harness.get_states(run)["long"] in IN_FLIGHT_STATES
 
 
-def test_the_items_of_a_map_fail_without_a_wait_for_each(harness: SchedulerHarness, sites: Sites) -> None:
+def test_map_items_at_lost_site_fail_without_separate_timeouts(harness: SchedulerHarness, sites: Sites) -> None:
     run = sites.begin({"m": job(for_each={"over": [1, 2, 3, 4], "max_parallel": 1})}, "m[0]", description="fail")
     sites.heartbeat_only(sites.south)
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_a_cancelled_run_ends_although_its_cleanup_is_stranded(harness: SchedulerHarness, sites: Sites) -> None:
+def test_cancelled_run_finishes_even_if_site_of_its_cleanup_is_lost(harness: SchedulerHarness, sites: Sites) -> None:
     run = sites.begin({**PAIR, "tidy": job(cleanup={"of": "a"})}, "a")
     sites.want(run, "cancel")
     sites.heartbeat_only(sites.south, 2 * LONG_S)
@@ -123,7 +124,7 @@ def test_a_cancelled_run_ends_although_its_cleanup_is_stranded(harness: Schedule
     assert harness.get_run(run).finished_at is not None
 
 
-def test_a_look_takes_few_runs_and_those_that_wait_hide_no_others(
+def test_poll_checks_few_runs_and_waiting_runs_do_not_block_others(
     harness: SchedulerHarness, sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lost_sites, "RUNS_PER_POLL", 1)
@@ -137,7 +138,7 @@ def test_a_look_takes_few_runs_and_those_that_wait_hide_no_others(
     assert failed == {0, 1, 2}
 
 
-def test_a_guest_is_not_ordered_while_the_site_of_its_run_is_silent_and_fails(
+def test_cross_site_job_fails_undispatched_when_site_of_its_run_is_lost(
     harness: SchedulerHarness, sites: Sites
 ) -> None:
     cross_site_job = {"needs": ["a"], "site": "south", "delay": "20s", "job": {"argv": ["x"], "inputs": ["x"]}}

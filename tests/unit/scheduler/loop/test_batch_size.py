@@ -1,4 +1,4 @@
-"""How much a round of the scheduler takes."""
+"""Tests for how many messages the scheduler takes into one round, and in what order."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def delivery(name: str, priority: int = 4, size_bytes: int = 2) -> Delivery:
     return Delivery("q", "x", "k", "submit/1", b"x" * size_bytes, name, False, priority, None, None, {}, name)
 
 
-def test_rounds_grow_while_they_are_short_and_shrink_after_a_long_one() -> None:
+def test_batch_grows_after_short_rounds_and_shrinks_after_long_one() -> None:
     pace = BatchSizer()
     limits = []
     for _ in range(8):
@@ -23,11 +23,12 @@ def test_rounds_grow_while_they_are_short_and_shrink_after_a_long_one() -> None:
     assert limits == [1, 2, 4, 8, 16, 32, 64, 64]
     pace.adapt(submissions=3, seconds=0.5)
     assert pace.get_submission_limit(0.0) == 32
-    pace.adapt(submissions=3, seconds=0.001)  # it was short, and there was nothing more to take
+    # The round was short but did not fill its batch, so the limit does not grow.
+    pace.adapt(submissions=3, seconds=0.001)
     assert pace.get_submission_limit(0.0) == 32
 
 
-def test_rounds_are_brief_for_a_while_after_something_urgent() -> None:
+def test_batches_stay_small_for_a_while_after_urgent_submission() -> None:
     pace = BatchSizer()
     for _ in range(4):
         pace.adapt(submissions=pace.get_submission_limit(0.0), seconds=0.001)
@@ -38,7 +39,7 @@ def test_rounds_are_brief_for_a_while_after_something_urgent() -> None:
     assert (pace.get_message_limit(11.0), pace.get_submission_limit(11.0)) == (MAX_ROUND_MESSAGES, 16)
 
 
-async def test_small_submissions_go_together_even_while_rounds_are_long() -> None:
+async def test_small_submissions_are_batched_even_while_rounds_are_long() -> None:
     pace = BatchSizer()
     pace.adapt(submissions=1, seconds=0.5)
     inlet = await filled([delivery(f"small {n}", size_bytes=200) for n in range(200)])
@@ -49,13 +50,13 @@ async def test_small_submissions_go_together_even_while_rounds_are_long() -> Non
     assert len(inlet.take_batch(pace.get_submission_limit(10.1), pace.get_extra_bytes(10.1))) == 1
 
 
-def test_a_round_begins_beside_another_for_as_many_messages_as_that_took() -> None:
+def test_round_overlaps_another_only_with_at_least_as_many_messages() -> None:
     pace = BatchSizer()
     assert [pace.can_overlap(waiting, 3, 10.0) for waiting in range(5)] == [False, False, False, True, True]
     assert pace.can_overlap(1, 0, 10.0)
 
 
-def test_the_place_beside_a_round_is_kept_for_urgent_submissions_while_they_come() -> None:
+def test_overlapping_round_is_reserved_while_urgent_submissions_arrive() -> None:
     pace = BatchSizer()
     pace.record_batch([delivery("a", priority=9)], 10.0)
     assert not pace.can_overlap(100, 1, 10.1)
@@ -63,7 +64,7 @@ def test_the_place_beside_a_round_is_kept_for_urgent_submissions_while_they_come
 
 
 class PreloadedSubscription:
-    """A subscription that hands out what it was given, once."""
+    """A subscription that returns the given deliveries once and then blocks forever."""
 
     def __init__(self, deliveries: Sequence[Delivery]) -> None:
         self._left = [deliveries]
@@ -91,7 +92,7 @@ async def filled_by(given: Any) -> InputBuffer:
     return inlet
 
 
-async def test_the_more_urgent_go_first_and_equals_keep_their_order() -> None:
+async def test_buffer_orders_by_priority_then_by_arrival() -> None:
     given: Any = PreloadedSubscription(
         [delivery("a"), delivery("b"), delivery("c", 9), delivery("d", 0), delivery("e", 9)]
     )

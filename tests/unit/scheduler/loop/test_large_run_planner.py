@@ -1,4 +1,4 @@
-"""Large runs are thought through beside the ticks, by a process that may die."""
+"""Tests for planning large runs in a subprocess, which may die."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def dying(_: PlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
     yield
 
 
-async def test_the_alert_of_a_run_whose_process_died_does_not_blame_the_database(harness: SchedulerHarness) -> None:
+async def test_alert_for_dead_planning_process_does_not_blame_database(harness: SchedulerHarness) -> None:
     run, growths = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.expansions
     growths[run] = ChunkedExpansion()
     large_runs = LargeRunPlanner(harness.engine, dying, SystemClock(), lambda: None)

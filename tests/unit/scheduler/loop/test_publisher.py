@@ -1,4 +1,4 @@
-"""What cannot be sent yet is bounded."""
+"""Tests that the backlog of unsent messages is bounded."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _numbers = itertools.count()
 
 
 class BlockedBroker(MemoryBroker):
-    """A broker with an alarm."""
+    """A broker that rejects all messages with a memory alarm until the test unblocks it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -38,7 +38,7 @@ def order(size_bytes: int = 1) -> Message:
     return Message(DISPATCH_EXCHANGE, "job", "orders/1", b"x" * size_bytes, f"m{next(_numbers)}")
 
 
-async def test_who_ticks_waits_while_too_much_is_unsent_and_goes_on_when_the_broker_does() -> None:
+async def test_tick_loop_waits_on_full_backlog_until_broker_recovers() -> None:
     broker = BlockedBroker()
     await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
@@ -56,7 +56,7 @@ async def test_who_ticks_waits_while_too_much_is_unsent_and_goes_on_when_the_bro
     assert len(emitter.take_confirmed(force=True)) == MAX_UNSENT
 
 
-async def test_large_messages_are_counted_by_their_bytes() -> None:
+async def test_backlog_of_large_messages_is_limited_by_bytes() -> None:
     broker = BlockedBroker()
     await broker.declare([get_dispatch_queue("job")])
     async with asyncio.TaskGroup() as tasks:
@@ -71,7 +71,7 @@ async def test_large_messages_are_counted_by_their_bytes() -> None:
             await waiting
 
 
-async def test_loose_messages_that_get_lost_make_room() -> None:
+async def test_dropped_best_effort_messages_free_capacity() -> None:
     async with asyncio.TaskGroup() as tasks:
         emitter = OutboxPublisher(BlockedBroker(), tasks)
         emitter.publish([], [order() for _ in range(MAX_UNSENT)])
@@ -79,7 +79,7 @@ async def test_loose_messages_that_get_lost_make_room() -> None:
             await emitter.wait_until_idle(asyncio.Event())
 
 
-async def test_a_long_wait_says_why(monkeypatch) -> None:
+async def test_long_wait_logs_its_reason(monkeypatch) -> None:
     monkeypatch.setattr(module, "_WARN_AFTER_S", 0.01)
     monkeypatch.setattr(module, "_POLL_INTERVAL_S", 0.01)
     broker = BlockedBroker()
@@ -100,7 +100,7 @@ async def test_a_long_wait_says_why(monkeypatch) -> None:
     ]  # fmt: skip
 
 
-async def test_who_is_told_to_end_does_not_wait_for_the_broker(monkeypatch) -> None:
+async def test_shutdown_does_not_wait_for_broker(monkeypatch) -> None:
     monkeypatch.setattr(module, "_POLL_INTERVAL_S", 0.01)
     broker, until = BlockedBroker(), asyncio.Event()
     await broker.declare([get_dispatch_queue("job")])

@@ -1,4 +1,4 @@
-"""What is over leaves the store: definitions go once no run has them."""
+"""Tests for retention, including the deletion of workflow definitions that no run uses."""
 
 from __future__ import annotations
 
@@ -18,9 +18,7 @@ from warrener_services.scheduler.loop.retention import RetentionCleaner, Retenti
 
 
 @pytest.mark.parametrize(("stored", "shard", "stays"), [("30d", 0, False), ("30d", 3, True), ("10s", 0, True)])
-async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
-    stored: str, shard: int, stays: bool
-) -> None:
+async def test_unused_definition_is_deleted_by_leader_of_first_shard(stored: str, shard: int, stays: bool) -> None:
     keeping = RetentionPolicy(run_retention={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[stored])
     with memory_store() as store:
         await store.migrate(shards=4)
@@ -34,7 +32,7 @@ async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
     ("name", "value", "stays"),
     [("keep_runs", "forever", True), ("old_runs", "of a newer version", True), ("log", "of a newer version", False)],
 )
-async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
+async def test_retention_uses_database_configuration_before_gossip_delivers_it(
     tmp_path: Path, name: str, value: str, stays: bool
 ) -> None:
     keeping = partial(
@@ -49,7 +47,7 @@ async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is stays
 
 
-async def test_a_purge_stops_when_its_policy_is_corrected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     steps = [500, 500, 0]
 
     async def step(*_: object) -> int:

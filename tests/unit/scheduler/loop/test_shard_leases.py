@@ -1,4 +1,4 @@
-"""Which shards several schedulers take, keep and give up. Time is moved by hand; the store is real SQLite."""
+"""Tests for how schedulers acquire, keep and release shards, with a manual clock and a real SQLite database."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOW = datetime(2026, 12, 1, tzinfo=UTC)
 
 
 class Schedulers:
-    """Schedulers on one store, and the clock that all of them read."""
+    """Several schedulers that share one database and one clock."""
 
     def __init__(self, store: Store) -> None:
         self.now_s = 0.0
@@ -36,7 +36,7 @@ class Schedulers:
             )
 
     async def rounds(self, number: int = 3) -> None:
-        """Let everybody look a few times, as their sessions do."""
+        """Advance the clock `number` times, and have each scheduler renew and acquire shards as its session would."""
         for _ in range(number):
             self.now_s += LEASE_S / 4
             for one in self.up.values():
@@ -67,12 +67,12 @@ async def schedulers(store: Store, monkeypatch: pytest.MonkeyPatch) -> Scheduler
     return made
 
 
-async def test_the_first_takes_everything(schedulers: Schedulers) -> None:
+async def test_first_scheduler_acquires_all_shards(schedulers: Schedulers) -> None:
     schedulers.start("a")
     assert set(await schedulers.up["a"].acquire()) == set(range(SHARDS))
 
 
-async def test_schedulers_that_come_get_their_share(schedulers: Schedulers) -> None:
+async def test_joining_schedulers_get_equal_share(schedulers: Schedulers) -> None:
     for number, name in enumerate("abcd"):
         schedulers.start(name)
         await schedulers.rounds()
@@ -80,28 +80,29 @@ async def test_schedulers_that_come_get_their_share(schedulers: Schedulers) -> N
         assert len(schedulers.up) == number + 1
 
 
-async def test_who_stops_leaves_its_share_at_once(schedulers: Schedulers) -> None:
+async def test_stopping_scheduler_releases_its_shards_immediately(schedulers: Schedulers) -> None:
     schedulers.start("a", "b", "c")
     await schedulers.rounds()
     await schedulers.up.pop("b").release()
-    await schedulers.rounds(2)  # the second for what rendezvous order moves among those that stay
+    # The second round moves the shards that rendezvous hashing reassigns among the remaining schedulers.
+    await schedulers.rounds(2)
     await schedulers.assert_even()
 
 
-async def test_the_shards_of_a_dead_scheduler_move_once_it_was_silent_for_a_lease(schedulers: Schedulers) -> None:
+async def test_shards_of_dead_scheduler_move_after_its_lease_expires(schedulers: Schedulers) -> None:
     schedulers.start("a", "b", "c")
     await schedulers.rounds()
     before = schedulers.owned()
     lost = schedulers.up.pop("b")
-    await schedulers.rounds(3)  # not yet
+    await schedulers.rounds(3)  # The lease has not expired yet.
     assert schedulers.owned() == {"a": before["a"], "c": before["c"]}
-    await schedulers.rounds(3)  # within 9 s: see the setting
+    await schedulers.rounds(3)  # After 9 s in total, the lease has expired and the shards have moved.
     await schedulers.assert_even()
     with pytest.raises(FencedError):
         await lost.renew()
 
 
-async def test_a_frozen_scheduler_is_fenced_and_joins_again(schedulers: Schedulers) -> None:
+async def test_frozen_scheduler_is_fenced_and_rejoins(schedulers: Schedulers) -> None:
     schedulers.start("a", "b", "c")
     await schedulers.rounds()
     frozen = schedulers.up.pop("c")
@@ -109,26 +110,27 @@ async def test_a_frozen_scheduler_is_fenced_and_joins_again(schedulers: Schedule
     await schedulers.rounds(6)
     with pytest.raises(FencedError, match="belong to another scheduler"):
         await frozen.renew()
-    await frozen.acquire()  # its session ended, and the next one begins
+    await frozen.acquire()  # Its old session has ended, and a new one starts.
     schedulers.up["c"] = frozen
     await schedulers.rounds()
     await schedulers.assert_even()
-    assert set(frozen.epochs) == had  # rendezvous order has no history
+    assert set(frozen.epochs) == had  # Rendezvous hashing is stateless, so the same shards come back.
 
 
-async def test_who_was_frozen_does_not_think_that_the_others_were_silent(schedulers: Schedulers) -> None:
+async def test_frozen_scheduler_does_not_consider_others_dead(schedulers: Schedulers) -> None:
     schedulers.start("a", "b")
     await schedulers.rounds()
     frozen = schedulers.up.pop("a")
     for _ in range(3):
         await schedulers.rounds(1)
-    schedulers.now_s += LEASE_S - 4.6  # its own silence is a lease now, and so is its view of the others
+    # The frozen scheduler has now neither renewed its lease nor seen the others for almost a full lease period.
+    schedulers.now_s += LEASE_S - 4.6
     await schedulers.up["b"].renew()
     await frozen.renew()
     assert frozen.others == {"b"}
 
 
-async def test_a_pause_while_reading_is_not_the_silence_of_others(
+async def test_stall_after_reading_does_not_make_others_look_dead(
     schedulers: Schedulers, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     schedulers.start("a", "b")
@@ -137,7 +139,7 @@ async def test_a_pause_while_reading_is_not_the_silence_of_others(
 
     async def slow(work: Callable[..., object]) -> object:
         result = await transact(work)
-        schedulers.now_s += 10 * LEASE_S  # stopped after the reading, before it could be thought about
+        schedulers.now_s += 10 * LEASE_S  # The process stalls after reading the rows and before evaluating them.
         return result
 
     with monkeypatch.context() as patch:
@@ -146,16 +148,16 @@ async def test_a_pause_while_reading_is_not_the_silence_of_others(
     assert schedulers.up["a"].others == {"b"}
 
 
-async def test_a_restarted_scheduler_has_its_shards_at_once(schedulers: Schedulers) -> None:
+async def test_restarted_scheduler_regains_its_shards_immediately(schedulers: Schedulers) -> None:
     schedulers.start("a", "b")
     await schedulers.rounds()
     had = set(schedulers.up["a"].epochs)
-    schedulers.start("a")  # kill -9, and again
+    schedulers.start("a")  # Simulate `kill -9` and a restart.
     await schedulers.rounds(1)
     assert set(schedulers.up["a"].epochs) == had
 
 
-async def test_two_of_one_name_are_told_so(schedulers: Schedulers) -> None:
+async def test_duplicate_scheduler_name_is_reported(schedulers: Schedulers) -> None:
     schedulers.start("a")
     await schedulers.rounds()
     first = schedulers.up["a"]
@@ -165,14 +167,14 @@ async def test_two_of_one_name_are_told_so(schedulers: Schedulers) -> None:
         await first.renew()
 
 
-async def test_more_schedulers_than_shards_stand_by(schedulers: Schedulers) -> None:
+async def test_schedulers_beyond_shard_count_stand_by(schedulers: Schedulers) -> None:
     names = [f"s{n}" for n in range(SHARDS + 2)]
     schedulers.start(*names)
     await schedulers.rounds(4)
     assert sorted(len(shards) for shards in schedulers.owned().values()) == [0, 0] + [1] * SHARDS
 
 
-async def test_nothing_moves_without_a_reason(schedulers: Schedulers, store: Store) -> None:
+async def test_shards_do_not_move_while_schedulers_are_stable(schedulers: Schedulers, store: Store) -> None:
     schedulers.start("a", "b", "c")
     await schedulers.rounds()
     before = [row.epoch for row in await store.read(lambda tx: tx.shards.list_all())]

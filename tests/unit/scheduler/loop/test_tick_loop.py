@@ -1,4 +1,4 @@
-"""Rounds that overlap: what becomes of the one behind when the one before fails."""
+"""Tests for overlapping rounds of the tick loop, especially what happens to a round when the previous one fails."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FIRST, SECOND = (
 
 
 class _Inlet:
-    """Gives one delivery a round."""
+    """An input buffer that returns one delivery per round."""
 
     def __init__(self, *waiting: Delivery) -> None:
         self.waiting = list(waiting)
@@ -48,7 +48,7 @@ class _Inlet:
 
 
 class _Store:
-    """Lets the first round fail once the second one has begun."""
+    """A store that fails the first round after the second round has started."""
 
     def __init__(self, inlet: _Inlet) -> None:
         self._inlet = inlet
@@ -69,7 +69,7 @@ class _Store:
 
 
 class _Hung(_Inlet):
-    """Never comes to the end of its settling."""
+    """An input buffer that hangs forever when it acknowledges deliveries."""
 
     async def ack(self, deliveries: list[Delivery]) -> None:
         if deliveries:
@@ -108,7 +108,7 @@ def rounds_over(store: Any, inlet: _Inlet, updates: asyncio.Event) -> Any:
     )
 
 
-async def test_no_round_is_built_on_one_that_has_just_failed() -> None:
+async def test_round_never_builds_on_state_of_failed_round() -> None:
     inlet, until, updates = _Inlet(FIRST, SECOND), asyncio.Event(), asyncio.Event()
     store = _Store(inlet)
     running = asyncio.create_task(rounds_over(store, inlet, updates).run(until))
@@ -123,7 +123,7 @@ async def test_no_round_is_built_on_one_that_has_just_failed() -> None:
     assert store.applied == [[FIRST], [FIRST], [SECOND]]
 
 
-async def test_a_round_that_hangs_ends_the_session(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hanging_round_ends_session(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tick_loop, "_ROUND_TIMEOUT_S", 0.2)
     inlet, updates = _Hung(SECOND), asyncio.Event()
     updates.set()
@@ -132,7 +132,7 @@ async def test_a_round_that_hangs_ends_the_session(monkeypatch: pytest.MonkeyPat
             await rounds_over(_Store(inlet), inlet, updates).run(asyncio.Event())
 
 
-async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -> None:
+async def test_many_rows_that_fail_ticks_are_quarantined_one_by_one() -> None:
     inlet, updates, until = _Inlet(), asyncio.Event(), asyncio.Event()
     left = list(range(2_000))
     active = rounds_over(_Store(inlet), inlet, updates)
@@ -148,7 +148,7 @@ async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -
     assert until.is_set()
 
 
-async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(harness: SchedulerHarness) -> None:
+async def test_scheduler_that_lost_its_shards_quarantines_no_row(harness: SchedulerHarness) -> None:
     active, blamed = rounds_over(harness.store, _Inlet(), asyncio.Event()), list[Exception]()
     active._engine.state.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
     active._engine.quarantine_failed_row = blamed.append
@@ -158,9 +158,7 @@ async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(harness:
 
 
 @pytest.mark.parametrize(("refusals", "ticks"), [(1, [2, 2]), (4, [2, 2, 2, 2, 1, 1])])
-async def test_messages_whose_run_another_scheduler_accepted_are_handled_together_again(
-    refusals: int, ticks: list[int]
-) -> None:
+async def test_batch_is_retried_whole_after_duplicate_key_conflict(refusals: int, ticks: list[int]) -> None:
     active, tried = rounds_over(_Store(_Inlet()), _Inlet(), asyncio.Event()), []
 
     async def tick(deliveries: list[Delivery], **_: object) -> None:
@@ -174,7 +172,7 @@ async def test_messages_whose_run_another_scheduler_accepted_are_handled_togethe
     assert tried == ticks
 
 
-async def test_a_submission_that_a_tick_put_off_is_settled_by_the_next_one() -> None:
+async def test_postponed_submission_is_acknowledged_by_next_tick() -> None:
     settled: list[list[Delivery]] = []
 
     async def settle(deliveries: Iterable[Delivery]) -> None:
@@ -200,7 +198,7 @@ async def test_a_submission_that_a_tick_put_off_is_settled_by_the_next_one() -> 
     assert [some for some in settled if some] == [[FIRST], [SECOND]]
 
 
-async def test_beside_a_round_only_an_urgent_submission_begins_while_such_ones_come() -> None:
+async def test_only_urgent_submission_starts_overlapping_round_under_urgent_load() -> None:
     begun: list[list[Delivery]] = []
     written, updates, until = asyncio.Event(), asyncio.Event(), asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""Backfills: a run for each past logical time that has none."""
+"""Tests for backfills, which create a run for each past logical time that has none."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ def schedules_harness() -> SchedulesHarness:
 
 
 @pytest.mark.parametrize("is_folded", [False, True])
-def test_a_backfill_makes_no_other_runs_and_none_twice(schedules_harness: SchedulesHarness, is_folded: bool) -> None:
-    """apache/airflow#47886, #1266, #1089."""
+def test_backfill_creates_exactly_one_run_per_time_in_range(
+    schedules_harness: SchedulesHarness, is_folded: bool
+) -> None:
+    """Cover the problems reported in apache/airflow#47886, #1266 and #1089."""
     first = schedules_harness.backfill("2025-01-01", "2025-01-03")
     for _ in range(3):
         schedules_harness.finish_calls()
@@ -44,7 +46,7 @@ def test_a_backfill_makes_no_other_runs_and_none_twice(schedules_harness: Schedu
     assert len(schedules_harness.list_active_runs()) == 2
 
 
-def test_only_failures_are_repeated_and_each_once() -> None:
+def test_failed_only_backfill_repeats_each_failure_once() -> None:
     events_harness, days = EventsHarness(), ("2026-01-01", "2026-01-05")
     events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@daily")
     events_harness.backfill("2026-01-01", "2026-01-04", parallel=4)
@@ -70,7 +72,7 @@ def test_only_failures_are_repeated_and_each_once() -> None:
         events_harness.backfill(*days, failed=True, again=True)
 
 
-def test_a_backfill_has_its_own_order_and_its_own_pause(schedules_harness: SchedulesHarness) -> None:
+def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: SchedulesHarness) -> None:
     backfill = schedules_harness.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
     schedules_harness.pause()
     schedules_harness.finish_calls()
@@ -83,7 +85,7 @@ def test_a_backfill_has_its_own_order_and_its_own_pause(schedules_harness: Sched
         run_sync(routes.control_backfill(backfill.id, "resume", schedules_harness.gateway))
 
 
-def test_the_clock_leaves_out_what_a_backfill_has_run_during_a_pause(schedules_harness: SchedulesHarness) -> None:
+def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: SchedulesHarness) -> None:
     schedules_harness.pause()
     schedules_harness.advance_to("2025-03-19T08:00Z")
     schedules_harness.backfill("2025-03-19", "2025-12-31")
@@ -93,14 +95,14 @@ def test_the_clock_leaves_out_what_a_backfill_has_run_during_a_pause(schedules_h
     assert schedules_harness.format_history("%d") == ["19 started", "19 exists"]
 
 
-def test_a_backfill_ends_with_its_workflow(schedules_harness: SchedulesHarness) -> None:
+def test_backfill_is_cancelled_when_workflow_is_undeployed(schedules_harness: SchedulesHarness) -> None:
     backfill = schedules_harness.backfill("2025-01-01", "2025-01-09")
     run_sync(routes.undeploy(SCHEDULE_NAME, ActorRequest(), schedules_harness.gateway))
     schedules_harness.advance_to("2025-03-20T00:00Z")
     assert (schedules_harness.list_occurrences(), schedules_harness.get_backfill(backfill).state) == ([], "cancelled")
 
 
-def test_a_repeated_request_is_one_backfill(schedules_harness: SchedulesHarness) -> None:
+def test_repeated_request_creates_one_backfill(schedules_harness: SchedulesHarness) -> None:
     for _ in range(2):
         schedules_harness.backfill("2025-01-01", "2025-01-01", id="same", again=True)
     with pytest.raises(ConflictError, match="another backfill"):
@@ -109,7 +111,7 @@ def test_a_repeated_request_is_one_backfill(schedules_harness: SchedulesHarness)
     assert len(schedules_harness.list_runs()) == 1
 
 
-def test_odd_ranges_start_nothing(schedules_harness: SchedulesHarness) -> None:
+def test_invalid_or_too_large_ranges_start_nothing(schedules_harness: SchedulesHarness) -> None:
     assert schedules_harness.backfill("2020-01-01", "2024-12-31", dry_run=True).total == 1_827
     with pytest.raises(ConflictError, match="1,827 runs"):
         schedules_harness.backfill("2020-01-01", "2024-12-31")
@@ -121,7 +123,7 @@ def test_odd_ranges_start_nothing(schedules_harness: SchedulesHarness) -> None:
 
 
 @pytest.mark.parametrize("past", [{"workflow": "self", "runs": "TODAY-1"}, {"dataset": "sums"}])
-def test_a_workflow_that_awaits_its_own_past_is_not_filled_backwards(
+def test_workflow_that_awaits_its_earlier_runs_cannot_backfill_newest_first(
     schedules_harness: SchedulesHarness, past: dict[str, str]
 ) -> None:
     schedule = {"cron": "0 0 * * *", "order": "newest_first"}
@@ -132,7 +134,7 @@ def test_a_workflow_that_awaits_its_own_past_is_not_filled_backwards(
     assert schedules_harness.backfill("2025-01-01", "2025-01-09", parallel=2).total == 9
 
 
-def test_a_time_whose_older_run_is_retried_is_not_repeated() -> None:
+def test_backfill_skips_time_whose_older_run_is_retried() -> None:
     events_harness, day = EventsHarness(), ("2026-01-01", "2026-01-01")
     events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@daily")
     for failed in (False, True):
@@ -164,7 +166,7 @@ def test_a_time_whose_older_run_is_retried_is_not_repeated() -> None:
         ({"retry": 1}, {"retry": 0}, 1, 1),
     ],
 )
-def test_a_backfill_adds_retries_only_if_its_class_is_chosen(
+def test_backfill_adds_retries_only_if_class_is_chosen_explicitly(
     task_class: str | None, inner: dict[str, Any], outer: dict[str, Any] | None, by_default: int, with_batch: int
 ) -> None:
     events_harness, tasks, top = EventsHarness(), {"a": call(**inner)}, {}
@@ -179,7 +181,7 @@ def test_a_backfill_adds_retries_only_if_its_class_is_chosen(
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
-def test_failures_are_repeated_after_a_deploy_has_moved_the_hour(newest_first: bool) -> None:
+def test_failures_are_backfilled_after_deploy_changes_schedule_hour(newest_first: bool) -> None:
     events_harness, days = EventsHarness(), ("2026-03-02", "2026-03-04")
 
     def deploy(hour: int) -> None:

@@ -1,4 +1,4 @@
-"""Fires: one for each logical time, by the rules for lateness and overlap."""
+"""Tests that each logical time of a schedule has one occurrence, which follows the misfire and overlap rules."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def schedules_harness() -> SchedulesHarness:
     return SchedulesHarness()
 
 
-def test_a_run_has_the_logical_time_and_the_parameters_of_its_fire(schedules_harness: SchedulesHarness) -> None:
+def test_run_has_logical_time_and_parameters_of_its_occurrence(schedules_harness: SchedulesHarness) -> None:
     params = {"day": "{{ logical | date }}", "span": ["{{ previous }}", "{{ next | date }}"]}
     schedules_harness.deploy(
         {"cron": "0 1 * * *", "zone": "Pacific/Auckland", "params": params}, params={"day": "", "span": []}
@@ -51,7 +51,7 @@ def test_a_run_has_the_logical_time_and_the_parameters_of_its_fire(schedules_har
     assert schedules_harness.list_runs() == [run.id]
 
 
-def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(schedules_harness: SchedulesHarness) -> None:
+def test_utc_date_in_zoned_schedule_warns_and_suggests_zoned_expression(schedules_harness: SchedulesHarness) -> None:
     def warnings(expression: str, zone: str = "Pacific/Auckland") -> list[str]:
         task = call(args={"day": f"{{{{ {expression} }}}}"})
         return schedules_harness.deploy({**HOURLY, "zone": zone}, tasks={"a": task}).warnings
@@ -66,7 +66,7 @@ def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(schedules_ha
     assert schedules_harness.dispatches[0].body["args"] == {"day": "2026-03-02"}
 
 
-def test_a_fire_asks_for_no_run_times_of_its_own(
+def test_occurrence_does_not_query_run_times_separately(
     schedules_harness: SchedulesHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener.db.queries.tasks.SqlRunTimeQueries.get_means", None)
@@ -84,8 +84,8 @@ def test_a_fire_asks_for_no_run_times_of_its_own(
         ("replace_waiting", ["28 28:00", "29 29:50", "31 31:40", "33 33:30"]),
     ],
 )
-def test_runs_that_take_longer_than_their_step_keep_their_logical_times(overlap: str, started: list[str]) -> None:
-    """argoproj/argo-workflows#6778."""
+def test_runs_longer_than_schedule_interval_keep_their_logical_times(overlap: str, started: list[str]) -> None:
+    """Cover the problem reported in argoproj/argo-workflows#6778."""
     schedules_harness = SchedulesHarness("2021-09-21T14:27:50Z")
     schedules_harness.deploy({**MINUTELY, "overlap": overlap, "until": "2021-09-21T14:34Z"})
     for _ in range(70):
@@ -106,7 +106,7 @@ def test_runs_that_take_longer_than_their_step_keep_their_logical_times(overlap:
     assert overlap != "skip" or first.run in second.detail
 
 
-def test_a_fire_cancels_the_run_before_it_and_waits_for_its_closing_tasks(schedules_harness: SchedulesHarness) -> None:
+def test_occurrence_cancels_previous_run_and_waits_for_its_finally_tasks(schedules_harness: SchedulesHarness) -> None:
     schedules_harness.deploy(
         {**MINUTELY, "overlap": "cancel_running"}, tasks={"a": call(), "z": call()}, **{"finally": ["z"]}
     )
@@ -122,8 +122,8 @@ def test_a_fire_cancels_the_run_before_it_and_waits_for_its_closing_tasks(schedu
 
 
 @pytest.mark.parametrize(("misfire", "fate"), [("skip", "missed"), ("latest", "started")])
-def test_a_fire_within_a_pause_is_missed(misfire: str, fate: str) -> None:
-    """apache/airflow#57488, #38669."""
+def test_occurrence_during_pause_follows_misfire_rule(misfire: str, fate: str) -> None:
+    """Cover the problems reported in apache/airflow#57488 and #38669."""
     schedules_harness = SchedulesHarness("2025-02-21T14:00Z")
     schedules_harness.deploy({"cron": "45 20 * * 5", "zone": "Europe/Moscow", "misfire": misfire})
     schedules_harness.pause()
@@ -136,8 +136,8 @@ def test_a_fire_within_a_pause_is_missed(misfire: str, fate: str) -> None:
     assert schedules_harness.format_history("%d %H:%M") == [f"21 17:45 {fate}", "28 17:45 started"]
 
 
-def test_a_slow_moment_is_no_misfire(schedules_harness: SchedulesHarness) -> None:
-    """apache/airflow#33404."""
+def test_short_delay_is_not_a_misfire(schedules_harness: SchedulesHarness) -> None:
+    """Cover the problem reported in apache/airflow#33404."""
     schedules_harness.deploy({**MINUTELY, "misfire": "skip"})
     schedules_harness.advance_to("12:01:20")
     schedules_harness.finish_calls()
@@ -156,7 +156,7 @@ def test_a_slow_moment_is_no_misfire(schedules_harness: SchedulesHarness) -> Non
         ({"except": "2026-03-01"}, "calendar calendar calendar"),
     ],
 )
-def test_each_logical_time_of_an_outage_has_its_row(
+def test_each_logical_time_during_outage_is_recorded(
     schedules_harness: SchedulesHarness, fields: dict[str, Any], fates: str
 ) -> None:
     schedules_harness.deploy({**HOURLY, **fields})
@@ -167,7 +167,7 @@ def test_each_logical_time_of_an_outage_has_its_row(
 
 
 @pytest.mark.parametrize(("now", "due"), [("12:04", "14:00"), ("12:30", "14:30")])
-def test_a_deadline_counts_from_the_logical_time_unless_the_fire_is_caught_up(
+def test_deadline_counts_from_logical_time_except_when_catching_up(
     schedules_harness: SchedulesHarness, now: str, due: str
 ) -> None:
     schedules_harness.deploy(HOURLY, tasks={"a": call(deadline="2h")})
@@ -175,7 +175,7 @@ def test_a_deadline_counts_from_the_logical_time_unless_the_fire_is_caught_up(
     assert f"{schedules_harness.get_task(schedules_harness.list_active_runs()[0]).deadline_at:%H:%M}" == due
 
 
-def test_other_tasks_keep_the_cursor_and_other_times_begin_now(schedules_harness: SchedulesHarness) -> None:
+def test_redeploy_keeps_cursor_for_new_tasks_and_resets_it_for_new_times(schedules_harness: SchedulesHarness) -> None:
     schedules_harness.deploy(HOURLY)
     schedules_harness.now += timedelta(minutes=30)
     schedules_harness.deploy({**HOURLY, "overlap": "allow"}, tasks={"b": call()})
@@ -189,7 +189,9 @@ def test_other_tasks_keep_the_cursor_and_other_times_begin_now(schedules_harness
     ] == [(2, "b"), (3, "a")]
 
 
-def test_a_full_queue_is_alerted_once_and_ends_with_its_schedule(schedules_harness: SchedulesHarness) -> None:
+def test_full_queue_raises_one_alert_that_resolves_when_schedule_is_removed(
+    schedules_harness: SchedulesHarness,
+) -> None:
     schedules_harness.deploy({"every": "1s", "misfire": "all"})
     schedules_harness.advance_to("12:19:30")
     assert Counter(schedules_harness.format_history("%d")) == {
@@ -211,7 +213,7 @@ def test_a_full_queue_is_alerted_once_and_ends_with_its_schedule(schedules_harne
         ({"order": "newest_first", "max_waiting": 2}, [1, 2, 3, 4, 0]),
     ],
 )
-def test_a_queue_has_its_order_and_its_bound_loses_no_fire(
+def test_waiting_occurrences_start_in_order_and_max_waiting_drops_none(
     schedules_harness: SchedulesHarness, fields: dict[str, Any], minutes: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(evaluator, "MAX_PER_SCHEDULE", 2)
@@ -227,7 +229,7 @@ def test_a_queue_has_its_order_and_its_bound_loses_no_fire(
     assert started == minutes
 
 
-def test_parameters_that_fail_are_refused_at_the_deploy_or_alerted_at_their_fire(
+def test_invalid_parameters_are_rejected_at_deploy_or_raise_alert_when_due(
     schedules_harness: SchedulesHarness,
 ) -> None:
     def dividing(minute: int) -> dict[str, Any]:
@@ -245,7 +247,7 @@ def test_parameters_that_fail_are_refused_at_the_deploy_or_alerted_at_their_fire
     assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"] == [False, True]
 
 
-def test_a_scheduler_that_lost_the_shard_writes_no_fire(schedules_harness: SchedulesHarness) -> None:
+def test_scheduler_that_lost_shard_writes_no_occurrence(schedules_harness: SchedulesHarness) -> None:
     schedules_harness.deploy({**HOURLY, "misfire": "skip"})
     frozen = schedules_harness.engine
     schedules_harness.crash()
@@ -255,7 +257,7 @@ def test_a_scheduler_that_lost_the_shard_writes_no_fire(schedules_harness: Sched
     assert schedules_harness.list_occurrences() == []
 
 
-def test_a_damaged_schedule_stops_no_other_and_a_deploy_mends_it(schedules_harness: SchedulesHarness) -> None:
+def test_corrupt_schedule_does_not_block_others_and_redeploy_repairs_it(schedules_harness: SchedulesHarness) -> None:
     for name in ("bad", "w"):
         schedules_harness.deploy(HOURLY, workflow=name)
     run_sync(
@@ -275,7 +277,7 @@ def test_a_damaged_schedule_stops_no_other_and_a_deploy_mends_it(schedules_harne
 
 
 def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[SchedulerEngine]) -> None:
-    """Let one thing happen: to the clock, to a scheduler, or to the schedule."""
+    """Apply one random event to the clock, a scheduler or the schedule."""
     match rng.choice(("time", "time", "time", "back", "crash", "move", "frozen", "finish", "pause", "resume", "fill")):
         case "time":
             schedules_harness.now += timedelta(seconds=rng.choice((1, 20, 60, 400)))
@@ -304,7 +306,7 @@ def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[Sche
 
 
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(40)))
-def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, schedules_harness, engines = Random(seed), SchedulesHarness(seed=seed), list[SchedulerEngine]()
     for module, name in ((evaluator, "AT_ONCE"), (occurrences, "_MOST_FIRES"), (polling, "_AT_ONCE")):
         monkeypatch.setattr(module, name, rng.choice((1, 3, 100)))
@@ -350,7 +352,7 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
         (None, ["started", "changed", "changed"]),
     ],
 )
-def test_fires_that_are_held_back_are_shown_and_a_deploy_leaves_a_row_of_them(
+def test_held_back_occurrences_are_shown_and_recorded_on_redeploy(
     schedules_harness: SchedulesHarness, then: Any, fates: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", "max_waiting": 1}
@@ -366,7 +368,7 @@ def test_fires_that_are_held_back_are_shown_and_a_deploy_leaves_a_row_of_them(
 
 @pytest.mark.parametrize("then", [{"cron": "0 0 * * *", "misfire": "all"}, None])
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_dropped_fires_leave_a_row_however_many_deploys_no_scheduler_saw(
+def test_dropped_occurrences_are_recorded_after_many_unobserved_deploys(
     schedules_harness: SchedulesHarness, then: Any, *, is_damaged: bool
 ) -> None:
     schedules_harness.deploy(MINUTELY)
@@ -387,14 +389,14 @@ def test_dropped_fires_leave_a_row_however_many_deploys_no_scheduler_saw(
     )
 
 
-def test_a_schedule_that_max_waiting_holds_back_for_too_long_raises_one_alert() -> None:
+def test_schedule_held_back_too_long_by_max_waiting_raises_one_alert() -> None:
     schedules_harness = SchedulesHarness()
     schedules_harness.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "late": "3m"})
 
     def alerts() -> list[bool]:
         return [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"]
 
-    for moment in ("12:00", "12:01", "12:05"):  # the fire of 12:02 is the first one that is held back
+    for moment in ("12:00", "12:01", "12:05"):  # The occurrence at 12:02 is the first one that is held back.
         schedules_harness.advance_to(moment)
     assert alerts() == []
     schedules_harness.advance_to("12:05:02")

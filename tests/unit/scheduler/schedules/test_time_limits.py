@@ -1,4 +1,4 @@
-"""Limits of time: when a run may begin, when it expires, and how late its tasks may be."""
+"""Tests for time limits: the earliest start and the expiry of a run, and start timeouts and deadlines of tasks."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def later(harness: SchedulerHarness, **length: float) -> None:
     harness.deliver(*(worker.heartbeat() for worker in harness.workers.values()))
 
 
-def test_a_run_waits_for_its_time_through_a_crash_and_counts_from_then() -> None:
+def test_not_before_survives_crash_and_deadlines_count_from_it() -> None:
     harness = SchedulerHarness()
     run = harness.submit({"a": call(deadline="1h")}, RunSubmission(key="k", not_before=START + HOUR))
     later(harness, minutes=59)
@@ -39,7 +39,7 @@ def test_a_run_waits_for_its_time_through_a_crash_and_counts_from_then() -> None
     assert (harness.get_states(run), harness.get_task(run).deadline_at) == ({"a": "ready"}, START + 2 * HOUR)
 
 
-def test_a_run_that_waits_for_its_time_has_no_part_in_its_concurrency() -> None:
+def test_run_waiting_for_not_before_does_not_hold_concurrency_key() -> None:
     harness, workflow = SchedulerHarness(), {"workflow": "w", "concurrency": {"key": "k"}, "tasks": {"a": call()}}
     runs = [RunSubmission(key="then", not_before=START + HOUR), RunSubmission(key="now")]
     then, now = (
@@ -53,7 +53,7 @@ def test_a_run_that_waits_for_its_time_has_no_part_in_its_concurrency() -> None:
 
 
 @pytest.mark.parametrize("times", [{}, {"not_before": START + HOUR / 2}, {"expires": START - HOUR}])
-def test_a_run_that_has_not_begun_expires_and_a_retry_begins_it(times: dict[str, Any]) -> None:
+def test_unstarted_run_expires_and_retry_starts_it(times: dict[str, Any]) -> None:
     harness = SchedulerHarness()
     run = harness.submit({"a": call()}, RunSubmission(**{"key": "k", "expires": START + HOUR, **times}))
     later(harness, seconds=1)
@@ -66,7 +66,7 @@ def test_a_run_that_has_not_begun_expires_and_a_retry_begins_it(times: dict[str,
 
 
 @pytest.mark.parametrize(("is_claimed", "state"), [(True, "running"), (False, "cancelled")])
-def test_a_start_ends_the_expiry_and_an_order_does_not(is_claimed: bool, state: str) -> None:
+def test_claim_prevents_run_expiry_but_dispatch_does_not(is_claimed: bool, state: str) -> None:
     harness, worker = SchedulerHarness(), make_job_worker("hand")
     harness.add_workers(worker)
     run = harness.submit({"a": job()}, RunSubmission(key="k", expires=START + timedelta(seconds=5)))
@@ -78,7 +78,7 @@ def test_a_start_ends_the_expiry_and_an_order_does_not(is_claimed: bool, state: 
 
 
 @pytest.mark.parametrize("is_claimed", [True, False])
-def test_a_grace_counts_over_all_orders_until_one_has_started(is_claimed: bool) -> None:
+def test_start_timeout_spans_all_dispatches_until_one_starts(is_claimed: bool) -> None:
     harness, worker = SchedulerHarness(), make_job_worker("hand")
     harness.add_workers(worker)
     run = harness.submit({"a": job(grace="20s")})
@@ -93,7 +93,7 @@ def test_a_grace_counts_over_all_orders_until_one_has_started(is_claimed: bool) 
     ("origin", "ended", "state"),
     [("ready", "50", "ordered"), ("run", "50", "expired"), ("run", "30", "ordered"), ("logical", "30", "expired")],
 )
-def test_a_child_whose_parent_came_too_late_expires_and_names_it(origin: str, ended: str, state: str) -> None:
+def test_task_expires_and_names_upstream_task_that_finished_too_late(origin: str, ended: str, state: str) -> None:
     schedules_harness = SchedulesHarness()
     schedules_harness.deploy(
         "@hourly", tasks={"parent": call(), "child": call(needs=["parent"], grace="25s", grace_from=origin)}
@@ -110,14 +110,14 @@ def test_a_child_whose_parent_came_too_late_expires_and_names_it(origin: str, en
 
 
 @pytest.mark.parametrize(("wall", "due"), [("6:00", "29 04:00"), ("02:30", "29 01:00"), ("22:00 UTC", "29 22:00")])
-def test_a_deadline_by_a_wall_time_is_the_next_one_in_the_zone_of_the_schedule(wall: str, due: str) -> None:
+def test_wall_clock_deadline_is_next_such_time_in_schedule_zone(wall: str, due: str) -> None:
     schedules_harness = SchedulesHarness("2026-03-28T12:00Z")
     schedules_harness.deploy({"cron": "0 23 * * *", "zone": "Europe/Berlin"}, tasks={"a": call(deadline_at=wall)})
     schedules_harness.advance_to("22:00")
     assert f"{schedules_harness.get_task(schedules_harness.list_active_runs()[0]).deadline_at:%d %H:%M}" == due
 
 
-def test_a_deadline_is_foreseen_with_the_path_that_no_longer_fits() -> None:
+def test_predicted_deadline_miss_names_critical_path() -> None:
     harness, foresight = SchedulerHarness(), DeadlinePredictor()
     tasks = {"short": call(expect="1m"), "long": call(expect="40m"), "aside": call(expect="9h")}
     harness.submit({**tasks, "end": call(needs=["short", "long"], expect="10m", deadline="1h")})

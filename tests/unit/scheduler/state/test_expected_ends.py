@@ -1,4 +1,4 @@
-"""Which tasks in flight should end in a moment."""
+"""Tests for tracking which in-flight tasks are expected to finish soon."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def ref(n: int) -> TaskRef:
     st.sets(st.integers(0, 29)),
     st.lists(st.floats(0.001, 0.5), min_size=1, max_size=20),
 )
-def test_it_counts_what_is_in_flight_and_should_end_about_now(
+def test_counts_in_flight_tasks_expected_to_finish_about_now(
     seconds: list[float], over: set[int], steps: list[float]
 ) -> None:
     endings, now = ExpectedEndTracker(), NOW
@@ -38,12 +38,12 @@ def test_it_counts_what_is_in_flight_and_should_end_about_now(
         assert endings.count_ending_soon(now, in_flight) == len(about)
 
 
-def test_what_ended_early_does_not_stay_in_memory() -> None:
+def test_tasks_that_finish_early_do_not_stay_in_memory() -> None:
     endings = ExpectedEndTracker()
     for n in range(20_000):
         endings.add(ref(n), compute_expected_end(NOW, 3600), {ref(n)}, 1)
     assert len(endings) <= 1_002
 
 
-def test_ten_years_are_within_the_calendar() -> None:
+def test_huge_expected_duration_does_not_overflow() -> None:
     assert compute_expected_end(NOW, 3650 * 86_400 * 1e9) > NOW

@@ -1,4 +1,4 @@
-"""Several schedulers: what one does for the shards of others, and how they share the slots of a lane."""
+"""Tests for multiple schedulers: handling runs in each other's shards, and sharing the slots of a task queue."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TASK_QUEUE = "call.demo"
 
 @pytest.fixture
 def harness() -> SchedulerHarness:
-    """Lend one of two schedulers; what the other one owns is in the store, and not in its book."""
+    """Provide one of two schedulers. The other one's runs are in the database, but not in this one's memory."""
     harness = SchedulerHarness()
     harness.engine.state.peers.name = "here"
     harness.engine.state.peers.others = {"there"}
@@ -46,10 +46,10 @@ def heavy(number: int, weight: int = 3) -> dict[str, object]:
     return {f"t{n}": {**call(), "weight": weight} for n in range(number)}
 
 
-# ── runs of other shards ─────────────────────────────────────────────────────────────────────────────────────
+# ── Runs in other shards ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_owner_of_a_run_is_woken_at_once(harness: SchedulerHarness) -> None:
+def test_shard_leader_is_woken_immediately_for_new_run(harness: SchedulerHarness) -> None:
     harness.acquire_shards([0])
     harness.submit_and_get_reply(
         harness.make_submission({"a": call()}, *(RunSubmission(key=f"k{n}") for n in range(20)))
@@ -62,7 +62,7 @@ def test_the_owner_of_a_run_is_woken_at_once(harness: SchedulerHarness) -> None:
     assert woken == [("1", "wake/1"), ("2", "wake/1"), ("3", "wake/1")]
 
 
-def test_the_owner_of_a_run_that_is_wanted_gone_is_woken_at_once(harness: SchedulerHarness) -> None:
+def test_shard_leader_is_woken_immediately_for_cancel(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()})
     harness.acquire_shards([shard for shard in range(4) if shard != get_run_shard(run)])
     harness.hints.clear()
@@ -73,7 +73,7 @@ def test_the_owner_of_a_run_that_is_wanted_gone_is_woken_at_once(harness: Schedu
     assert all(hint.expires_at is not None for hint in harness.hints)
 
 
-def test_a_wake_for_other_shards_wakes_nobody(harness: SchedulerHarness) -> None:
+def test_wakeup_for_other_shards_is_ignored(harness: SchedulerHarness) -> None:
     harness.acquire_shards([0])
     harness.deliver()
     look_at = harness.engine.state.next_poll_at
@@ -85,13 +85,14 @@ def test_a_wake_for_other_shards_wakes_nobody(harness: SchedulerHarness) -> None
     assert harness.engine.state.next_poll_at > look_at
 
 
-def test_what_a_fenced_scheduler_knows_is_not_said(harness: SchedulerHarness) -> None:
+def test_fenced_scheduler_sends_no_replies_from_stale_state(harness: SchedulerHarness) -> None:
     worker = FakeWorker("call-a")
     harness.add_workers(worker)
     run = harness.submit({"a": call(once=True)})
     harness.deliver(worker.claim(harness.last_dispatch()))
     (grant,) = worker.grants
-    stale = harness.engine.state.in_flight.pop(harness.get_task(run).ref)  # the new owner granted it
+    # Simulate an attempt that the new shard leader granted.
+    stale = harness.engine.state.in_flight.pop(harness.get_task(run).ref)
     harness.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "there"))
     for late in (worker.heartbeat(grant), worker.claim(grant), worker.report(grant)):
         with pytest.raises(FencedError):
@@ -100,7 +101,7 @@ def test_what_a_fenced_scheduler_knows_is_not_said(harness: SchedulerHarness) ->
     assert harness.get_task(run).state is stale.state is TaskState.RUNNING
 
 
-def test_the_reports_of_all_bundles_of_an_owner_go_one_way(harness: SchedulerHarness) -> None:
+def test_reports_for_all_batches_of_scheduler_are_routed_to_one_shard(harness: SchedulerHarness) -> None:
     harness.acquire_shards([1, 2, 3])
     harness.add_workers(FakeWorker("call-a", slots=40))
     harness.submit_and_get_reply(
@@ -110,10 +111,10 @@ def test_the_reports_of_all_bundles_of_an_owner_go_one_way(harness: SchedulerHar
     assert len({get_run_shard(dispatch.run) for dispatch in harness.dispatches}) == 3
 
 
-# ── sharing ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Sharing slots ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_without_others_a_lane_is_ours_alone(harness: SchedulerHarness) -> None:
+def test_single_scheduler_uses_all_slots_of_task_queue(harness: SchedulerHarness) -> None:
     harness.engine.state.peers.others = set()
     harness.add_workers(FakeWorker("call-a", slots=10))
     harness.submit({f"t{n}": call() for n in range(30)})
@@ -127,14 +128,14 @@ def test_slots_are_shared_by_demand(harness: SchedulerHarness) -> None:
     assert len(harness.dispatches) == 5
 
 
-def test_who_has_little_gets_one_at_least(harness: SchedulerHarness) -> None:
+def test_scheduler_with_little_demand_gets_at_least_one_slot(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=10))
     deliver_demands(harness, demand(4_000))
     harness.submit({"a": call(), "b": call()})
     assert len(harness.dispatches) == 1
 
 
-def test_a_share_grows_when_the_others_are_done(harness: SchedulerHarness) -> None:
+def test_share_grows_when_other_schedulers_have_no_demand(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=10))
     deliver_demands(harness, demand(30))
     harness.submit({f"t{n}": call() for n in range(30)})
@@ -143,7 +144,7 @@ def test_a_share_grows_when_the_others_are_done(harness: SchedulerHarness) -> No
     assert len(harness.dispatches) == 10
 
 
-def test_the_share_of_the_silent_goes_to_the_others_after_a_while(harness: SchedulerHarness) -> None:
+def test_share_of_silent_scheduler_is_redistributed_after_ttl(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=10))
     deliver_demands(harness, demand(30))
     harness.submit({f"t{n}": call() for n in range(30)})
@@ -153,24 +154,24 @@ def test_the_share_of_the_silent_goes_to_the_others_after_a_while(harness: Sched
     assert len(harness.dispatches) == 10
 
 
-def test_who_does_not_take_part_is_not_believed(harness: SchedulerHarness) -> None:
+def test_demand_from_non_peers_is_ignored(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=10))
     deliver_demands(harness, demand(4_000, scheduler="nobody"), demand(4_000, scheduler="here"))
     harness.submit({f"t{n}": call() for n in range(30)})
     assert len(harness.dispatches) == 10
 
 
-def test_what_others_placed_on_a_worker_takes_its_room(harness: SchedulerHarness) -> None:
+def test_tasks_placed_by_other_schedulers_use_worker_capacity(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4), FakeWorker("call-b", slots=4))
     deliver_demands(harness, demand(0, in_flight=4, used={"call-a": 4}))
     harness.submit(heavy(2))
     assert [task_queue for task_queue, _, _ in harness.routes] == ["worker.call-b"]
 
 
-# ── telling ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Publishing demand ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_demand_is_told_again_and_again(harness: SchedulerHarness) -> None:
+def test_demand_is_published_periodically(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=2))
     harness.submit({f"t{n}": call() for n in range(5)})
     harness.hints.clear()
@@ -183,7 +184,7 @@ def test_demand_is_told_again_and_again(harness: SchedulerHarness) -> None:
     assert len(list_published_demands(harness)) == 2
 
 
-def test_a_turn_is_told_at_once_where_slots_are_short(harness: SchedulerHarness) -> None:
+def test_demand_change_is_published_immediately_when_slots_are_scarce(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     deliver_demands(harness, demand(100))
     harness.engine.state.peers.mark_published({}, harness.now)
@@ -196,7 +197,7 @@ def test_a_turn_is_told_at_once_where_slots_are_short(harness: SchedulerHarness)
     assert [one.lanes for one in list_published_demands(harness)][1:] == [{}]
 
 
-def test_a_turn_is_not_told_at_once_where_there_is_room(harness: SchedulerHarness) -> None:
+def test_demand_change_is_not_published_immediately_when_slots_are_free(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     deliver_demands(harness, demand(1))
     harness.engine.state.peers.mark_published({}, harness.now)
@@ -206,7 +207,7 @@ def test_a_turn_is_not_told_at_once_where_there_is_room(harness: SchedulerHarnes
     assert list_published_demands(harness) == []
 
 
-def test_who_wants_nothing_says_so_once(harness: SchedulerHarness) -> None:
+def test_empty_demand_is_published_once(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=4))
     harness.submit({"a": call()})
     harness.advance(seconds=1)
@@ -216,7 +217,7 @@ def test_who_wants_nothing_says_so_once(harness: SchedulerHarness) -> None:
     assert [bool(one.lanes) for one in list_published_demands(harness)][-2:] == [True, False]
 
 
-# ── telling, alone ───────────────────────────────────────────────────────────────────────────────────────────
+# ── Publishing demand as the only scheduler ───────────────────────────────────────────────────────────────────────
 
 
 @pytest.fixture
@@ -225,7 +226,7 @@ def alone(harness: SchedulerHarness) -> SchedulerHarness:
     return harness
 
 
-def test_one_alone_tells_a_change_once_a_second(alone: SchedulerHarness) -> None:
+def test_single_scheduler_publishes_changes_once_per_second(alone: SchedulerHarness) -> None:
     alone.add_workers(FakeWorker("call-a", slots=2))
     alone.hints.clear()
     alone.submit({f"t{n}": call() for n in range(5)})
@@ -237,7 +238,7 @@ def test_one_alone_tells_a_change_once_a_second(alone: SchedulerHarness) -> None
     ] == [(2, 3)]
 
 
-def test_one_alone_repeats_what_has_not_changed_every_five_seconds(alone: SchedulerHarness) -> None:
+def test_single_scheduler_repeats_unchanged_demand_every_five_seconds(alone: SchedulerHarness) -> None:
     alone.add_workers(FakeWorker("call-a", slots=2))
     alone.hints.clear()
     for _ in range(49):
@@ -247,7 +248,7 @@ def test_one_alone_repeats_what_has_not_changed_every_five_seconds(alone: Schedu
     assert list_published_demands(alone) == [SchedulerDemand(scheduler="here", slots={TASK_QUEUE: 2})]
 
 
-def test_demand_says_what_is_heaviest_oldest_and_how_long_tasks_run(alone: SchedulerHarness) -> None:
+def test_demand_includes_largest_task_oldest_age_and_mean_run_time(alone: SchedulerHarness) -> None:
     alone.add_workers(FakeWorker("call-a", slots=4))
     alone.submit({"first": call()})
     alone.deliver(alone.workers["call-a"].report(alone.last_dispatch("first"), seconds=3.0))
@@ -260,7 +261,7 @@ def test_demand_says_what_is_heaviest_oldest_and_how_long_tasks_run(alone: Sched
     assert (text.oldest_s, text.mean_s) == (7.0, 3.0)
 
 
-def test_demand_says_where_a_run_is_bound_to(alone: SchedulerHarness) -> None:
+def test_demand_includes_site_that_run_is_pinned_to(alone: SchedulerHarness) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB, slots=1, site="east")
     alone.add_workers(worker)
     alone.submit({"a": job(), "b": job(), "c": job()})
@@ -270,7 +271,7 @@ def test_demand_says_where_a_run_is_bound_to(alone: SchedulerHarness) -> None:
     assert list_published_demands(alone)[-1].lanes["job"].sites == {"east": 2}
 
 
-def test_an_impossible_site_of_a_run_keeps_no_other_demand_from_being_told(alone: SchedulerHarness) -> None:
+def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHarness) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB, slots=1, site="east")
     alone.add_workers(worker)
     run = alone.submit({"a": job(), "b": job(), "c": job()})
@@ -283,7 +284,7 @@ def test_an_impossible_site_of_a_run_keeps_no_other_demand_from_being_told(alone
     assert decode(text.KIND, encode(text), SchedulerDemand) == text
 
 
-def test_a_demand_with_more_in_reserve_than_in_flight_frees_no_slots(harness: SchedulerHarness) -> None:
+def test_demand_with_more_in_reserve_than_in_flight_frees_no_slots(harness: SchedulerHarness) -> None:
     deliver_demands(
         harness,
         SchedulerDemand(scheduler="there", lanes={TASK_QUEUE: QueueDemand(in_flight=1, ready=0, in_reserve=1000)}),

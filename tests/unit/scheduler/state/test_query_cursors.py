@@ -1,4 +1,4 @@
-"""Bookmarks spare a query the tasks that are dealt with, and hide none."""
+"""Tests that query cursors skip the tasks that were already processed, without missing any others."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ RUN = RunId("0" * 16)
 
 
 def deal_with(left: list[int], limit: int, bookmarks: RunCursors) -> int:
-    """Take tasks, which a store has in this order, until none is said to be left; count the queries over all."""
+    """Process tasks in batches until the cursor reports the end, and return the number of full scans.
+
+    `left` holds the task numbers in the order in which the database returns them.
+    """
     request: list[range | None] = []
 
     def read(numbers: range | None) -> list[TaskRow]:
@@ -30,12 +33,12 @@ def deal_with(left: list[int], limit: int, bookmarks: RunCursors) -> int:
 
 
 @given(st.lists(st.integers(0, 60), unique=True), st.integers(1, 7), st.integers(0, 60))
-def test_no_task_is_left_whatever_their_order_and_an_old_bookmark(left: list[int], limit: int, old: int) -> None:
+def test_no_task_is_missed_for_any_order_or_stale_cursor(left: list[int], limit: int, old: int) -> None:
     bookmarks = RunCursors()
     bookmarks.read_next(RUN, 1, lambda _: [make_task_row(RUN, old)])
     deal_with(left, limit, bookmarks)
     assert left == []
 
 
-def test_a_long_run_is_looked_through_twice() -> None:
+def test_large_run_needs_only_two_full_scans() -> None:
     assert deal_with([*range(200)], 5, RunCursors()) == 2

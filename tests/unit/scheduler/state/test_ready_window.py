@@ -1,4 +1,4 @@
-"""The best of the ready: always popped in their order, however many there are, and never many in memory."""
+"""Tests that the ready window returns tasks in sort order while keeping only a bounded number in memory."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def pop(window: ReadyWindow) -> TaskRow | None:
     return first
 
 
-def test_the_best_goes_first() -> None:
+def test_rows_are_returned_in_sort_order() -> None:
     window = ReadyWindow()
     for row in (ready(1, level=5), ready(2, level=0), ready(3, level=5, age=9)):
         assert window.push(row) == []
@@ -46,7 +46,7 @@ def test_the_best_goes_first() -> None:
     assert pop(window) is None
 
 
-def test_a_row_moves_to_its_new_turn() -> None:
+def test_row_is_repositioned_when_its_sort_key_changes() -> None:
     window, row = ReadyWindow(), ready(1, level=9)
     window.push(row)
     window.push(ready(2, level=5))
@@ -56,7 +56,7 @@ def test_a_row_moves_to_its_new_turn() -> None:
     assert drained(window) == [1, 2]
 
 
-def test_two_rows_of_one_task_with_one_turn_are_one() -> None:
+def test_duplicate_rows_with_same_sort_key_are_returned_once() -> None:
     window = ReadyWindow()
     window.push(ready(1))
     window.discard(TaskRef(RunId("0" * 16), 1))
@@ -65,7 +65,7 @@ def test_two_rows_of_one_task_with_one_turn_are_one() -> None:
     assert drained(window) == [1]
 
 
-def test_what_was_put_back_comes_again() -> None:
+def test_row_that_was_put_back_is_returned_again() -> None:
     window = ReadyWindow()
     for n in range(3):
         window.push(ready(n, level=n))
@@ -97,7 +97,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_a_window_over_a_store_pops_like_one_sorted_list(steps: list[tuple[Any, int, int]]) -> None:
+def test_window_backed_by_store_behaves_like_sorted_list(steps: list[tuple[Any, int, int]]) -> None:
     store: dict[TaskRef, TaskRow] = {}
     numbers = itertools.count()
     window = ReadyWindow(CAPACITY)

@@ -1,4 +1,4 @@
-"""How long tasks have taken: followed, without noise, and within bounds."""
+"""Tests that the history of task run times follows real changes, ignores noise, and stays bounded in size."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def unsaved(known: RunTimeHistory) -> dict[tuple[str, str], float]:
     return {(row.workflow, row.task): row.mean_s for row in known.list_unsaved(1_000, NOW)}
 
 
-def test_the_first_run_time_is_believed() -> None:
+def test_first_run_time_becomes_estimate() -> None:
     known = RunTimeHistory()
     assert known.get_expected_s("w", "t") is None
     known.record("w", "t", 8)
@@ -26,7 +26,7 @@ def test_the_first_run_time_is_believed() -> None:
     assert known.get_expected_s("w", "other") is None
 
 
-def test_the_mean_follows_what_changes() -> None:
+def test_mean_follows_changing_run_times() -> None:
     known = RunTimeHistory()
     known.record("w", "t", 1)
     for _ in range(30):
@@ -35,7 +35,7 @@ def test_the_mean_follows_what_changes() -> None:
 
 
 @given(st.lists(st.floats(0.95, 1.05), min_size=1, max_size=200))
-def test_noise_changes_no_order_and_is_not_written(seconds: list[float]) -> None:
+def test_noise_does_not_change_estimate_and_is_not_saved(seconds: list[float]) -> None:
     known = RunTimeHistory()
     known.record("w", "t", 1)
     version = known.get_version("w")
@@ -48,14 +48,14 @@ def test_noise_changes_no_order_and_is_not_written(seconds: list[float]) -> None
 
 
 @given(st.lists(st.floats(0, MIN_RUN_TIME_S), min_size=1))
-def test_all_that_is_short_is_equal(seconds: list[float]) -> None:
+def test_very_short_run_times_are_rounded_up_to_minimum(seconds: list[float]) -> None:
     known = RunTimeHistory()
     for one in seconds:
         known.record("w", "t", one)
     assert known.get_expected_s("w", "t") == MIN_RUN_TIME_S
 
 
-def test_what_moved_is_saved_once() -> None:
+def test_changed_estimates_are_saved_once() -> None:
     known = RunTimeHistory()
     known.record("w", "a", 1)
     known.record("w", "b", 2)
@@ -64,7 +64,7 @@ def test_what_moved_is_saved_once() -> None:
     assert unsaved(known) == {("w", "b"): 2}
 
 
-def test_what_the_store_knows_does_not_replace_what_was_seen_since() -> None:
+def test_stored_run_times_do_not_replace_newer_observations() -> None:
     known = RunTimeHistory()
     known.record("w", "a", 1)
     assert not known.is_loaded("w")
@@ -74,7 +74,7 @@ def test_what_the_store_knows_does_not_replace_what_was_seen_since() -> None:
     assert unsaved(known) == {("w", "a"): 1}
 
 
-def test_the_workflows_that_were_not_used_for_long_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_least_recently_used_workflows_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_times, "MAX_WORKFLOWS", 3)
     known = RunTimeHistory()
     for name in ("a", "b", "c"):
@@ -86,7 +86,7 @@ def test_the_workflows_that_were_not_used_for_long_are_forgotten(monkeypatch: py
     assert len(known) == 3
 
 
-def test_it_is_bounded_by_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_size_is_limited_by_task_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_times, "MAX_TASKS_PER_WORKFLOW", 20)
     monkeypatch.setattr(run_times, "MAX_TASKS", 50)
     known = RunTimeHistory()

@@ -1,4 +1,4 @@
-"""Damaged rows are left aside until they are mended."""
+"""Tests that corrupt rows are quarantined until they are repaired."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener.db.rows.commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
 
-def test_a_row_that_nothing_can_be_done_with_is_left_aside(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_corrupt_row_is_quarantined_without_blocking_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
     bad = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
@@ -40,7 +40,7 @@ def test_a_row_that_nothing_can_be_done_with_is_left_aside(harness: SchedulerHar
     assert harness.get_task(bad).state is not TaskState.WAITING
 
 
-def test_a_ready_task_that_was_read_damaged_is_not_ordered_before_it_is_read_anew(harness: SchedulerHarness) -> None:
+def test_ready_task_loaded_corrupt_is_not_dispatched_until_reloaded(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job(priority=4)})
     [row] = harness.engine.state.ready.values()
     row.priority = 99
@@ -53,7 +53,7 @@ def test_a_ready_task_that_was_read_damaged_is_not_ordered_before_it_is_read_ane
     assert harness.last_dispatch("a").priority == 4
 
 
-def test_a_ready_task_that_was_left_aside_is_found_once_it_is_mended(harness: SchedulerHarness) -> None:
+def test_quarantined_ready_task_is_dispatched_after_repair(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": job(priority=4)})
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET priority = 99"))
     harness.crash()
@@ -88,7 +88,7 @@ def cancel(harness: SchedulerHarness, run: RunId) -> None:
     ],
     ids=["a running job", "a map", "a closing task"],
 )
-def test_one_cancel_ends_a_run_with_a_damaged_task(
+def test_single_cancel_ends_run_with_corrupt_task(
     harness: SchedulerHarness,
     worker: FakeWorker,
     call_worker: FakeWorker,
@@ -110,7 +110,7 @@ def test_one_cancel_ends_a_run_with_a_damaged_task(
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-def test_a_damaged_task_that_is_approved_fails_instead_of_spoiling_orders(
+def test_corrupt_task_fails_on_approval_instead_of_being_dispatched(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit_run(harness, {"a": call(approve=True)})
@@ -126,7 +126,7 @@ def test_a_damaged_task_that_is_approved_fails_instead_of_spoiling_orders(
     assert "damaged" in str(harness.get_task(run).message)
 
 
-def test_a_cancel_brings_no_damaged_row_into_the_book(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_cancel_does_not_load_corrupt_row_into_scheduler_state(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run, grant = harness.start_job(worker)
     damage(harness, "a")
     harness.acquire_shards()
@@ -138,7 +138,7 @@ def test_a_cancel_brings_no_damaged_row_into_the_book(harness: SchedulerHarness,
 
 
 @pytest.mark.parametrize("code", [0, 1])
-def test_a_damaged_task_fails_with_its_inner_run_and_makes_room(
+def test_corrupt_task_fails_when_its_child_run_ends_and_frees_capacity(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
     tasks = {"bad": {"workflow": "inner"}, "held": call(delay="3s")}

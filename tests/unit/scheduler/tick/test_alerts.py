@@ -1,4 +1,4 @@
-"""What a scheduler alerts, in the transaction of what caused it."""
+"""Tests for the alerts that a scheduler writes in the same transaction as their cause."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def list_alerts(harness: SchedulerHarness) -> list[tuple[str, str, bool]]:
     return [(row.alert.kind, row.alert.subject, row.alert.resolved) for row in rows]
 
 
-def test_what_succeeds_and_what_is_tried_again_is_no_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_successful_and_retried_tasks_raise_no_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(retry={"count": 1, "delay": "1s"}), "b": call(needs=["a"])})
     harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     harness.advance(seconds=2)
@@ -27,7 +27,7 @@ def test_what_succeeds_and_what_is_tried_again_is_no_alert(harness: SchedulerHar
     assert list_alerts(harness) == []
 
 
-def test_a_task_that_failed_for_good_is_one_alert_until_it_gets_another_go(
+def test_permanently_failed_task_raises_one_alert_that_retry_resolves(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"])})
@@ -51,7 +51,7 @@ def retry(harness: SchedulerHarness, run: RunId) -> None:
     harness.advance(seconds=2)
 
 
-def test_a_grace_that_was_missed_is_an_alert(harness: SchedulerHarness) -> None:
+def test_missed_start_timeout_raises_alert(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(grace="10s"), "b": call(needs=["a"])})
     harness.advance(seconds=11)
     assert list_alerts(harness) == [(AlertKind.START_TIMEOUT, f"{run}/a", False)]
@@ -59,7 +59,7 @@ def test_a_grace_that_was_missed_is_an_alert(harness: SchedulerHarness) -> None:
     assert list_alerts(harness)[1] == (AlertKind.START_TIMEOUT, f"{run}/a", True)
 
 
-def test_a_result_that_comes_late_is_an_alert_that_is_over(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_late_result_raises_and_resolves_deadline_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(deadline="10s"), "b": call(deadline="1h")})
     late, earlier = harness.last_dispatch("a"), harness.last_dispatch("b")
     harness.advance(seconds=15)
@@ -71,7 +71,7 @@ def test_a_result_that_comes_late_is_an_alert_that_is_over(harness: SchedulerHar
     ]
 
 
-def test_a_cancelled_run_is_no_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_cancelled_run_raises_no_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call(), "b": call(needs=["a"])})
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "cancel", harness.now)])))
     harness.advance(seconds=2)
@@ -81,7 +81,7 @@ def test_a_cancelled_run_is_no_alert(harness: SchedulerHarness, call_worker: Fak
     assert list_alerts(harness) == []
 
 
-def test_a_parked_message_is_an_alert(harness: SchedulerHarness) -> None:
+def test_dead_letter_raises_alert(harness: SchedulerHarness) -> None:
     harness.deliver(harness.make_delivery(b"rubbish", kind="nonsense/1", message_id="m1\r\nx"))
 
     ((kind, subject, _),) = list_alerts(harness)

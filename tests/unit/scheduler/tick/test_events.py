@@ -1,4 +1,4 @@
-"""Events tell the course of a run in fields that programs can read."""
+"""Tests that events describe the progress of a run in machine-readable fields."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from warrener.db.base import ChangeSet
 from warrener.db.rows.commands import NewRunCommand
 
 
-def test_failures_and_skips_have_their_causes(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_failure_and_skip_events_include_cause(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     submit_run(harness, {"a": call(), "b": call(when="1 > 2"), "c": call(needs=["b"]), "d": call(needs=["a"])})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a", code=3)
@@ -15,7 +15,7 @@ def test_failures_and_skips_have_their_causes(harness: SchedulerHarness, call_wo
     assert reported == {"a": ("exit", 3), "b": ("when", None), "c": ("need", None), "d": (None, None)}
 
 
-def test_the_cause_of_an_attempt_is_not_told_of_the_next_one(
+def test_failure_cause_does_not_appear_in_events_of_next_attempt(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     submit_run(harness, {"a": call(retry={"count": 1, "delay": "1s"})})
@@ -26,14 +26,14 @@ def test_the_cause_of_an_attempt_is_not_told_of_the_next_one(
     assert reported == [("waiting", "exit"), ("running", None), ("succeeded", None)]
 
 
-def test_an_inner_run_names_the_deferred_task_that_it_works_for(harness: SchedulerHarness) -> None:
+def test_child_run_event_identifies_its_parent_task(harness: SchedulerHarness) -> None:
     run = submit_run(harness, {"a": call(), "b": {"workflow": "inner"}}, workflows={"inner": {"tasks": {"x": call()}}})
     harness.advance(seconds=1)
     assert [(event.parent, event.parent_n) for event in harness.events if not event.task] == [(None, None), (run, 1)]
     assert [(event.n, event.state) for event in harness.events if event.task] == [(1, "deferred")]
 
 
-def test_a_pause_and_its_end_are_told(harness: SchedulerHarness) -> None:
+def test_pause_and_resume_publish_events(harness: SchedulerHarness) -> None:
     run = submit_run(harness, {"a": call()})
     harness.transact(
         lambda tx: tx.write(

@@ -1,4 +1,4 @@
-"""Messages of a tick stay small enough to be read, however much there is to say."""
+"""Tests that the messages of a tick stay small enough to be decoded, however much there is to send."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener_services.scheduler.tick.outbox import TickOutbox
 RUN = "0" * 16
 
 
-def test_a_keeper_hears_all_when_its_many_jobs_are_cancelled(harness: SchedulerHarness) -> None:
+def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness: SchedulerHarness) -> None:
     out = TickOutbox(harness.config, harness.now, lambda _: 7)
     for seq in range(8):
         out.extend("w", "b", seq, [AttemptModel(run=RUN, n=n, attempt=1) for n in range(3_000)])
@@ -23,7 +23,7 @@ def test_a_keeper_hears_all_when_its_many_jobs_are_cancelled(harness: SchedulerH
     assert {one.heard for one in answers} == {7}
 
 
-def test_a_demand_can_be_read_whatever_the_number_of_workers() -> None:
+def test_demand_can_be_decoded_for_any_number_of_workers() -> None:
     harness = SchedulerHarness()
     harness.engine.state.peers.name, harness.engine.state.peers.others = "here", {"there"}
     harness.engine.state.used_slots.update({f"w{n:060}": 1 for n in range(10_001)})

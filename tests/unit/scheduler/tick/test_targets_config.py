@@ -1,4 +1,4 @@
-"""Runs are planned by the targets file that holds, and keep what they were planned with."""
+"""Tests that runs are planned with the current targets file, and keep the values that they were planned with."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def end(harness: SchedulerHarness, worker: FakeWorker, name: str, output: Any = 
 
 
 def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **detail: Any) -> str | None:
-    """Ask for a change of a run's course, and return the problem that its owner found."""
+    """Send a run command, and return the problem recorded in its audit entry, if any."""
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now, None, json.dumps(detail), "me")])
@@ -52,7 +52,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     return harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1].problem
 
 
-def test_a_submission_by_message_is_refused_if_its_target_does_not_take_it(harness: SchedulerHarness) -> None:
+def test_submission_by_message_is_rejected_for_unknown_target(harness: SchedulerHarness) -> None:
     apply(harness, 1, targets={"hpc": HPC})
     request = {"a": {"job": {"argv": ["true"], "target": "hcp"}}}
     answer = harness.submit_and_get_reply(harness.make_submission(request, RunSubmission(key="one")))
@@ -62,7 +62,7 @@ def test_a_submission_by_message_is_refused_if_its_target_does_not_take_it(harne
     assert harness.list_runs() == []
 
 
-def test_defaults_stay_as_they_were_when_the_run_was_planned(harness: SchedulerHarness) -> None:
+def test_run_keeps_target_defaults_from_planning_time(harness: SchedulerHarness) -> None:
     apply(harness, 1, targets={"hpc": HPC})
     before = harness.submit({"a": ON_HPC})
     apply(harness, 2, targets={"hpc": {"defaults": {"memory": "2GiB"}}})
@@ -71,10 +71,8 @@ def test_defaults_stay_as_they_were_when_the_run_was_planned(harness: SchedulerH
 
 
 @pytest.mark.parametrize("tasks", [1, LARGE_RUN_TASKS + 1])
-def test_a_run_that_a_gateway_accepted_is_planned_by_the_file_of_that_moment(
-    harness: SchedulerHarness, tasks: int
-) -> None:
-    harness.submit({"a": job()})  # the book knows that there is no file
+def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: SchedulerHarness, tasks: int) -> None:
+    harness.submit({"a": job()})  # This makes the scheduler cache that there is no targets file.
     apply(harness, 1, targets={"hpc": HPC}, programs={"sim": {"hpc": {"argv": ["/opt/sim"]}}})
     request = {"job": {"program": "sim", "target": "hpc"}}
     run = insert_run(harness, {f"t{n}": request for n in range(tasks)})
@@ -84,7 +82,7 @@ def test_a_run_that_a_gateway_accepted_is_planned_by_the_file_of_that_moment(
     assert memory(harness, run) == GIB
 
 
-def test_a_run_whose_target_is_gone_by_now_fails_with_the_reason(harness: SchedulerHarness) -> None:
+def test_run_whose_target_was_removed_fails_with_reason(harness: SchedulerHarness) -> None:
     run = insert_run(harness, {"a": ON_HPC})
     apply(harness, 1, targets={"other": {}})
     harness.advance(seconds=1)
@@ -92,7 +90,9 @@ def test_a_run_whose_target_is_gone_by_now_fails_with_the_reason(harness: Schedu
     assert any("there is no target 'hpc'" in str(alert) for alert in harness.alerts)
 
 
-def test_another_file_changes_no_job_of_a_run_that_is_revised(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     tasks = {"a": job(), "b": job(needs=["a"])}
     run = submit_run(harness, tasks)
     apply(harness, 1, targets={"here": HPC})
@@ -103,7 +103,9 @@ def test_another_file_changes_no_job_of_a_run_that_is_revised(harness: Scheduler
     assert memory(harness, run, 2) == GIB
 
 
-def test_a_task_that_runs_again_on_a_target_that_is_gone_says_so(harness: SchedulerHarness, worker: FakeWorker) -> None:
+def test_rerun_task_fails_with_reason_if_its_application_was_removed(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
     apply(harness, 1, targets={"here": HPC}, programs={"sim": {"here": {"argv": ["sim"]}}})
     run = harness.submit(
         {"a": job(), "b": {"job": {"program": "sim", "args": ["{{ tasks.a.output.n }}"]}, "needs": ["a"]}}
@@ -119,7 +121,7 @@ def test_a_task_that_runs_again_on_a_target_that_is_gone_says_so(harness: Schedu
     assert "there is no program 'sim'" in (harness.get_task(run, 1).message or "")
 
 
-def test_runs_wait_while_the_file_is_that_of_a_later_release(harness: SchedulerHarness) -> None:
+def test_runs_wait_while_targets_file_is_from_newer_release(harness: SchedulerHarness) -> None:
     apply(harness, 1, targets={"hpc": {"news": True}})
     assert harness.submit({"a": call()})
     description = "version 1 of the targets file cannot be read"

@@ -1,4 +1,4 @@
-"""Two workers of one name on different hosts, and what must not be taken for them."""
+"""Tests for detecting two workers with the same name on different hosts, and for cases that only look similar."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def list_alert_texts(harness: SchedulerHarness) -> list[str]:
     return [alert.text for alert in harness.alerts if alert.subject == "job-a" and not alert.resolved]
 
 
-def test_the_later_of_two_workers_of_one_name_has_to_end_and_the_admins_hear_of_both(
+def test_newer_of_two_workers_with_same_name_is_evicted_and_alert_names_both(
     harness: SchedulerHarness, first: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
@@ -42,8 +42,9 @@ def test_the_later_of_two_workers_of_one_name_has_to_end_and_the_admins_hear_of_
     assert harness.alerts[-1].resolved
 
 
-def test_an_invented_life_without_work_ends_nobody(harness: SchedulerHarness, first: FakeWorker) -> None:
-    forged = FakeWorker("job-a", TaskKind.JOB, instance_id="a0")  # it seems to have begun before
+def test_forged_instance_without_attempts_evicts_no_worker(harness: SchedulerHarness, first: FakeWorker) -> None:
+    # Its instance ID makes it appear to have started earlier.
+    forged = FakeWorker("job-a", TaskKind.JOB, instance_id="a0")
     harness.submit({"a": job()})
     grant = harness.grant(first, harness.last_dispatch())
     for _ in range(10):
@@ -58,11 +59,9 @@ def test_an_invented_life_without_work_ends_nobody(harness: SchedulerHarness, fi
     assert (known.instance_id, known.slots) == (first.instance_id, first.slots)
 
 
-def test_a_restarted_worker_whose_old_heartbeats_come_late_is_one_worker(
-    harness: SchedulerHarness, first: FakeWorker
-) -> None:
+def test_late_heartbeats_of_restarted_worker_are_not_a_duplicate(harness: SchedulerHarness, first: FakeWorker) -> None:
     late = [first.heartbeat() for _ in range(5)]
-    del harness.workers["job-a"]  # its life is over: it answers nothing
+    del harness.workers["job-a"]  # The old instance has exited, so it no longer responds.
     again = FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     for old in late:
         harness.deliver(again.heartbeat(), old)
@@ -72,7 +71,7 @@ def test_a_restarted_worker_whose_old_heartbeats_come_late_is_one_worker(
     assert (list_alert_texts(harness), harness.evicted_instances) == ([], [])
 
 
-def test_a_worker_that_is_killed_again_and_again_is_one_worker(harness: SchedulerHarness, first: FakeWorker) -> None:
+def test_repeatedly_killed_worker_is_not_a_duplicate(harness: SchedulerHarness, first: FakeWorker) -> None:
     del harness.workers["job-a"]
     for number in range(2, 12):
         harness.advance(seconds=2)

@@ -1,4 +1,4 @@
-"""Which trouble is a host's own."""
+"""Tests for deciding whether a failure is the fault of its host."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TASK = TaskRow(
 )
 
 
-def test_a_failure_is_the_hosts_own_where_another_could_and_nobody_else_failed() -> None:
+def test_host_is_blamed_only_if_another_succeeded_and_no_other_failed() -> None:
     troubles = HostFailureHistory()
     assert not troubles.record_failure(TASK, "a", NOW), "nobody could"
     troubles.record_success("stage", "b", NOW)
@@ -41,7 +41,7 @@ def test_a_failure_is_the_hosts_own_where_another_could_and_nobody_else_failed()
     assert not troubles.record_failure(TASK, "c", NOW + FAILURE_WINDOW), "that somebody could is long ago"
 
 
-def test_hosts_that_come_and_go_are_not_kept() -> None:
+def test_short_lived_hosts_are_forgotten() -> None:
     troubles = HostFailureHistory()
     for n in range(100):
         now = NOW + n * timedelta(minutes=1)
@@ -51,7 +51,7 @@ def test_hosts_that_come_and_go_are_not_kept() -> None:
     assert len(troubles._succeeded_at) == len(troubles._failed["w", "a"]) == stored
 
 
-def test_who_is_seen_again_and_again_is_kept() -> None:
+def test_host_that_keeps_reporting_is_remembered() -> None:
     troubles = HostFailureHistory()
     for n in range(100):
         troubles.record_success("stage", "b", NOW + n * timedelta(minutes=1))

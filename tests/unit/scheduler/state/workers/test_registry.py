@@ -1,4 +1,4 @@
-"""The workers that a scheduler knows, by what they say and what gossip says of their hosts."""
+"""Tests for the worker registry, which combines the heartbeats of workers with the membership status of their hosts."""
 
 from __future__ import annotations
 
@@ -36,27 +36,27 @@ def fleet() -> WorkerRegistry:
     return fleet
 
 
-def test_a_worker_serves_the_lanes_of_its_kind(fleet: WorkerRegistry) -> None:
+def test_worker_serves_task_queues_of_its_kind(fleet: WorkerRegistry) -> None:
     fleet.record_heartbeat(beat("c", TaskKind.CALL, apps=["demo", "other"]), NOW)
     assert names(fleet) == ["w"]
     assert names(fleet, "call.demo") == names(fleet, "call.other") == ["c"]
     assert names(fleet, "env") == names(fleet, "call.none") == []
 
 
-def test_a_silent_worker_gets_nothing(fleet: WorkerRegistry) -> None:
+def test_worker_without_recent_heartbeat_is_unavailable(fleet: WorkerRegistry) -> None:
     assert names(fleet, now=NOW + HEARTBEAT_TTL - timedelta(seconds=1)) == ["w"]
     assert names(fleet, now=NOW + HEARTBEAT_TTL) == []
 
 
 @pytest.mark.parametrize("more", [{"state": "draining"}, {"state": "leaving"}, {"slots": 0}])
-def test_a_worker_that_takes_nothing_gets_nothing(fleet: WorkerRegistry, more: dict[str, Any]) -> None:
+def test_draining_leaving_or_slotless_worker_is_unavailable(fleet: WorkerRegistry, more: dict[str, Any]) -> None:
     fleet.record_heartbeat(beat(**more), LATER)
     assert names(fleet) == []
     fleet.record_heartbeat(beat(), LATER)
     assert names(fleet) == ["w"]
 
 
-def test_a_worker_on_a_failed_host_gets_nothing_until_it_speaks(fleet: WorkerRegistry) -> None:
+def test_worker_on_failed_host_is_unavailable_until_next_heartbeat(fleet: WorkerRegistry) -> None:
     fleet.record_members(seen("failed"), NOW)
     assert (names(fleet), fleet.list_lost()) == ([], {"w"})
     fleet.record_members(seen("failed"), LATER + timedelta(seconds=1))
@@ -65,25 +65,25 @@ def test_a_worker_on_a_failed_host_gets_nothing_until_it_speaks(fleet: WorkerReg
 
 
 @pytest.mark.parametrize("updates", [seen("alive"), seen("left"), MembershipUpdate(members=[], full=True)])
-def test_a_host_that_has_not_failed_is_not_lost(fleet: WorkerRegistry, updates: MembershipUpdate) -> None:
+def test_worker_is_not_lost_once_its_host_is_no_longer_failed(fleet: WorkerRegistry, updates: MembershipUpdate) -> None:
     fleet.record_members(seen("failed"), NOW)
     fleet.record_members(updates, NOW)
     assert fleet.list_lost() == set()
 
 
-def test_a_change_says_nothing_of_other_hosts(fleet: WorkerRegistry) -> None:
+def test_partial_membership_update_does_not_affect_other_hosts(fleet: WorkerRegistry) -> None:
     fleet.record_members(seen("failed"), NOW)
     fleet.record_members(seen("alive", name="another"), NOW)
     assert fleet.list_lost() == {"w"}
 
 
-def test_a_worker_without_a_member_is_never_lost_by_gossip(fleet: WorkerRegistry) -> None:
+def test_worker_without_member_name_is_never_lost_by_membership(fleet: WorkerRegistry) -> None:
     fleet.record_heartbeat(beat(member=None), NOW)
     fleet.record_members(seen("failed"), NOW)
     assert fleet.list_lost() == set()
 
 
-def test_a_worker_long_silent_is_not_remembered(fleet: WorkerRegistry) -> None:
+def test_long_silent_worker_is_removed(fleet: WorkerRegistry) -> None:
     fleet.record_heartbeat(beat("c"), NOW + WORKER_EXPIRY)
     fleet.remove_expired(NOW + WORKER_EXPIRY)
     assert fleet.get("w") is None

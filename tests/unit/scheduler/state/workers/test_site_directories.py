@@ -1,4 +1,4 @@
-"""Hosts that call different folders by one site's name are found, and no run is spread over them."""
+"""Tests that hosts using different directories under one site name are detected, and that no run spans them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener.messages.control import SchedulerDemand
 from warrener.worker.host.site_inventory import get_site_dir_id
 
 
-def test_all_who_share_a_folder_tell_the_same_id(tmp_path: Path) -> None:
+def test_hosts_sharing_directory_get_same_id(tmp_path: Path) -> None:
     with ThreadPoolExecutor(8) as hosts:
         ids = set(hosts.map(get_site_dir_id, [tmp_path / "site"] * 32))
     assert len(ids) == 1
@@ -20,14 +20,14 @@ def test_all_who_share_a_folder_tell_the_same_id(tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "site").iterdir()] == ["site-id"]
 
 
-def test_a_folder_that_cannot_have_an_id_has_none(tmp_path: Path) -> None:
+def test_unusable_directory_has_empty_id(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     assert get_site_dir_id(tmp_path / "file") == ""
     (tmp_path / "site-id").write_text("not an id!")
     assert get_site_dir_id(tmp_path) == ""
 
 
-def test_a_run_stays_with_the_hosts_that_share_its_files(harness: SchedulerHarness) -> None:
+def test_run_stays_on_hosts_that_share_its_files(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
     harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
@@ -42,13 +42,14 @@ def test_a_run_stays_with_the_hosts_that_share_its_files(harness: SchedulerHarne
     assert "WARRENER_SITE" in alert.text
 
 
-def test_a_run_stays_in_the_folder_that_it_began_in_whoever_is_heard_later(harness: SchedulerHarness) -> None:
+def test_run_stays_in_its_directory_when_another_appears_later(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
     harness.deliver(two.heartbeat(folder="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     grant = harness.grant(two, harness.last_dispatch("a"))
-    harness.deliver(one.heartbeat(folder="a1"))  # an older folder of the same name, unheard until now
+    # An older directory with the same site name, which the scheduler has not seen before.
+    harness.deliver(one.heartbeat(folder="a1"))
     harness.deliver(two.report(grant))
     assert harness.routes[-1][:2] == ("worker.two", ["b"])
     harness.deliver(one.claim(harness.last_dispatch("b")))
@@ -61,7 +62,7 @@ def test_a_run_stays_in_the_folder_that_it_began_in_whoever_is_heard_later(harne
     assert harness.get_run(run).state == "succeeded"
 
 
-def test_the_demand_of_a_run_that_works_at_one_of_several_folders_can_be_read(harness: SchedulerHarness) -> None:
+def test_demand_uses_plain_site_name_when_site_has_several_directories(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=1) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
     harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
@@ -73,7 +74,7 @@ def test_the_demand_of_a_run_that_works_at_one_of_several_folders_can_be_read(ha
     assert demand.lanes["job"].sites == {"local": 2}
 
 
-def test_a_run_goes_on_when_its_folder_is_the_only_one_left(harness: SchedulerHarness) -> None:
+def test_run_continues_when_its_directory_is_only_one_left(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
     harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
@@ -87,7 +88,7 @@ def test_a_run_goes_on_when_its_folder_is_the_only_one_left(harness: SchedulerHa
     assert harness.get_run(run).state == "succeeded"
 
 
-def test_hosts_that_share_a_folder_share_runs(harness: SchedulerHarness) -> None:
+def test_hosts_that_share_directory_share_runs(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
     harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="a1"))
@@ -98,8 +99,8 @@ def test_hosts_that_share_a_folder_share_runs(harness: SchedulerHarness) -> None
     assert not [alert for alert in harness.alerts if alert.kind == "site-torn"]
 
 
-def test_a_run_begins_in_the_folder_of_a_worker_that_has_just_come_back(harness: SchedulerHarness) -> None:
-    """Its first claim may come before its first heartbeat, which alone names the folder."""
+def test_run_is_pinned_to_directory_of_just_restarted_worker(harness: SchedulerHarness) -> None:
+    """The worker's first claim may arrive before its first heartbeat, and only the heartbeat names the directory."""
     one, two, reborn = (
         FakeWorker("one", TaskKind.JOB),
         FakeWorker("two", TaskKind.JOB),
