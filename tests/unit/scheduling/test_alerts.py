@@ -1,4 +1,4 @@
-"""Alerts: what they carry is clean, whoever chose the words."""
+"""Tests that the text of an alert is sanitized, wherever it came from."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from warrener.scheduling.alerts import (
 
 AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
 ANY = st.text(st.characters(exclude_categories=()), max_size=2_000)
-"""Any text at all, lone surrogates as well."""
+"""Arbitrary text, including lone surrogates."""
 
 
 @given(ANY, ANY, ANY)
-def test_whatever_goes_in_every_line_is_one_clean_line(subject: str, text: str, excerpt: str) -> None:
+def test_single_line_fields_are_sanitized_for_any_input(subject: str, text: str, excerpt: str) -> None:
     fields = {"site": subject, "owner": text, "cause": text, "look": text}
     alert = Alert(AlertKind.TASK_FAILED, subject, text, **fields, excerpt=excerpt)
 
@@ -44,20 +44,20 @@ def test_whatever_goes_in_every_line_is_one_clean_line(subject: str, text: str, 
 
 
 @given(ANY, ANY)
-def test_cleaning_twice_changes_nothing_more(subject: str, text: str) -> None:
+def test_sanitizing_is_idempotent(subject: str, text: str) -> None:
     once = Alert(AlertKind.BACKLOG, subject, text, excerpt=text)
 
     assert Alert(AlertKind.BACKLOG, once.subject, once.text, excerpt=once.excerpt) == once
 
 
 @given(ANY, ANY, st.booleans())
-def test_an_alert_travels_as_it_is(subject: str, text: str, over: bool) -> None:
+def test_alert_round_trips_through_message(subject: str, text: str, over: bool) -> None:
     alert = Alert(AlertKind.TASK_POISON, subject, text, resolved=over, excerpt=text, severity=Severity.INFO)
 
     assert decode(AlertMessage.KIND, encode(AlertMessage.from_alert(alert, AT)), AlertMessage).to_alert() == alert
 
 
-def test_a_new_line_in_a_name_stays_in_its_line() -> None:
+def test_newlines_in_subject_and_text_are_replaced() -> None:
     alert = Alert(AlertKind.TASK_FAILED, "run/plot\r\nBcc: eve@example.org", "plot\nfailed")
 
     assert alert.subject == "run/plot Bcc: eve@example.org"
@@ -96,7 +96,7 @@ def test_a_new_line_in_a_name_stays_in_its_line() -> None:
         ("nothing to hide, 3:15 pm, https://host/path", "nothing to hide, 3:15 pm, https://host/path"),
     ],
 )
-def test_what_looks_like_a_secret_is_hidden(text: str, displayed: str) -> None:
+def test_secrets_are_redacted(text: str, displayed: str) -> None:
     assert redact_secrets(text) == displayed
 
 
@@ -110,15 +110,15 @@ def test_what_looks_like_a_secret_is_hidden(text: str, displayed: str) -> None:
         ("ä" * 11, "ä" * 9 + "…"),
     ],
 )
-def test_a_text_becomes_one_line_of_at_most_so_many_letters(text: str, line: str) -> None:
+def test_text_becomes_single_line_of_limited_length(text: str, line: str) -> None:
     assert to_single_line(text, 10) == line
 
 
-def test_escapes_without_an_end_take_their_line_and_no_more() -> None:
+def test_unterminated_escape_sequence_removes_only_rest_of_its_line() -> None:
     assert strip_control_characters("a\x1b]0;title\nb\x1b]0;title\x07c\x1b]8;;http://x\x1b\\d") == "a\nbcd"
 
 
-def test_a_text_is_cut_before_it_is_searched() -> None:
+def test_text_is_truncated_before_it_is_scanned() -> None:
     texts = {lines: "password=\x1b]\n" * lines for lines in (4_000, 400_000)}
 
     def alerts(lines: int) -> None:
@@ -128,26 +128,27 @@ def test_a_text_is_cut_before_it_is_searched() -> None:
     assert not is_superlinear(alerts, *texts)
 
 
-def test_the_half_line_where_a_text_is_cut_is_left_out() -> None:
+def test_partial_line_at_truncation_point_is_dropped() -> None:
     text = f"password={'secret' * 2_000}\nthe last line"
 
     assert Alert(AlertKind.TASK_FAILED, "run/task", "it failed", excerpt=text).excerpt == "the last line"
 
 
-def test_of_a_long_text_the_end_is_kept_in_whole_letters() -> None:
+def test_long_excerpt_keeps_its_end_without_splitting_characters() -> None:
     excerpt = Alert(AlertKind.TASK_FAILED, "run/task", "it failed", excerpt="begin" + "ä" * 3_000).excerpt
 
     assert excerpt == "…" + "ä" * 2_046
-    assert len(excerpt.encode()) == MAX_EXCERPT_BYTES - 1  # half a letter had no room
+    # One byte is unused, because a two-byte character cannot be split.
+    assert len(excerpt.encode()) == MAX_EXCERPT_BYTES - 1
 
 
-def test_every_kind_has_its_rule_and_an_unknown_one_is_an_error() -> None:
+def test_every_kind_has_info_and_unknown_kind_has_error_severity() -> None:
     assert ALERT_KIND_INFO.keys() == set(AlertKind)
     assert get_alert_kind_info("of-a-newer-version").severity is Severity.ERROR
     assert Alert("of-a-newer-version", "x", "y").severity is Severity.ERROR
 
 
-def test_the_same_subject_of_the_same_kind_is_one_episode() -> None:
+def test_same_subject_and_kind_form_one_incident() -> None:
     raised = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
     over = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 

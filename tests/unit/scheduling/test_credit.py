@@ -1,4 +1,4 @@
-"""How much is released, and in what parcels."""
+"""Tests for how many tasks may be dispatched, and in what batch sizes."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ RATES = st.floats(0, 1e6, allow_nan=False)
 
 
 @given(slots=NUMBERS, in_flight=st.integers(-5, 20_000), per_second=RATES)
-def test_credit_fills_the_slots_and_a_moment_ahead(slots: int, in_flight: int, per_second: float) -> None:
+def test_credit_covers_free_slots_plus_prefetch_window(slots: int, in_flight: int, per_second: float) -> None:
     given_now = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second).total
     maximum = slots + math.ceil(per_second * PREFETCH_WINDOW.total_seconds()) if slots else 0
     assert given_now == max(0, maximum - in_flight) if slots else given_now == 0
 
 
 @given(slots=NUMBERS, in_flight=st.integers(-5, 20_000), per_second=RATES, few=st.sampled_from([0, 1, 7]))
-def test_no_more_goes_ahead_than_slots_are_about_to_be_free(
+def test_prefetch_is_limited_to_slots_about_to_become_free(
     slots: int, in_flight: int, per_second: float, few: int
 ) -> None:
     whole, _, free = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second)
@@ -46,7 +46,7 @@ def test_no_more_goes_ahead_than_slots_are_about_to_be_free(
     assert bounded == (ending.long, ending.long, free)
 
 
-def test_without_workers_nothing_is_released() -> None:
+def test_no_credit_without_workers() -> None:
     assert compute_credit(slots=0, in_flight=0, per_second=1e6) == (0, 0, 0)
 
 
@@ -54,7 +54,7 @@ DEMANDS = st.dictionaries(st.sampled_from("abcdef"), st.one_of(st.just(0), NUMBE
 
 
 @given(slots=NUMBERS, demands=DEMANDS)
-def test_shares_are_all_slots_and_one_at_least_for_everybody_with_work(slots: int, demands: dict[str, int]) -> None:
+def test_shares_cover_all_slots_with_at_least_one_per_busy_scheduler(slots: int, demands: dict[str, int]) -> None:
     given_now = divide_slots(slots, demands)
     busy = [name for name, wanted in demands.items() if wanted]
     assert given_now.keys() == demands.keys()
@@ -74,18 +74,18 @@ def test_shares_follow_demand(slots: int, demands: dict[str, int]) -> None:
 
 
 @given(slots=NUMBERS, own=st.integers(1, 10_000), others=st.sets(st.sampled_from("bcdef")))
-def test_who_alone_has_work_gets_all_slots(slots: int, own: int, others: set[str]) -> None:
+def test_only_scheduler_with_demand_gets_all_slots(slots: int, own: int, others: set[str]) -> None:
     assert divide_slots(slots, {"a": own, **dict.fromkeys(others, 0)})["a"] == slots
 
 
 @given(rate=RATES, completed=NUMBERS, elapsed_s=st.floats(0, 100, allow_nan=False))
-def test_a_rate_is_finite_and_not_negative(rate: float, completed: int, elapsed_s: float) -> None:
+def test_rate_is_finite_and_non_negative(rate: float, completed: int, elapsed_s: float) -> None:
     smooth = smooth_rate(rate, completed, elapsed_s)
     assert smooth >= 0
     assert smooth < math.inf or elapsed_s < 1e-300
 
 
-def test_a_rate_comes_to_what_is_steady_and_is_forgotten() -> None:
+def test_rate_converges_to_steady_value_and_decays() -> None:
     rate = 0.0
     for _ in range(100):
         rate = smooth_rate(rate, 5, 0.05)
@@ -102,44 +102,42 @@ def size_of(dispatches: int, workers: int, mean_us: int, *, are_known: bool = Tr
 
 
 @given(orders=NUMBERS, workers=st.integers(0, 1_000), mean_s=st.floats(0, 10), are_known=st.booleans())
-def test_a_bundle_is_never_empty_and_never_large(orders: int, workers: int, mean_s: float, are_known: bool) -> None:
+def test_batch_is_never_empty_or_oversized(orders: int, workers: int, mean_s: float, are_known: bool) -> None:
     size = compute_batch_size(dispatches=orders, workers=workers, mean=timedelta(seconds=mean_s), has_history=are_known)
     assert 1 <= size <= MAX_BATCH_SIZE
     if timedelta(seconds=mean_s) > LONG_TASK_DURATION:
         assert size == 1
     elif size > 1:
-        assert math.ceil(orders / size) >= min(orders, max(workers, 1)) / 2  # most workers have something to do
+        assert math.ceil(orders / size) >= min(orders, max(workers, 1)) / 2  # Most workers get something to do.
         assert size * timedelta(seconds=mean_s) <= FREE_SOON_WINDOW
 
 
-def test_at_idle_an_order_travels_alone() -> None:
+def test_dispatches_are_not_batched_when_workers_outnumber_them() -> None:
     assert size_of(3, 4, 1_000) == 1
 
 
-def test_known_calls_that_are_soon_over_go_to_each_worker_in_one_message() -> None:
+def test_calls_known_to_be_short_are_sent_in_one_message_per_worker() -> None:
     assert (size_of(35, 1, 20), size_of(35, 4, 20)) == (35, 8)
 
 
-def test_other_calls_go_to_each_worker_in_two_messages() -> None:
+def test_other_calls_are_sent_in_two_messages_per_worker() -> None:
     assert (size_of(35, 1, 0), size_of(35, 1, 1_000), size_of(35, 4, 1_000)) == (17, 17, 4)
     assert size_of(35, 1, 20, are_known=False) == 17
 
 
-def test_each_worker_can_begin_what_takes_long_and_is_not_known_yet() -> None:
+def test_few_calls_of_unknown_duration_are_not_batched() -> None:
     assert (size_of(9, 3, 0), size_of(12, 4, 50, are_known=False)) == (1, 1)
 
 
 @given(st.integers(1, 30), st.lists(st.tuples(st.integers(0, 12), st.integers(0, 12)), min_size=1, max_size=5))
-def test_beside_a_strict_reserve_each_free_slot_that_is_lacking_is_given_once(
-    slots: int, told: list[tuple[int, int]]
-) -> None:
+def test_each_free_slot_outside_strict_reserve_is_allocated_once(slots: int, told: list[tuple[int, int]]) -> None:
     stakes = {str(n): ReserveAllocation(*one) for n, one in enumerate(told)}
     more = sum(max(0, maximum - stakes[name].taken) for name, maximum in divide_strict_slots(slots, stakes).items())
     free = max(0, slots - sum(taken for _, taken in told))
     assert more == min(free, sum(max(0, share - taken) for share, taken in told))
 
 
-def test_schedulers_take_turns_only_while_a_task_is_heavier_than_its_share() -> None:
+def test_schedulers_take_turns_only_while_task_is_larger_than_its_share() -> None:
     others = {"busy": ReserveAllocation(2, 2), "light": ReserveAllocation(2, 0, 1.0, 1)}
     assert choose_next_scheduler({**others, "heavy": ReserveAllocation(2, 0, 5.0, 2)}) is None
     assert choose_next_scheduler({**others, "heavy": ReserveAllocation(2, 0, 5.0, 3)}) == "light"

@@ -1,11 +1,11 @@
-"""Everything behind some tasks."""
+"""Tests for finding all tasks downstream of given tasks."""
 
 from __future__ import annotations
 
 from warrener.scheduling.graph import find_downstream
 
 
-def test_each_task_is_reached_once_also_in_a_circle() -> None:
+def test_each_task_is_visited_once_even_in_cycle() -> None:
     edges = {1: [2, 3], 2: [4], 3: [4], 4: [1], 5: [1]}
     request: list[int] = []
 

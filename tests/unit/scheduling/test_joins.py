@@ -1,4 +1,7 @@
-"""Whether a task runs, by the ends of its needs: the two tables, against a naive reading of what they promise."""
+"""Tests for the tables that decide whether a task runs, given the final states of its dependencies.
+
+The tables are compared with a naive implementation of the documented rules.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +27,11 @@ EDGES_READ = [
     (evaluate_edge(on, state, "x"), reference_joins.evaluate_edge(on, state, "x"))
     for on, state in product(CONDITIONS, sorted(FINAL_TASK_STATES))
 ]
-"""The verdict on every edge, and how the documentation has it."""
+"""For every condition and final state, the actual edge verdict and that of the reference implementation."""
 
 
 def fates(how: JoinMode, verdicts: Sequence[EdgeVerdict]) -> Iterator[JoinDecision | None]:
-    """Yield the fate after each need, as a scheduler learns of them one by one."""
+    """Yield the join decision after each dependency finishes, in the order in which a scheduler would see them."""
     seen = EdgeVerdict(0)
     for left, verdict in reversed(list(enumerate(reversed(verdicts)))):
         fate, seen = evaluate_join(how, seen, verdict, left)
@@ -36,26 +39,26 @@ def fates(how: JoinMode, verdicts: Sequence[EdgeVerdict]) -> Iterator[JoinDecisi
 
 
 @pytest.mark.parametrize("how", JoinMode)
-def test_every_combination_of_three_needs_ends_as_the_documentation_says(how: JoinMode) -> None:
+def test_every_combination_of_three_dependencies_matches_reference(how: JoinMode) -> None:
     for needs in product(EDGES_READ, repeat=3):
         decided = next(fate for fate in fates(how, [verdict for verdict, _ in needs]) if fate)
         assert decided == reference_joins.evaluate_join(how, [read for _, read in needs]), needs
 
 
 @pytest.mark.parametrize("how", JoinMode)
-def test_the_order_of_the_ends_changes_nothing_but_the_moment(how: JoinMode) -> None:
+def test_finish_order_of_dependencies_does_not_change_decision(how: JoinMode) -> None:
     for verdicts in product(EdgeVerdict, repeat=3):
         found = {next(fate for fate in fates(how, dispatch) if fate) for dispatch in permutations(verdicts)}
         assert len(found) == 1
 
 
-def test_a_join_is_told_early_only_by_the_first_kept_edge_of_any_and_the_first_broken_one_of_all() -> None:
+def test_only_satisfied_any_and_broken_all_succeeded_joins_decide_early() -> None:
     for how, verdicts in product(JoinMode, product(EdgeVerdict, repeat=3)):
         earlier = [fate for fate in list(fates(how, verdicts))[:-1] if fate]
         first = {JoinMode.ANY: EdgeVerdict.SATISFIED, JoinMode.ALL_SUCCEEDED: EdgeVerdict.BROKEN}.get(how)
         assert bool(earlier) == (first in verdicts[:-1])
 
 
-def test_the_tables_know_every_end_and_every_join() -> None:
+def test_tables_cover_every_final_state_and_join_mode() -> None:
     assert all(ends.keys() == FINAL_TASK_STATES for ends in EDGE_VERDICTS.values())
     assert JOIN_RULES.keys() == set(JoinMode)

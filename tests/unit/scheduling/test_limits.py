@@ -1,4 +1,4 @@
-"""Portions of a limit: never too much together, and everybody gets a turn."""
+"""Tests that the allocations of a limit never exceed it in total, and that no scheduler starves."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _PORTIONS = st.builds(LimitAllocation, *(st.integers(0, 20) for _ in range(5)))
 
 
 @given(st.integers(0, 40), _PORTIONS, st.integers(0, 20), st.lists(_PORTIONS, max_size=4))
-def test_a_portion_grows_only_into_what_nobody_has(
+def test_allocation_grows_only_into_unallocated_capacity(
     most: int, own: LimitAllocation, kept: int, others: list[LimitAllocation]
 ) -> None:
     kept = min(kept, own.size)
@@ -35,8 +35,8 @@ def test_a_portion_grows_only_into_what_nobody_has(
 
 @pytest.mark.parametrize("maximum", [1, 3, 10])
 @pytest.mark.parametrize("weights", [(1, 1), (3, 1), (3, 3), (2, 3, 1), (10, 1, 1)])
-def test_everybody_whose_task_fits_gets_a_turn_again_and_again(maximum: int, weights: tuple[int, ...]) -> None:
-    """Tasks without end wait at each scheduler, and run for one look each."""
+def test_every_scheduler_whose_task_fits_repeatedly_gets_turn(maximum: int, weights: tuple[int, ...]) -> None:
+    """Each scheduler has an endless supply of tasks, and each task runs for one rebalancing round."""
     rng = Random(f"{maximum} {weights}")
     able = [n for n, weight in enumerate(weights) if weight <= maximum]
     portions, caps, turns = [LimitAllocation() for _ in weights], [0] * len(weights), [0] * len(weights)
@@ -53,14 +53,14 @@ def test_everybody_whose_task_fits_gets_a_turn_again_and_again(maximum: int, wei
     assert all(turns[n] > 5 for n in able), turns
 
 
-def test_the_limits_of_a_task_are_one_word() -> None:
+def test_limit_uses_round_trip_through_one_string() -> None:
     uses = (LimitUse("licence", 1), LimitUse("tape", 2))
     assert format_limit_uses(reversed(uses)) == "licence,tape*2"
     assert parse_limit_uses("licence,tape*2") == uses
     assert parse_limit_uses("") == ()
 
 
-def test_the_longest_family_counts_for_a_name_without_a_limit_of_its_own() -> None:
+def test_longest_matching_wildcard_applies_to_name_without_own_limit() -> None:
     bounds = {"writer:*": 1, "writer:big-*": 2, "writer:x": 3}
     assert [get_limit_maximum(name, bounds) for name in ("writer:a", "writer:big-a", "writer:x", "reader")] == [
         1,
@@ -73,21 +73,21 @@ def test_the_longest_family_counts_for_a_name_without_a_limit_of_its_own() -> No
     assert "there is no limit writr:a" in description
 
 
-def test_of_very_many_unknown_limits_only_some_are_told() -> None:
+def test_only_first_few_unknown_limits_are_reported() -> None:
     bounds = {f"licence-{n}": 1 for n in range(300)}
     assert len(check_limit_uses([LimitUse(f"licenc{n}", 1) for n in range(50_000)], bounds)) == 10
 
 
-def test_a_weight_that_can_never_fit_is_refused_unless_its_limit_is_closed() -> None:
+def test_weight_above_limit_is_rejected_unless_limit_is_zero() -> None:
     assert "takes 4 of the limit tape, which is 3" in check_limit_uses([LimitUse("tape", 4)], {"tape": 3})[0]
     assert check_limit_uses([LimitUse("tape", 4)], {"tape": 0}) == []
 
 
-def test_a_family_never_takes_in_the_quotas() -> None:
+def test_wildcard_limit_never_matches_quotas() -> None:
     assert get_limit_maximum("quota:ada", {"q*": 1}) == 1_000_000
 
 
 @pytest.mark.parametrize(("text", "burst"), [("0/1m", None), ("5", None), ("5/0s", None), ("100/s", 1), ("1/x", None)])
-def test_a_rate_that_cannot_hold_is_refused(text: str, burst: int | None) -> None:
+def test_invalid_rate_is_rejected(text: str, burst: int | None) -> None:
     with pytest.raises(ValueError, match=r"rate|duration"):
         parse_rate(text, burst)

@@ -1,4 +1,4 @@
-"""How many items of a map are begun, and how many may fail."""
+"""Tests for how many items of a map may start, and how many may fail."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def progresses(draw: st.DrawFn) -> Items:
 
 
 @given(progresses(), st.none() | st.integers(1, 2_000), st.booleans())
-def test_items_are_begun_up_to_the_first_bound(progress: Items, most: int | None, is_line_short: bool) -> None:
+def test_startable_items_are_limited_by_smallest_bound(progress: Items, most: int | None, is_line_short: bool) -> None:
     begun = count_startable_items(progress, MapPolicy(max_parallel=most), is_queue_short=is_line_short)
     left, active = progress.size - progress.made, progress.made - progress.ended
     bounds = [left, MAX_ITEMS_PER_TICK]
@@ -46,7 +46,7 @@ def test_items_are_begun_up_to_the_first_bound(progress: Items, most: int | None
     ("failed", "tolerate", "well"),
     [(0, 0, True), (1, 0, False), (2, 2, True), (3, 2, False), (4, "50%", True), (5, "50%", False), (1, "12.5%", True)],
 )
-def test_so_many_of_eight_items_may_fail(failed: int, tolerate: int | str, well: bool) -> None:
+def test_tolerated_failures_as_count_or_percentage(failed: int, tolerate: int | str, well: bool) -> None:
     progress = Items(8, made=6, ended=6, failed=failed)
     assert is_tolerated(progress, MapPolicy(tolerate=tolerate)) is well
     assert is_exhausted(progress, MapPolicy(tolerate=tolerate, fail_fast=True)) is not well

@@ -1,4 +1,4 @@
-"""Who goes first: priority, then deadline, then age; and nobody waits for ever."""
+"""Tests that tasks are ordered by priority, then deadline, then age, and that none waits forever."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ PRIORITIES = st.integers(0, 9)
 WAITS = st.timedeltas(timedelta(0), timedelta(days=400))
 
 
-def test_the_highest_priority_stands_on_the_top_level() -> None:
+def test_highest_priority_maps_to_top_level() -> None:
     assert get_initial_level(9) == TOP_LEVEL
     assert get_initial_level(0) == BOTTOM_LEVEL
 
 
-def test_level_goes_before_deadline_before_age_before_number() -> None:
+def test_sort_key_orders_by_level_then_deadline_then_age_then_number() -> None:
     run, later = RunId("a" * 16), NOW + timedelta(hours=1)
     turns = [
         TaskSortKey(0, later, later, 0, later, run, 9),
@@ -47,13 +47,13 @@ def test_level_goes_before_deadline_before_age_before_number() -> None:
 
 
 @given(PRIORITIES, WAITS)
-def test_waiting_lifts_step_by_step_and_by_two_at_most(priority: int, waited: timedelta) -> None:
+def test_aging_raises_level_stepwise_by_at_most_two(priority: int, waited: timedelta) -> None:
     highest = max(0, get_initial_level(priority) - 2)
     assert get_aged_level(priority, waited + AGEING_INTERVAL) == max(highest, get_aged_level(priority, waited) - 1)
 
 
 @given(st.sets(st.integers(0, 9), min_size=2), st.integers(0, 400))
-def test_every_waiting_priority_has_its_part_of_any_400_starts(waiting: set[int], first: int) -> None:
+def test_every_waiting_priority_gets_minimum_share_of_starts(waiting: set[int], first: int) -> None:
     floor, starts = StarvationGuard(), []
     for _ in range(first + 400):
         owed = floor.get_owed_priority(waiting, max(waiting), 20)
@@ -65,12 +65,12 @@ def test_every_waiting_priority_has_its_part_of_any_400_starts(waiting: set[int]
     assert all(counts[one] >= 2 for one in waiting)
 
 
-def test_a_clock_that_went_back_does_not_lower() -> None:
+def test_clock_going_backwards_does_not_lower_priority() -> None:
     assert get_aged_level(4, timedelta(hours=-5)) == get_initial_level(4)
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from([0, 0.4, 1, 90])), max_size=30))
-def test_only_the_same_run_or_a_simultaneous_arrival_shares_a_queue_time(arriving: list[tuple[str, float]]) -> None:
+def test_only_same_run_or_simultaneous_arrivals_share_queue_time(arriving: list[tuple[str, float]]) -> None:
     arrivals, now, queued = QueueTimeAssigner(), NOW, []
     for run, pause_s in arriving:
         now += timedelta(seconds=pause_s)

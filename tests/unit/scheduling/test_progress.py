@@ -1,4 +1,4 @@
-"""How far an attempt is by its own words, and when it will probably end."""
+"""Tests for parsing the progress that an attempt reports, and for estimating its remaining time."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ from warrener.scheduling.progress import (
         ("\x1b[31m0.5\x1b[0m red\0", 0.5, "red"),
     ],
 )
-def test_a_line_begins_with_a_share_or_has_none(line, share, args):
+def test_progress_line_starts_with_optional_fraction(line, share, args):
     assert parse_progress_line(line) == (share, args)
 
 
 @given(st.text())
-def test_a_line_is_bounded_and_reads_the_same_when_it_is_written_again(line):
+def test_progress_line_is_bounded_and_round_trips(line):
     share, args = parse_progress_line(line)
     assert len(args) <= MAX_MESSAGE_LENGTH
     assert share is None or 0 <= share <= 1
@@ -45,8 +45,8 @@ def test_a_line_is_bounded_and_reads_the_same_when_it_is_written_again(line):
 
 
 @given(st.floats(0, 0.8), st.floats(1, 1e6), st.floats(0, 1e6))
-def test_steady_work_is_expected_to_end_when_it_will(first, whole_s, began_s):
-    """Whatever an earlier attempt had done: the pace counts from the first word."""
+def test_remaining_time_is_exact_for_steady_progress(first, whole_s, began_s):
+    """The rate is measured from the first report, so progress made by an earlier attempt does not distort it."""
     half = (1 + first) / 2
     reached = update_progress(None, first, "", began_s)
     assert reached.estimate_remaining_s(began_s) is None
@@ -56,7 +56,7 @@ def test_steady_work_is_expected_to_end_when_it_will(first, whole_s, began_s):
 
 
 @given(st.lists(st.tuples(st.none() | st.floats(0, 1), st.floats(0, 1e9))))
-def test_no_words_lead_to_an_impossible_time(said):
+def test_remaining_time_is_valid_for_any_progress_reports(said):
     reached, now_s = None, 0.0
     for share, later_s in said:
         now_s += later_s
@@ -65,6 +65,6 @@ def test_no_words_lead_to_an_impossible_time(said):
         assert left_s is None or 0 <= left_s <= 1e9
 
 
-def test_words_alone_leave_the_share():
+def test_message_without_fraction_keeps_previous_fraction():
     reached = update_progress(update_progress(None, 0.3, "first", 1.0), None, "second", 2.0)
     assert (reached.fraction, reached.message) == (0.3, "second")

@@ -1,4 +1,4 @@
-"""How long to wait before another try."""
+"""Tests for retry policies: delays, retryable causes, and resources and parameters that change between attempts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ RETRIES = st.builds(
 
 
 @given(RETRIES, st.integers(1, 200), st.sampled_from(FailureCause), st.integers())
-def test_a_delay_is_within_its_jitter_and_never_above_the_longest(retry, failed, cause, seed):
+def test_delay_is_within_jitter_and_never_above_max_delay(retry, failed, cause, seed):
     delay = compute_retry_delay(retry, failed, cause, Random(seed))
     if failed > retry.count or not retry.should_retry(cause):
         assert delay is None
@@ -52,7 +52,7 @@ def test_a_delay_is_within_its_jitter_and_never_above_the_longest(retry, failed,
     assert delay.total_seconds() >= wanted * (1 - JITTER) - 1e-5
 
 
-def test_the_first_retry_waits_the_delay_and_the_next_ones_back_off():
+def test_first_retry_waits_base_delay_and_later_ones_back_off():
     retry = RetryPolicy(count=3, delay="10s", backoff=3)
     middle = Random(0)
     middle.uniform = lambda low, high: (low + high) / 2
@@ -60,7 +60,7 @@ def test_the_first_retry_waits_the_delay_and_the_next_ones_back_off():
     assert delays == [timedelta(seconds=10), timedelta(seconds=30), timedelta(seconds=90), None]
 
 
-def test_tasks_that_fail_together_do_not_come_back_together():
+def test_jitter_spreads_retries_of_tasks_that_fail_together():
     retry, rng = RetryPolicy(count=1, delay="10s"), Random(1)
     delays = {compute_retry_delay(retry, 1, FailureCause.EXIT, rng) for _ in range(50)}
     assert len(delays) == 50
@@ -74,38 +74,38 @@ def test_tasks_that_fail_together_do_not_come_back_together():
         ("1h30m", 5400), ("5", 5), (" 0.5 ", 0.5), ("1.5h", 5400), (" 1h 30m ", 5400), (timedelta(minutes=1), 60),
     ],
 )  # fmt: skip
-def test_durations_are_read_as_people_write_them(written, seconds):
+def test_common_duration_formats_are_parsed(written, seconds):
     assert parse_duration(written).total_seconds() == seconds
 
 
 @pytest.mark.parametrize(
     "written", [-1, "-1s", "", "-5", "5 parsecs", "s", None, True, [], float("nan"), float("inf"), "9999999d", 10**400]
 )
-def test_what_is_no_duration_is_refused_with_a_way_to_write_one(written):
+def test_invalid_duration_is_rejected_with_hint(written):
     with pytest.raises(ValueError, match="duration"):
         parse_duration(written)
 
 
 @given(st.text(alphabet="0123456789.msdh -", max_size=20))
-def test_any_text_is_a_duration_or_a_value_error(text):
+def test_any_text_parses_as_duration_or_raises_value_error(text):
     with suppress(ValueError):
         assert parse_duration(text) >= timedelta(0)
 
 
-def test_a_number_is_short_for_a_count():
+def test_number_is_shorthand_for_retry_count():
     assert RetryPolicy.model_validate(3) == RetryPolicy(count=3)
 
 
 @pytest.mark.parametrize(
     "wrong", [{"count": -1}, {"count": 101}, {"count": True}, {"backoff": 0.5}, {"cuont": 1}, True]
 )
-def test_a_wrong_retry_is_refused(wrong):
+def test_invalid_retry_policy_is_rejected(wrong):
     with pytest.raises(ValidationError):
         RetryPolicy.model_validate(wrong)
 
 
 @given(RETRIES, st.sampled_from(sorted(UNCOUNTED_CAUSES)), st.none() | st.integers(-64, 255))
-def test_a_cause_that_does_not_count_is_never_a_try(retry, cause, code):
+def test_uncounted_cause_never_uses_retry(retry, cause, code):
     assert compute_retry_delay(retry, 1, cause, Random(0), exit_code=code) is None
 
 
@@ -120,17 +120,17 @@ def test_a_cause_that_does_not_count_is_never_a_try(retry, cause, code):
         ({"on": ["exit"], "not_on": ["exit"]}, "exit", 1, False), ({"not_on": ["timeout"]}, "timeout", None, False),
     ],
 )  # fmt: skip
-def test_a_cause_is_worth_a_try_if_it_is_named_and_not_excluded(written, cause, code, again):
+def test_cause_is_retried_if_listed_and_not_excluded(written, cause, code, again):
     assert RetryPolicy.model_validate(written).should_retry(cause, code) is again
 
 
 @pytest.mark.parametrize("name", ["exit:0", "exit:256", "exit:-9", "exit:", "exit:01", "exti", "preempted", 3, None])
-def test_what_is_no_cause_is_refused(name):
+def test_invalid_cause_is_rejected(name):
     with pytest.raises(ValidationError, match=r"cause|by itself"):
         RetryPolicy.model_validate({"on": [name]})
 
 
-def test_a_mistyped_cause_is_told_the_nearest_and_all_others():
+def test_misspelled_cause_error_suggests_nearest_and_lists_all():
     with pytest.raises(ValidationError, match=f"did you mean 'exit'.*there are {', '.join(COUNTED_CAUSES)}, and codes"):
         RetryPolicy.model_validate({"on": ["exti"]})
 
@@ -139,7 +139,7 @@ GROWING = st.floats(1.001, 100).map(lambda factor: f"{factor:.3f}x")
 
 
 @given(GROWING, st.floats(1, 1e6), st.floats(1, 1e7), st.integers(0, 100))
-def test_each_try_has_more_time_than_the_last_until_the_most_is_reached(factor, first, most, times):
+def test_timeout_grows_with_each_attempt_until_maximum(factor, first, most, times):
     grow = ResourceGrowth.model_validate({"timeout": factor, "max": most})
     before, now = (grow.compute_amount("timeout", first, n) for n in (times, times + 1))
     if before is None or before >= grow.max.timeout.total_seconds():
@@ -148,7 +148,7 @@ def test_each_try_has_more_time_than_the_last_until_the_most_is_reached(factor, 
         assert before < now <= grow.max.timeout.total_seconds()
 
 
-def test_steps_are_taken_one_after_another():
+def test_growth_steps_are_applied_in_order():
     grow = ResourceGrowth.model_validate({"memory": ["4GiB", "16GiB", "64GiB"], "max": "32GiB"})
     amounts = [grow.compute_amount("memory", 2**30, times) for times in range(5)]
     assert amounts == [2**30, 4 * 2**30, 16 * 2**30, 32 * 2**30, None]
@@ -167,12 +167,12 @@ def test_steps_are_taken_one_after_another():
         ({"timeout": [f"{n}m" for n in range(1, 30)]}, "1 to 20 growing steps"),
     ],
 )  # fmt: skip
-def test_a_wrong_growth_is_refused(wrong, description):
+def test_invalid_growth_is_rejected(wrong, description):
     with pytest.raises(ValidationError, match=re.escape(description)):
         RetryPolicy.model_validate({"grow": wrong})
 
 
-def test_the_latest_change_of_a_parameter_counts_and_a_code_before_its_cause():
+def test_latest_parameter_override_wins_and_exit_code_beats_cause():
     change = {"exit": {"a": 1, "b": 1}, "exit:3": {"b": 3}, "timeout": {"a": 2}}
     retry = RetryPolicy.model_validate({"count": 3, "change": change})
     failed = [get_failure_names("exit", 3), get_failure_names("timeout", -15), get_failure_names("lost")]
@@ -186,15 +186,15 @@ def test_the_latest_change_of_a_parameter_counts_and_a_code_before_its_cause():
     assert RetryPolicy.model_validate_json(retry.model_dump_json(exclude_defaults=True)) == retry
 
 
-def test_want_of_memory_is_worth_a_try_if_something_grows():
+def test_out_of_memory_is_retried_if_memory_grows():
     assert RetryPolicy.model_validate({"grow": {"memory": "2x"}}).should_retry("oom")
 
 
 @given(RETRIES)
-def test_a_retry_survives_json(retry):
+def test_retry_policy_round_trips_through_json(retry):
     again = RetryPolicy.model_validate_json(retry.model_dump_json(exclude_defaults=True))
     assert again == retry
 
 
-def test_a_default_retry_takes_no_room():
+def test_default_retry_policy_serializes_to_empty_object():
     assert RetryPolicy().model_dump_json(exclude_defaults=True) == "{}"

@@ -1,4 +1,4 @@
-"""Timetables through changes of clocks and calendars, against plain counting."""
+"""Tests that compare timetables with brute-force enumeration across clock changes and calendars."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def times(begins: str, until: str, **fields: Any) -> list[datetime]:
 
 
 @pytest.mark.parametrize("zone", sample(sorted(list_timezone_names()), 30))
-def test_a_daily_line_fires_365_times_a_year(zone: str) -> None:
+def test_daily_cron_fires_365_times_per_year(zone: str) -> None:
     for hour, minute in sample([*product(range(24), (0, 1, 30, 59))], 12):
         found = times("2026-01-01", "2026-12-31", cron=f"{minute} {hour} * * *", zone=zone)
         assert len(found) == 365
@@ -46,7 +46,7 @@ def test_a_daily_line_fires_365_times_a_year(zone: str) -> None:
 
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("seed", sample(range(100), 6))
-def test_a_line_fires_as_somebody_would_who_watches_the_clock(zone: str, day: str, seed: int) -> None:
+def test_cron_matches_minute_by_minute_scan_across_clock_changes(zone: str, day: str, seed: int) -> None:
     rng, begins = Random(f"{zone}{seed}"), datetime.fromisoformat(day).replace(tzinfo=UTC) - 2 * DAY
     hours = [*range(24)] if (hourly := rng.random() < 0.3) else rng.sample((23, 0, 1, 2, 3, 12), rng.randint(1, 4))
     minutes = rng.sample((0, 1, 15, 30, 59), rng.randint(1, 3))
@@ -67,7 +67,7 @@ def test_a_line_fires_as_somebody_would_who_watches_the_clock(zone: str, day: st
     assert [*timetable.iter_times(MAX_DATETIME, SearchDirection.EARLIER)] == expected[::-1]
 
 
-def test_a_day_that_does_not_exist_is_left_out_with_its_reason() -> None:
+def test_nonexistent_day_is_skipped_with_reason() -> None:
     timetable = schedule("2011-01-01", "2011-12-31", cron="0 12 * * *", zone="Pacific/Apia").timetable
     found = [*timetable.iter_times(MIN_DATETIME)]
     assert len(found) == 364
@@ -75,7 +75,7 @@ def test_a_day_that_does_not_exist_is_left_out_with_its_reason() -> None:
 
 
 @given(st.sets(st.integers(0, 30)), st.sets(st.integers(0, 30)), st.sampled_from(SearchDirection))
-def test_a_closed_day_moves_to_the_nearest_open_one(named: set[int], closed: set[int], way: SearchDirection) -> None:
+def test_closed_day_shifts_to_nearest_open_day(named: set[int], closed: set[int], way: SearchDirection) -> None:
     def days(numbers: set[int]) -> DaySet:
         return DaySet(sum(DaySet.from_range(*[date(2026, 1, 1) + n * DAY] * 2).bits for n in numbers))
 
@@ -94,7 +94,7 @@ def test_a_closed_day_moves_to_the_nearest_open_one(named: set[int], closed: set
         ({"at": ["2026-12-25T10:00", "2026-12-23"]}, [23]),
     ],
 )
-def test_calendars_leave_days_out(fields: dict[str, Any], days: list[int]) -> None:
+def test_calendars_exclude_days(fields: dict[str, Any], days: list[int]) -> None:
     closed = {"except": ["2026-12-24..2026-12-25", "* * * * SAT,SUN"], "zone": "Asia/Tokyo"}
     found = schedule("2026-12-20", "2026-12-31", **fields, **closed)
     assert [one.astimezone(found.zone).day for one in found.timetable.iter_times(MIN_DATETIME)] == days
@@ -103,7 +103,7 @@ def test_calendars_leave_days_out(fields: dict[str, Any], days: list[int]) -> No
     ] == days[::-1]
 
 
-def test_jitter_spreads_fires_and_keeps_their_order() -> None:
+def test_jitter_spreads_occurrences_and_keeps_their_order() -> None:
     found = schedule("2026-01-01", "2026-01-01", cron="* * * * *", jitter="1h")
     delays = [found.get_due_time("a", one) - one for one in found.timetable.iter_times(MIN_DATETIME)][:-1]
     assert {one // timedelta(seconds=1) for one in delays} == {*range(60)}

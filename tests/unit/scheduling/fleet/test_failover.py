@@ -1,4 +1,4 @@
-"""The rule by which one of several workers speaks: never two at a time, and not for ever none."""
+"""Tests for failover between workers: two are never active at the same time, and one eventually takes over."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from warrener.scheduling.fleet.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
 
 LEASE = 30_000
-"""In milliseconds, as all times here."""
+"""The lease duration. All times in this module are in milliseconds."""
 
 delays = st.integers(0, 100_000) | st.integers(0, 20)
 ways = st.tuples(delays, delays)
-"""How long a question takes to the place, and the answer back."""
+"""The network delays of a request and of its response."""
 
 
 class Renewal(NamedTuple):
@@ -24,7 +24,10 @@ class Renewal(NamedTuple):
 
 
 def make_renewals(pauses: list[tuple[int, int, int]]) -> list[Renewal]:
-    """Let a worker say words, each after a pause that begins with the answer to the last one."""
+    """Return the lease renewals of an active worker.
+
+    Each tuple holds the pause since the previous response, the request delay and the response delay.
+    """
     renewals, now = [], 0
     for pause, there, back in pauses:
         renewals.append(Renewal(now + pause, now + pause + there))
@@ -33,7 +36,7 @@ def make_renewals(pauses: list[tuple[int, int, int]]) -> list[Renewal]:
 
 
 def taken_over(renewals: list[Renewal], first: int, polls: list[tuple[int, int]]) -> tuple[int, int]:
-    """Return when the name is taken from the worker with these words, and when the other one begins."""
+    """Return when a standby takes the lease from the worker with these renewals, and when it becomes active."""
     silence, now = FailoverDetector(), first
     for there, back in chain(polls, repeat((0, 0))):
         received = sum(renewal.arrived <= now + there for renewal in renewals)
@@ -48,7 +51,7 @@ def taken_over(renewals: list[Renewal], first: int, polls: list[tuple[int, int]]
 
 
 @given(st.lists(st.tuples(st.integers(0, 40_000), delays, delays), max_size=30), delays, st.lists(ways, max_size=30))
-def test_whoever_takes_over_is_alone_with_the_name(
+def test_standby_becomes_active_only_after_previous_worker_has_stopped(
     pauses: list[tuple[int, int, int]], first: int, looks: list[tuple[int, int]]
 ) -> None:
     renewals = make_renewals(pauses)
@@ -58,12 +61,12 @@ def test_whoever_takes_over_is_alone_with_the_name(
 
 
 @given(st.integers(0, 1000))
-def test_a_worker_that_is_heard_is_left_alone(looks: int) -> None:
+def test_worker_that_keeps_renewing_is_not_replaced(looks: int) -> None:
     silence = FailoverDetector()
     for count in range(looks):
         silence = silence.observe(count)
         assert not silence.is_expired
 
 
-def test_a_silent_one_is_followed_after_its_lease() -> None:
+def test_silent_worker_is_replaced_after_its_lease() -> None:
     assert taken_over([Renewal(0, 0)], 1, []) == (1 + LEASE, 1 + LEASE)

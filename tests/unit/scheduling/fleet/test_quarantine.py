@@ -1,4 +1,4 @@
-"""The penalty box: less work, then none, then a probe."""
+"""Tests for host quarantine: a failing host first gets less work, then none, and then a probe task."""
 
 from __future__ import annotations
 
@@ -28,43 +28,43 @@ def struck(times: int, *, at: datetime = START, known: HostQuarantine | None = N
     return known
 
 
-def test_one_strike_costs_nothing() -> None:
+def test_one_failure_does_not_limit_slots() -> None:
     assert get_allowed_slots(struck(1), 8, START, is_only_host=False) is None
 
 
-def test_two_strikes_cost_half_of_the_slots() -> None:
+def test_two_failures_halve_slots() -> None:
     assert get_allowed_slots(struck(2), 8, START, is_only_host=False) == 4
     assert get_allowed_slots(struck(2), 1, START, is_only_host=False) == 1
 
 
-def test_three_strikes_put_a_host_in_quarantine_with_the_reason() -> None:
+def test_three_failures_quarantine_host_with_reason() -> None:
     penalty = struck(3)
     assert penalty.is_quarantined(START)
     assert get_allowed_slots(penalty, 8, START, is_only_host=False) == 0
     assert penalty.reason == "its disk is full"
 
 
-def test_a_host_that_is_alone_with_its_work_keeps_one_slot() -> None:
+def test_only_host_for_its_work_keeps_one_slot() -> None:
     assert get_allowed_slots(struck(3), 8, START, is_only_host=True) == 1
 
 
-def test_after_the_quarantine_one_task_at_a_time_is_let_through() -> None:
+def test_host_gets_one_probe_slot_after_quarantine() -> None:
     penalty = struck(3)
     assert get_allowed_slots(penalty, 8, START + INITIAL_QUARANTINE, is_only_host=False) == 1
 
 
-def test_a_probe_that_goes_well_clears_the_host() -> None:
+def test_successful_probe_clears_quarantine() -> None:
     penalty = struck(3)
     assert record_host_success(penalty, START + SECOND) is penalty, "what began before does not end the quarantine"
     assert record_host_success(penalty, START + INITIAL_QUARANTINE) is None
 
 
-def test_a_probe_that_fails_brings_a_longer_quarantine() -> None:
+def test_failed_probe_doubles_quarantine() -> None:
     again = struck(1, at=START + INITIAL_QUARANTINE, known=struck(3))
     assert again.until == START + INITIAL_QUARANTINE + 2 * INITIAL_QUARANTINE
 
 
-def test_a_host_that_fails_again_and_again_is_probed_every_ten_minutes() -> None:
+def test_repeatedly_failing_host_is_probed_every_ten_minutes() -> None:
     penalty = struck(3)
     for _ in range(9):
         assert penalty.until is not None
@@ -72,19 +72,19 @@ def test_a_host_that_fails_again_and_again_is_probed_every_ten_minutes() -> None
     assert penalty.until == before + timedelta(minutes=10)
 
 
-def test_trouble_in_quarantine_does_not_make_it_longer() -> None:
+def test_failures_during_quarantine_do_not_extend_it() -> None:
     penalty = struck(3)
     assert struck(5, at=START + SECOND, known=penalty) == penalty
 
 
-def test_old_trouble_counts_no_more() -> None:
+def test_old_failures_expire() -> None:
     penalty = struck(2)
     assert get_allowed_slots(penalty, 8, START + FAILURE_EXPIRY, is_only_host=False) is None
     assert struck(1, at=START + FAILURE_EXPIRY, known=penalty).failure_count == 1
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 700)), max_size=50), st.integers(1, 64))
-def test_no_quarantine_is_longer_than_the_longest(steps: list[tuple[bool, int]], slots: int) -> None:
+def test_quarantine_never_exceeds_maximum(steps: list[tuple[bool, int]], slots: int) -> None:
     penalty: HostQuarantine | None = None
     now = START
     for error, pause_s in steps:

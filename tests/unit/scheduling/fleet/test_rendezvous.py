@@ -1,4 +1,4 @@
-"""Who should take which shard."""
+"""Tests for assigning shards to schedulers by rendezvous hashing."""
 
 from __future__ import annotations
 
@@ -19,33 +19,35 @@ def spread(members: set[str], shards: int) -> dict[int, str]:
 
 
 @given(members=NAMES, shards=SHARDS)
-def test_every_shard_has_one_member_and_shares_differ_by_one_at_most(members: set[str], shards: int) -> None:
+def test_every_shard_has_one_member_and_shares_differ_by_at_most_one(members: set[str], shards: int) -> None:
     shares = [get_assigned_shards(member, members, shards) for member in members]
     assert sorted(shard for share in shares for shard in share) == list(range(shards))
     assert {len(share) for share in shares} <= {shards // len(members), math.ceil(shards / len(members))}
 
 
 @given(members=NAMES, newcomer=st.from_regex(r"[A-Z]{1,8}", fullmatch=True), shards=SHARDS)
-def test_who_comes_or_goes_moves_little_more_than_its_own_share(members: set[str], newcomer: str, shards: int) -> None:
+def test_joining_or_leaving_member_moves_little_more_than_its_share(
+    members: set[str], newcomer: str, shards: int
+) -> None:
     without, with_it = spread(members, shards), spread(members | {newcomer}, shards)
     moved = sum(without[shard] != with_it[shard] for shard in range(shards))
     own = Counter(with_it.values())[newcomer]
     assert own <= moved <= 2 * own + len(members) + 1
 
 
-def test_a_fourth_scheduler_moves_a_quarter() -> None:
+def test_fourth_scheduler_moves_about_quarter_of_shards() -> None:
     moved = []
     for n in range(50):
         three = {f"s{n}-a", f"s{n}-b", f"s{n}-c"}
         before, after = spread(three, 64), spread({*three, f"s{n}-d"}, 64)
         moved.append(sum(before[shard] != after[shard] for shard in before))
-    assert sum(moved) / len(moved) < 20  # 16 are its own
+    assert sum(moved) / len(moved) < 20  # The new scheduler's own share is 16 shards.
 
 
-def test_the_spread_is_the_same_on_every_host_and_in_every_version() -> None:
+def test_assignment_is_stable_across_hosts_and_versions() -> None:
     assert [sorted(get_assigned_shards(name, ["c", "a", "b"], 8)) for name in "abc"] == [[0, 4, 7], [3, 6], [1, 2, 5]]
 
 
 @given(members=NAMES)
-def test_who_is_no_member_has_nothing(members: set[str]) -> None:
+def test_non_member_gets_no_shards(members: set[str]) -> None:
     assert get_assigned_shards("nobody-at-all", members, 64) == frozenset()

@@ -1,4 +1,4 @@
-"""How a worker of several kinds divides its slots: bounds, an end, and no way back."""
+"""Tests for how a multi-kind worker divides its slots: bounds hold, and the division converges without oscillating."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def cases(draw: st.DrawFn) -> tuple[dict[str, int], dict[str, SlotBounds], dict[
 
 
 def alone(held: dict[str, int], wants: dict[str, SlotDemand]) -> dict[str, SlotDemand]:
-    """Tell of a fleet of this one worker."""
+    """Return the demands as they would be if this worker were the only one in the fleet."""
     return {task_queue: replace(want, slots=held[task_queue]) for task_queue, want in wants.items()}
 
 
@@ -41,7 +41,7 @@ def wanting(**slots: int) -> dict[str, SlotDemand]:
     return {task_queue: SlotDemand(wanted) for task_queue, wanted in slots.items()}
 
 
-def test_an_idle_lane_gives_all_but_its_least_to_one_with_a_backlog() -> None:
+def test_idle_queue_gives_all_but_its_minimum_to_queue_with_backlog() -> None:
     assert rebalance_slots({"env": 4, "stage": 4, "job": 4}, QUEUE_BOUNDS, wanting(job=100)) == {
         "env": 1,
         "stage": 1,
@@ -49,7 +49,7 @@ def test_an_idle_lane_gives_all_but_its_least_to_one_with_a_backlog() -> None:
     }
 
 
-def test_no_more_moves_than_are_needed() -> None:
+def test_only_needed_slots_are_moved() -> None:
     assert rebalance_slots({"env": 4, "stage": 4, "job": 4}, QUEUE_BOUNDS, wanting(job=6)) == {
         "env": 3,
         "stage": 3,
@@ -57,30 +57,30 @@ def test_no_more_moves_than_are_needed() -> None:
     }
 
 
-def test_without_a_backlog_nothing_moves() -> None:
+def test_no_slots_move_without_backlog() -> None:
     held = {"env": 8, "stage": 2, "job": 2}
     assert rebalance_slots(held, QUEUE_BOUNDS, wanting(job=2, stage=2)) == held
 
 
-def test_lanes_with_backlogs_share_by_them() -> None:
+def test_queues_share_slots_in_proportion_to_backlog() -> None:
     assert rebalance_slots({"env": 4, "stage": 4, "job": 4}, QUEUE_BOUNDS, wanting(env=0, stage=30, job=60)) in (
         {"env": 1, "stage": 4, "job": 7},
         {"env": 1, "stage": 3, "job": 8},
     )
 
 
-def test_a_lane_never_has_more_than_its_most() -> None:
+def test_queue_never_exceeds_its_maximum() -> None:
     task_queues = {"env": SlotBounds(1, 8), "job": SlotBounds(1, 5)}
     assert rebalance_slots({"env": 4, "job": 4}, task_queues, wanting(job=100)) == {"env": 3, "job": 5}
 
 
-def test_a_lane_may_be_left_without_a_slot_and_gets_one_back() -> None:
+def test_queue_can_drop_to_zero_slots_and_regain_one() -> None:
     task_queues = {"env": SlotBounds(0), "job": SlotBounds(0)}
     assert rebalance_slots({"env": 4, "job": 4}, task_queues, wanting(job=100)) == {"env": 0, "job": 8}
     assert rebalance_slots({"env": 0, "job": 8}, task_queues, wanting(job=100, env=1)) == {"env": 1, "job": 7}
 
 
-def test_a_heavy_task_gets_room_however_much_others_want() -> None:
+def test_large_task_gets_enough_slots_regardless_of_other_demand() -> None:
     wants = {"env": SlotDemand(200), "job": SlotDemand(4, max_task_slots=4)}
     assert rebalance_slots({"env": 6, "job": 2}, {"env": SlotBounds(), "job": SlotBounds()}, wants) == {
         "env": 4,
@@ -88,25 +88,25 @@ def test_a_heavy_task_gets_room_however_much_others_want() -> None:
     }
 
 
-def test_each_of_many_workers_moves_its_part() -> None:
+def test_each_of_many_workers_moves_its_share_of_slots() -> None:
     wants = {"env": SlotDemand(0, slots=40), "job": SlotDemand(20, slots=10)}
     task_queues = {"env": SlotBounds(), "job": SlotBounds()}
     assert rebalance_slots({"env": 4, "job": 1}, task_queues, wants) == {
         "env": 3,
         "job": 2,
-    }  # ten more are wanted, this is a tenth
+    }  # Ten more slots are needed, and this worker is one tenth of the fleet.
     wants = {"env": SlotDemand(0, slots=40), "job": SlotDemand(15, slots=10)}
     assert rebalance_slots({"env": 4, "job": 1}, task_queues, wants, random_offset=0.4) == {"env": 4, "job": 1}
     assert rebalance_slots({"env": 4, "job": 1}, task_queues, wants, random_offset=0.6) == {"env": 3, "job": 2}
 
 
-def test_other_workers_of_a_lane_count() -> None:
+def test_slots_of_other_workers_count_against_demand() -> None:
     held = {"env": 2, "job": 2}
     assert rebalance_slots(held, {"env": SlotBounds(), "job": SlotBounds()}, {"job": SlotDemand(50, slots=100)}) == held
 
 
 @given(cases())
-def test_the_sum_is_the_budget_and_bounds_hold(
+def test_total_slots_are_preserved_and_bounds_hold(
     case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, SlotDemand]],
 ) -> None:
     held, task_queues, wants = case
@@ -119,7 +119,7 @@ def test_the_sum_is_the_budget_and_bounds_hold(
 
 
 @given(cases())
-def test_under_constant_demand_it_comes_to_rest_after_one_division(
+def test_division_is_stable_after_one_step_under_constant_demand(
     case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, SlotDemand]],
 ) -> None:
     held, task_queues, wants = case
@@ -128,7 +128,7 @@ def test_under_constant_demand_it_comes_to_rest_after_one_division(
 
 
 @given(cases())
-def test_nobody_gives_who_then_lacks_as_much_as_the_taker_did(
+def test_donor_queue_does_not_end_up_as_short_as_recipient_was(
     case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, SlotDemand]],
 ) -> None:
     held, task_queues, wants = case
@@ -145,7 +145,7 @@ def test_nobody_gives_who_then_lacks_as_much_as_the_taker_did(
 
 
 @given(st.randoms(), st.integers(2, 12), st.dictionaries(st.sampled_from(NAMES[:3]), st.integers(0, 200), min_size=1))
-def test_a_fleet_of_many_comes_to_rest(rng: Random, workers: int, wanted: dict[str, int]) -> None:
+def test_fleet_of_many_workers_converges(rng: Random, workers: int, wanted: dict[str, int]) -> None:
     fleet = [{"env": 2, "stage": 2, "job": 2} for _ in range(workers)]
     for _ in range(60):
         wants = {
@@ -161,7 +161,7 @@ def test_a_fleet_of_many_comes_to_rest(rng: Random, workers: int, wanted: dict[s
 
 
 @given(cases(), st.integers(0, 60))
-def test_the_first_division_keeps_the_bounds_that_can_be_kept(
+def test_initial_division_respects_feasible_bounds(
     case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, SlotDemand]], budget: int
 ) -> None:
     _, task_queues, _ = case
@@ -181,12 +181,12 @@ def test_the_first_division_keeps_the_bounds_that_can_be_kept(
     ("budget", "description"),
     [(4, None), (3, "at least 4 slots together, of 3;"), (6, None), (7, "at most 6 slots together, of 7;")],
 )
-def test_bounds_may_use_all_of_a_budget(budget: int, description: str | None) -> None:
+def test_bounds_may_use_whole_budget(budget: int, description: str | None) -> None:
     wrong = check_slot_bounds({"env": SlotBounds(2, 3), "job": SlotBounds(2, 3)}, budget)
     assert wrong is None if description is None else description in (wrong or "")
 
 
-def test_bounds_that_were_swapped_are_named() -> None:
+def test_swapped_bounds_are_reported() -> None:
     assert (
         check_slot_bounds({"env": SlotBounds(), "job": SlotBounds(3, 2)}, 4)
         == "job has at least 3 slots and at most 2; swap them"

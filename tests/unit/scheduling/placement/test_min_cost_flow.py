@@ -1,4 +1,4 @@
-"""Greedy placement and the flow, against brute force."""
+"""Tests that compare greedy and min-cost-flow placement with brute force."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def case(seed: int, *, is_mixed: bool, size: int = 1) -> tuple[list[TaskGroup], 
 
 
 def least_ms(tasks: Sequence[TaskGroup], places: Sequence[PlacementNode], free: tuple[ResourceVector, ...]) -> int:
-    """Try every place for every task."""
+    """Return the minimum total cost, found by trying every node for every task."""
     if not tasks:
         return 0
     one, costs = tasks[0].candidate, [tasks[0].unplaced_ms + least_ms(tasks[1:], places, free)]
@@ -55,7 +55,7 @@ def least_ms(tasks: Sequence[TaskGroup], places: Sequence[PlacementNode], free: 
 
 
 def check(found: Placement, lots: Sequence[TaskGroup], places: Sequence[PlacementNode]) -> None:
-    """See that a placement is possible, and costs what it says."""
+    """Assert that a placement is feasible and that its reported cost is correct."""
     free, left, cost = [place.free for place in places], [lot.tasks for lot in lots], 0
     for k, n, tasks, _ in found.assignments:
         assert explain_mismatch(lots[k].candidate, places[n]) is None
@@ -66,7 +66,7 @@ def check(found: Placement, lots: Sequence[TaskGroup], places: Sequence[Placemen
 
 
 @pytest.mark.parametrize("is_mixed", [False, True])
-def test_a_small_case_costs_as_little_as_by_brute_force(is_mixed: bool) -> None:
+def test_small_case_matches_brute_force_cost(is_mixed: bool) -> None:
     methods = set()
     for seed in (363, *sample(range(3_000), 300)):
         lots, places = case(seed, is_mixed=is_mixed)
@@ -80,7 +80,7 @@ def test_a_small_case_costs_as_little_as_by_brute_force(is_mixed: bool) -> None:
 
 
 @pytest.mark.parametrize("seed", sample(range(100), 10))
-def test_a_large_case_is_possible_and_never_worse_than_greedy(seed: int) -> None:
+def test_large_case_is_feasible_and_never_worse_than_greedy(seed: int) -> None:
     lots, places = case(seed, is_mixed=True, size=20)
     first = place_greedily(lots, PlacementCostTable(places))
     found = improve_placement(lots, PlacementCostTable(places), first)
@@ -90,7 +90,7 @@ def test_a_large_case_is_possible_and_never_worse_than_greedy(seed: int) -> None
     assert found == improve_placement(lots, PlacementCostTable(places), first)
 
 
-def test_without_the_solver_greedy_stands(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_greedy_placement_is_kept_without_solver(monkeypatch: pytest.MonkeyPatch) -> None:
     lots, places = case(1, is_mixed=False, size=20)
     first = place_greedily(lots, PlacementCostTable(places))
     assert improve_placement(lots, PlacementCostTable(places), first).method == "flow"
