@@ -1,4 +1,4 @@
-"""A mill that is checked at the end of each test."""
+"""Provides an `EventsHarness` whose invariants are checked at the end of each test."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""JPL's day, in simulated time: granules that are due in two hours, before a bulk of twice the capacity.
+"""Simulates one day of a JPL workload, in which data granules due within two hours compete with bulk work.
 
-`TEST_GRANULES=9225` is the whole day. Fewer granules have fewer slots, and then fewer hours.
+The bulk work is twice the capacity. `TEST_GRANULES=9225` simulates the whole day. With fewer granules, the number of
+slots is reduced first, and then the length of the day.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ WITHIN_S, STEP_S = 7_200, 20
 
 
 def deploy_forward(cluster: ClusterHarness) -> None:
-    """Let each announced granule start a run; its partition is its number and its seconds of work."""
+    """Deploy a workflow that starts a run for each announced granule.
+
+    The partition of a granule is `NUMBER/SECONDS`, where `SECONDS` is its processing time.
+    """
     events_harness = EventsHarness()
     events_harness.store = cluster.first_scheduler.store
     on = {"datasets": ["granules/*"], "params": {"seconds": "{{ announcement.segments[1] }}", "n": "{{ partition }}"}}
@@ -54,7 +58,7 @@ def pass_day(cluster: ClusterHarness, created_s: dict[str, float]) -> None:
 
 @pytest.mark.timeout(60 + GRANULES // 5)
 @pytest.mark.slow
-def test_no_due_granule_is_late_while_the_bulk_moves() -> None:
+def test_no_granule_misses_deadline_while_bulk_work_progresses() -> None:
     rng, cluster = Random(1), ClusterHarness(step_s=STEP_S)
     cluster.add_worker("cluster", SLOTS)
     deploy_forward(cluster)
@@ -70,7 +74,8 @@ def test_no_due_granule_is_late_while_the_bulk_moves() -> None:
     slowest_s = max(one.ends_s - created_s[one.dispatch.body["argv"][2]] for one in due)
     bulk_s = [one.at_s for one in cluster.starts if one.dispatch.task_name != "due" and one.at_s < DAY_S]
     rest_s = max(after - before for before, after in pairwise([*bulk_s, DAY_S]))
-    print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {rest_s:.0f} s apart at most")  # noqa: T201 - for the log of the trial
+    # Print the measurements so that they appear in the test log.
+    print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {rest_s:.0f} s apart at most")  # noqa: T201
     assert slowest_s <= WITHIN_S
     assert rest_s <= 21 * 900 / SLOTS, "the floor gives the bulk one of 20 starts"
     assert len(bulk_s) > SLOTS + DUE // 25

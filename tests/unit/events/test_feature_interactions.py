@@ -1,4 +1,4 @@
-"""Waits, products, the cache and triggers where they meet maps, inner runs, and the changes that people make."""
+"""Tests for how waits, datasets, the cache and triggers interact with maps, child runs and operator changes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def args(events_harness: EventsHarness) -> list[Any]:
 
 @TASK_OR_ITEM
 @pytest.mark.parametrize("earlier", [1, 2])
-def test_a_change_reaches_a_waiter_and_loses_no_event(
+def test_change_applies_to_waiting_task_without_losing_events(
     events_harness: EventsHarness, more: Any, key: str, earlier: int
 ) -> None:
     awaits = {"event": "x", "key": key, "first": 2, "match": "event >= 0"}
@@ -44,7 +44,7 @@ def test_a_change_reaches_a_waiter_and_loses_no_event(
 
 
 @TASK_OR_ITEM
-def test_a_change_keeps_the_clock_of_a_wait_and_a_retry_does_not(
+def test_change_keeps_wait_timeout_running_but_retry_restarts_it(
     events_harness: EventsHarness, more: Any, key: str
 ) -> None:
     run = events_harness.start_run({"a": call(awaits={"event": "x", "key": key, "timeout": "1h"}, **more)})
@@ -58,7 +58,7 @@ def test_a_change_keeps_the_clock_of_a_wait_and_a_retry_does_not(
 
 
 @pytest.mark.parametrize(("path", "attempts"), [("d/{{ iteration }}", 1), ("d/1", 2)])
-def test_an_iteration_waits_if_its_conditions_are_other_ones(
+def test_iteration_waits_again_if_its_conditions_differ(
     events_harness: EventsHarness, path: str, attempts: int
 ) -> None:
     events_harness.client.announce("d/1")
@@ -72,7 +72,7 @@ def test_an_iteration_waits_if_its_conditions_are_other_ones(
     assert len(events_harness.dispatches) == 2
 
 
-def test_a_waiter_goes_by_the_new_output_of_a_need_that_runs_again_alone(events_harness: EventsHarness) -> None:
+def test_waiting_task_uses_new_output_of_dependency_rerun_alone(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(), "b": call(awaits={"dataset": "d/{{ tasks.a.output }}"})})
     events_harness.finish_attempts(output=1)
     events_harness.send_command(run, "rerun", tasks=["a"], alone=True)
@@ -81,7 +81,7 @@ def test_a_waiter_goes_by_the_new_output_of_a_need_that_runs_again_alone(events_
 
 
 @pytest.mark.parametrize("how", ["rerun", "join"])
-def test_a_result_is_not_kept_under_the_key_of_other_work(events_harness: EventsHarness, how: str) -> None:
+def test_result_is_not_cached_under_key_of_different_work(events_harness: EventsHarness, how: str) -> None:
     cached = {"cache": True, "job": {"argv": ["echo", "{{ tasks.a.output | default('old') }}"]}}
     if how == "rerun":
         run = events_harness.start_run({"a": call(), "b": cached})
@@ -100,16 +100,14 @@ def test_a_result_is_not_kept_under_the_key_of_other_work(events_harness: Events
 
 
 @pytest.mark.parametrize("scope", ["task", "workflow"])
-def test_inner_workflows_of_one_name_have_the_scopes_of_their_outer_ones(
-    events_harness: EventsHarness, scope: str
-) -> None:
+def test_same_named_sub_workflows_use_cache_scope_of_their_parents(events_harness: EventsHarness, scope: str) -> None:
     for name in ("one", "two", "one"):
         within(events_harness, call(cache={"key": "k", "scope": scope}), name)
         events_harness.finish_attempts()
     assert len(events_harness.dispatches) == 2
 
 
-def test_the_items_of_a_chain_wait_and_announce_by_the_outputs_before_them(events_harness: EventsHarness) -> None:
+def test_chained_items_wait_and_announce_using_upstream_outputs(events_harness: EventsHarness) -> None:
     data = {"awaits": {"dataset": "d/{{ tasks.a.output }}"}, "produces": "e/{{ tasks.a.output }}"}
     run = events_harness.start_run({"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True}], **data)})
     events_harness.client.announce("d/7")
@@ -119,13 +117,13 @@ def test_the_items_of_a_chain_wait_and_announce_by_the_outputs_before_them(event
     assert events_harness.client.get_dataset("e/7").versions == 1
 
 
-def test_a_product_of_the_whole_map_is_announced_once_beside_those_of_its_items(events_harness: EventsHarness) -> None:
+def test_map_level_dataset_is_announced_once_alongside_item_datasets(events_harness: EventsHarness) -> None:
     events_harness.start_run({"a": call(for_each=[1, 2], produces=["part/{{ item }}", "whole"])})
     events_harness.finish_attempts()
     assert [events_harness.client.get_dataset(name).versions for name in ("part", "whole")] == [2, 1]
 
 
-def test_a_job_that_goes_on_from_its_checkpoint_asks_no_person_again(events_harness: EventsHarness) -> None:
+def test_job_continuing_from_checkpoint_needs_no_second_approval(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
     run = events_harness.start_run({"a": {"approve": True, "job": {"argv": ["x"], "checkpoint": {"exit": 85}}}})
     events_harness.send_command(run, "approve", tasks=["a"])
@@ -134,7 +132,7 @@ def test_a_job_that_goes_on_from_its_checkpoint_asks_no_person_again(events_harn
     assert events_harness.get_task(run).state == "ordered"
 
 
-def test_an_item_that_waits_takes_no_place_of_a_throttle(events_harness: EventsHarness) -> None:
+def test_waiting_item_does_not_count_against_max_parallel(events_harness: EventsHarness) -> None:
     events_harness.client.announce("d/3")
     events_harness.start_run(
         {"a": call(for_each=[1, 2, 3], awaits={"dataset": "d/{{ item }}"})}, top={"max_parallel": 1}
@@ -142,14 +140,14 @@ def test_an_item_that_waits_takes_no_place_of_a_throttle(events_harness: EventsH
     assert [one.task_name for one in events_harness.dispatches] == ["a[2]"]
 
 
-def test_closing_tasks_do_not_wait_for_the_conditions_of_their_workflow(events_harness: EventsHarness) -> None:
+def test_finally_tasks_do_not_wait_for_workflow_conditions(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(), "z": call()}, top={"awaits": {"dataset": "d"}, "finally": ["z"]})
     events_harness.send_command(run, "cancel")
     events_harness.finish_attempts()
     assert events_harness.get_run(run).state == "cancelled"
 
 
-def test_an_event_counts_although_the_clock_was_set_back(events_harness: EventsHarness) -> None:
+def test_event_is_matched_after_clock_was_set_back(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(awaits={"event": "x", "look_back": 0})})
     events_harness.advance_and_settle(seconds=-5)
     events_harness.client.signal("x")
@@ -157,7 +155,7 @@ def test_an_event_counts_although_the_clock_was_set_back(events_harness: EventsH
     assert events_harness.get_task(run).state == "ordered"
 
 
-def test_a_run_that_never_came_does_not_meet_a_window_once_the_day_is_over(events_harness: EventsHarness) -> None:
+def test_window_without_runs_is_not_satisfied_when_day_ends(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up")
     run = events_harness.start_run({"a": call(awaits={**TODAY, "timeout": "1d"})})
     events_harness.advance_and_settle(days=1)
@@ -166,7 +164,7 @@ def test_a_run_that_never_came_does_not_meet_a_window_once_the_day_is_over(event
     assert events_harness.get_task(run).state == "deferred"
 
 
-def test_a_fire_that_a_change_has_dropped_is_skipped_and_not_before_the_beginning(
+def test_occurrence_dropped_by_redeploy_counts_as_skipped_in_window(
     events_harness: EventsHarness,
 ) -> None:
     events_harness.deploy_workflow("up", schedule="30 * * * *")
@@ -180,7 +178,7 @@ def test_a_fire_that_a_change_has_dropped_is_skipped_and_not_before_the_beginnin
     assert events_harness.get_task(run).state == "upstream_failed"
 
 
-def test_a_circle_through_inner_runs_is_found(events_harness: EventsHarness) -> None:
+def test_wait_cycle_through_child_runs_is_detected(events_harness: EventsHarness) -> None:
     runs = [within(events_harness, call(awaits={**TODAY, "workflow": "y"}), "x")]
     runs += [events_harness.start_run({"b": call(), "a": call(needs=["b"], awaits={**TODAY, "workflow": "x"})}, "y")]
     events_harness.finish_attempts()
@@ -188,7 +186,7 @@ def test_a_circle_through_inner_runs_is_found(events_harness: EventsHarness) -> 
     assert [events_harness.get_run(run).state for run in runs] == ["failed"] * 2
 
 
-def test_an_inner_run_counts_in_the_zone_of_its_outer_one(events_harness: EventsHarness) -> None:
+def test_child_run_uses_time_zone_of_parent_run(events_harness: EventsHarness) -> None:
     inner = {"inner": {"tasks": {"a": call(awaits={"dataset": "d/{{ day }}", "days": "TODAY"})}}}
     events_harness.client.announce("d/2026-03-02")
     events_harness.deploy_workflow(
@@ -198,7 +196,7 @@ def test_an_inner_run_counts_in_the_zone_of_its_outer_one(events_harness: Events
     assert events_harness.list_in_flight()
 
 
-def test_self_in_an_inner_run_is_the_outer_workflow(events_harness: EventsHarness) -> None:
+def test_self_in_child_run_refers_to_parent_workflow(events_harness: EventsHarness) -> None:
     events_harness.finish_attempts(events_harness.start_run({"a": call()}), cause="error")
     events_harness.advance_and_settle()
     assert (
@@ -207,7 +205,7 @@ def test_self_in_an_inner_run_is_the_outer_workflow(events_harness: EventsHarnes
     )
 
 
-def test_a_loan_passes_through_an_inner_run(events_harness: EventsHarness) -> None:
+def test_priority_inheritance_passes_through_child_run(events_harness: EventsHarness) -> None:
     maker = events_harness.start_run({"a": job(produces="d")}, "maker")
     within(events_harness, call(awaits={"dataset": "d"}), "up")
     events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
@@ -215,7 +213,9 @@ def test_a_loan_passes_through_an_inner_run(events_harness: EventsHarness) -> No
 
 
 @pytest.mark.parametrize("has_tried", [False, True])
-def test_a_loan_and_a_new_priority_outlast_each_other(events_harness: EventsHarness, has_tried: bool) -> None:
+def test_inherited_priority_and_priority_change_do_not_overwrite_each_other(
+    events_harness: EventsHarness, has_tried: bool
+) -> None:
     up = events_harness.start_run({"a": call(retry={"count": 1, "delay": "1h"}) if has_tried else job()}, "up")
     events_harness.finish_attempts(cause="error")
     run = events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
@@ -225,7 +225,7 @@ def test_a_loan_and_a_new_priority_outlast_each_other(events_harness: EventsHarn
     assert events_harness.get_task(up).priority == 2
 
 
-def test_a_rerun_does_not_keep_an_old_loan(events_harness: EventsHarness) -> None:
+def test_rerun_drops_previously_inherited_priority(events_harness: EventsHarness) -> None:
     up = events_harness.start_run({"a": call(priority=1)}, "up")
     events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
     events_harness.finish_attempts()
@@ -258,7 +258,7 @@ def taken(events_harness: EventsHarness) -> list[str]:
         ({"batch": {"max": 9}}, {"datasets": ["a", "b"]}, []),
     ],
 )
-def test_held_announcements_go_by_the_new_rule(
+def test_pending_announcements_follow_new_trigger_rule(
     events_harness: EventsHarness, old: Any, new: Any, runs: list[str]
 ) -> None:
     triggered(events_harness, "a/1", "a/2", **old)
@@ -267,7 +267,7 @@ def test_held_announcements_go_by_the_new_rule(
 
 
 @pytest.mark.parametrize("on", [{"throttle": {"max": 1, "per": 60}}, {"consume": "latest"}])
-def test_no_run_starts_with_half_of_its_data_after_a_retraction(events_harness: EventsHarness, on: Any) -> None:
+def test_no_run_starts_with_partial_data_after_retraction(events_harness: EventsHarness, on: Any) -> None:
     triggered(events_harness, "a/1", "b/1", "a/2", "b/2", datasets=["a", "b"], **on)
     events_harness.client.retract("b/2")
     events_harness.finish_attempts()
@@ -276,7 +276,7 @@ def test_no_run_starts_with_half_of_its_data_after_a_retraction(events_harness: 
     assert taken(events_harness) == ["a/1 b/1", "a/2 b/2"]
 
 
-def test_a_replayed_announcement_does_not_supersede_a_newer_one(events_harness: EventsHarness) -> None:
+def test_replayed_announcement_does_not_supersede_newer_one(events_harness: EventsHarness) -> None:
     triggered(events_harness, "a/1", consume="latest", logical_time="{{ partition }}")
     triggered(events_harness, "a/2", "a/3", consume="latest")
     events_harness.client.control_consumer("trigger", "w", "replay")

@@ -1,4 +1,4 @@
-"""A large run that goes on in parts, as the dispatcher and its watchers see it."""
+"""Tests for how the event processor and subscribers see a large run that is reopened in chunks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from warrener.db.base import ChangeSet
 from warrener.db.rows.commands import NewRunCommand
 
 
-def test_a_subscription_hears_of_the_tasks_that_end_with_a_skip(
+def test_subscription_receives_events_for_tasks_ended_by_skip(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     events_harness.client.subscribe("all", about=["tasks"], states=["skipped"])
@@ -22,7 +22,7 @@ def test_a_subscription_hears_of_the_tasks_that_end_with_a_skip(
     assert sorted(one["task"] for one in events_harness.client.poll_events("all").events) == ["a", "b"]
 
 
-def test_no_wait_is_lost_by_a_crash_between_parts(
+def test_no_wait_is_lost_by_crash_between_chunks(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = events_harness.start_run({"a": call(cache=True), "b": call(), "c": call()})

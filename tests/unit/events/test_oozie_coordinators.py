@@ -1,4 +1,4 @@
-"""Coordinators and bundles of Oozie: imported, deployed, and fired by the clock, which stands at 2026-03-01 12:00."""
+"""Tests that import, deploy and run Oozie coordinators and bundles. The clock starts at 2026-03-01 12:00."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def fire(events_harness: EventsHarness, made: ImportResult) -> None:
 
 
 def work(events_harness: EventsHarness, *days: str) -> list[str]:
-    """Announce days and end the tasks that waited; return the arguments of the actions that then run."""
+    """Announce the given days, finish the tasks that awaited them, and return the arguments of the started actions."""
     for day in days:
         events_harness.client.announce(f"d/2026-{day[:2]}-{day[2:]}T00:00Z")
     events_harness.settle()
@@ -69,7 +69,7 @@ def work(events_harness: EventsHarness, *days: str) -> list[str]:
 @pytest.mark.parametrize(
     "file", ["aggregator/coordinator", "aggregator/coordinator-with-offset", "sla/coordinator", "bundle/bundle"]
 )
-def test_the_examples_of_apache_wait_for_three_done_marks_and_announce(
+def test_apache_examples_wait_for_three_done_flags_and_announce_output(
     events_harness: EventsHarness, file: str
 ) -> None:
     made = import_application(f"{file}.xml", ConfinedDirectory(APACHE), given=GIVEN)
@@ -88,7 +88,7 @@ def test_the_examples_of_apache_wait_for_three_done_marks_and_announce(
     )
 
 
-def test_an_input_that_is_named_twice_is_refused() -> None:
+def test_duplicate_input_name_is_rejected() -> None:
     with pytest.raises(InvalidWorkflowError, match=r"xml:\d+: there is a <data-in> 'input' already"):
         import_application("tests/coord-dataset-endOfMonths.xml", ConfinedDirectory(APACHE), given={})
 
@@ -102,7 +102,7 @@ def test_an_input_that_is_named_twice_is_refused() -> None:
         ("latest(0)", "0226"), ("latest(-1)..latest(0)", "0228 0225"), ("future(0, 5)..future(1, 5)", "0302 0304"),
     ],
 )  # fmt: skip
-def test_the_action_waits_for_its_instances_and_gets_them(
+def test_action_waits_for_its_dataset_instances_and_receives_them(
     events_harness: EventsHarness, tmp_path: Path, calls: str, days: str
 ) -> None:
     fire(events_harness, imported(tmp_path, inputs(a=calls), value="${coord:dataIn('a')}"))
@@ -111,7 +111,9 @@ def test_the_action_waits_for_its_instances_and_gets_them(
 
 
 @pytest.mark.parametrize("root", ["s3:", "/data/"])
-def test_instances_before_the_first_are_not_awaited(events_harness: EventsHarness, tmp_path: Path, root: str) -> None:
+def test_instances_before_initial_instance_are_not_awaited(
+    events_harness: EventsHarness, tmp_path: Path, root: str
+) -> None:
     value = "${coord:formatTime(coord:dateOffset(coord:nominalTime(), -1, 'DAY'), \"yyyyMMdd'T'HH\")}"
     fire(events_harness, imported(tmp_path, inputs(a="current(-20)"), value=value, root=root))
     assert work(events_harness) == ["20260228T13"]
@@ -119,7 +121,7 @@ def test_instances_before_the_first_are_not_awaited(events_harness: EventsHarnes
 
 @pytest.mark.parametrize("minutes", [0, 2])
 @pytest.mark.parametrize("state", ["succeeded", "failed"])
-def test_one_input_of_an_or_is_enough(events_harness: EventsHarness, tmp_path: Path, state: str, minutes: int) -> None:
+def test_one_input_satisfies_or_logic(events_harness: EventsHarness, tmp_path: Path, state: str, minutes: int) -> None:
     logic = '<input-logic><or><data-in dataset="a" min="2"/><data-in dataset="b"/></or></input-logic>'
     controls = "<controls><timeout>1</timeout></controls>"
     fire(events_harness, imported(tmp_path, controls + inputs(a="current(-2)..current(0)", b="current(5)") + logic))
@@ -140,7 +142,7 @@ def test_one_input_of_an_or_is_enough(events_harness: EventsHarness, tmp_path: P
         ("0/10 1 ? * 2-6", {"cron": "0-59/10 1 * * 1-5"}), ("0 1 5 * 1#2", {"cron": "0 1 5 * 0#2", "days": "either"}),
     ],
 )  # fmt: skip
-def test_a_frequency_becomes_a_schedule(tmp_path: Path, every: str, fields: Any) -> None:
+def test_frequency_is_converted_to_schedule(tmp_path: Path, every: str, fields: Any) -> None:
     assert imported(tmp_path, every=every, zone="Europe/Berlin").definition["schedule"].items() >= fields.items()
 
 
@@ -152,13 +154,13 @@ def test_a_frequency_becomes_a_schedule(tmp_path: Path, every: str, fields: Any)
         ("<datasets><include>/etc/d.xml</include></datasets>", "below the folder"),
     ],
 )  # fmt: skip
-def test_a_lost_line_is_named_and_the_action_fails(tmp_path: Path, parts: str, description: str) -> None:
+def test_unsupported_line_is_reported_and_action_fails(tmp_path: Path, parts: str, description: str) -> None:
     made = imported(tmp_path, parts)
     assert [str(one.line) for one in made.report if one.status == "no"] == ["c.xml:4"]
     assert description in made.definition["tasks"]["action"]["job"]["shell"]
 
 
-def test_a_data_set_may_have_one_place_for_all_times(events_harness: EventsHarness, tmp_path: Path) -> None:
+def test_dataset_can_have_same_uri_for_all_instances(events_harness: EventsHarness, tmp_path: Path) -> None:
     imported(tmp_path)
     (tmp_path / "c.xml").write_text(COORDINATOR.replace("${MONTH}${DAY}", "all") % inputs(a="current(0)"))
     given = GIVEN | {"every": "60", "zone": "UTC", "value": "${coord:dataIn('a')}"}
@@ -166,7 +168,7 @@ def test_a_data_set_may_have_one_place_for_all_times(events_harness: EventsHarne
     assert work(events_harness, "0301") == ["s3:all"]
 
 
-def test_concurrency_bounds_the_runs(events_harness: EventsHarness, tmp_path: Path) -> None:
+def test_concurrency_control_limits_runs(events_harness: EventsHarness, tmp_path: Path) -> None:
     fire(
         events_harness, imported(tmp_path, "<controls><concurrency>2</concurrency></controls>" + inputs(a="current(0)"))
     )
@@ -186,7 +188,7 @@ def test_concurrency_bounds_the_runs(events_harness: EventsHarness, tmp_path: Pa
         ("LAST_ONLY", 2, "started skipped skipped skipped started"),
     ],
 )  # fmt: skip
-def test_controls_shape_the_queue(
+def test_execution_and_throttle_controls_determine_queue(
     events_harness: EventsHarness, tmp_path: Path, execution: str, throttle: int, states: str
 ) -> None:
     controls = f"<controls><execution>{execution}</execution><throttle>{throttle}</throttle></controls>"
@@ -197,7 +199,7 @@ def test_controls_shape_the_queue(
     assert [one.state for one in events_harness.list_occurrences("default/c")] == states.split()
 
 
-def test_a_bundle_is_paused_and_resumed_as_one(events_harness: EventsHarness, tmp_path: Path) -> None:
+def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp_path: Path) -> None:
     events_harness.client.deploy(imported(tmp_path).definition)
     member = f"""<coordinator name="%s" enabled="%s"><app-path>/{tmp_path.name}/c.xml</app-path><configuration>
     <property><name>value</name><value>%s</value></property></configuration></coordinator>"""
@@ -218,7 +220,7 @@ def test_a_bundle_is_paused_and_resumed_as_one(events_harness: EventsHarness, tm
         events_harness.client.control_schedules("al", "pause")
 
 
-def test_days_keep_the_wall_time_and_hours_do_not() -> None:
+def test_shifting_by_days_keeps_wall_time_but_by_hours_does_not() -> None:
     def moved(how: str) -> Any:
         return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, RenderBudget(EvaluationBudget()))
 
@@ -231,7 +233,7 @@ def test_days_keep_the_wall_time_and_hours_do_not() -> None:
             moved(wrong)
 
 
-def test_values_that_mean_never_become_no_limit(events_harness: EventsHarness, tmp_path: Path) -> None:
+def test_sentinel_maximum_values_become_no_limit(events_harness: EventsHarness, tmp_path: Path) -> None:
     controls = "".join(f"<{name}>2147483647</{name}>" for name in ("timeout", "concurrency", "throttle"))
     made = imported(tmp_path, f"<controls>{controls}</controls>" + inputs(a="current(0)"), end="2999-01-01T00:00Z")
     assert "until" not in made.definition["schedule"]
@@ -240,7 +242,7 @@ def test_values_that_mean_never_become_no_limit(events_harness: EventsHarness, t
     assert work(events_harness, "0301") == ["x"]
 
 
-def test_hour_24_is_the_end_of_the_day(tmp_path: Path) -> None:
+def test_hour_24_is_end_of_day(tmp_path: Path) -> None:
     assert imported(tmp_path, end="2026-12-31T24:00Z").definition["schedule"]["until"] == "2027-01-01T00:00:00Z"
 
 
@@ -257,9 +259,7 @@ def test_hour_24_is_the_end_of_the_day(tmp_path: Path) -> None:
         ("hoursInDay(0)", "Asia/Kolkata", "2027-10-30T12:00Z", "24"),
     ],
 )
-def test_the_lengths_of_months_and_days_follow_the_zone(
-    tmp_path: Path, call: str, zone: str, time: str, expected: str
-) -> None:
+def test_month_and_day_lengths_follow_time_zone(tmp_path: Path, call: str, zone: str, time: str, expected: str) -> None:
     template = imported(tmp_path, value=f"${{coord:{call}}}", zone=zone).definition["tasks"]["action"]["params"]["got"]
     assert (
         compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, RenderBudget(EvaluationBudget()))
@@ -274,9 +274,7 @@ def test_the_lengths_of_months_and_days_follow_the_zone(
         "user() == 'x' ? coord:current(0) : coord:current((coord:daysInMonth(0) * 24 - 24) / 24)",
     ],
 )
-def test_a_coordinator_waits_for_every_day_of_its_month(
-    events_harness: EventsHarness, tmp_path: Path, end: str
-) -> None:
+def test_coordinator_waits_for_every_day_of_its_month(events_harness: EventsHarness, tmp_path: Path, end: str) -> None:
     fire(events_harness, imported(tmp_path, inputs(a=f"current(0)..{end}"), value="${coord:dataIn('a')}"))
     days = [f"03{day:02}" for day in range(1, 32)]
     assert work(events_harness, *days[:-1]) == []

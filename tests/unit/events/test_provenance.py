@@ -1,4 +1,4 @@
-"""The provenance of a run, in both formats."""
+"""Tests for exporting the provenance of a run as RO-Crate and as PROV-JSON."""
 
 from __future__ import annotations
 
@@ -49,7 +49,9 @@ def entities(events_harness: EventsHarness, run: str) -> dict[str, Any]:
     return {one["@id"]: one for one in events_harness.client.get_provenance(run)["@graph"]}
 
 
-def test_a_crate_has_attempts_workers_environments_and_versions(events_harness: EventsHarness, run: str) -> None:
+def test_crate_includes_attempts_workers_environments_and_dataset_versions(
+    events_harness: EventsHarness, run: str
+) -> None:
     crate = entities(events_harness, run)
     failed, second = (crate[one["@id"]] for one in crate["#control/fit"]["object"])
     assert (failed["error"], second["actionStatus"]) == ("exit: 3: broken", "http://schema.org/CompletedActionStatus")
@@ -67,7 +69,7 @@ def test_a_crate_has_attempts_workers_environments_and_versions(events_harness: 
     assert "creativeWorkStatus" not in crate["./"]
 
 
-def test_prov_json_relates_the_same(events_harness: EventsHarness, run: str) -> None:
+def test_prov_json_contains_same_relations(events_harness: EventsHarness, run: str) -> None:
     prov = events_harness.client.get_provenance(run, "prov-json")
     labels = {key: one.get("prov:label") for sort in ("entity", "activity", "agent") for key, one in prov[sort].items()}
 
@@ -80,10 +82,10 @@ def test_prov_json_relates_the_same(events_harness: EventsHarness, run: str) -> 
 
 
 @pytest.mark.slow
-def test_the_validator_accepts_a_crate_and_refuses_a_damaged_one(
+def test_validator_accepts_crate_and_rejects_damaged_one(
     events_harness: EventsHarness, run: str, tmp_path: Path
 ) -> None:
-    """The validator knows RO-Crate 1.3, but the run profiles only as 0.5: for these the versions are set back."""
+    """The validator supports RO-Crate 1.3 but only run profiles 0.5, so the profile cases declare older versions."""
     text = json.dumps(events_harness.client.get_provenance(run))
     older = text.replace('/0.6"', '/0.5"').replace("ro-crate/1.1", "ro-crate/1.0").replace("crate/1.3", "crate/1.1")
     cases = [
@@ -100,7 +102,7 @@ def test_the_validator_accepts_a_crate_and_refuses_a_damaged_one(
     assert "A HowToStep must refer to its corresponding tool via workExample" in damaged
 
 
-def test_secrets_and_tokens_stay_out(events_harness: EventsHarness) -> None:
+def test_secrets_and_tokens_are_redacted(events_harness: EventsHarness) -> None:
     args = {"t": "{{ defer_token }}", "argv": ["--password", "hush-1", "https://me:hush-2@host/seen?sig=hush-3"]}
     tasks = {"a": call(args=args, defer=True), "b": call(args={"x": "{{ params.api_key }}"})}
     run = events_harness.start_run(tasks, top={"params": {"api_key": "hush-4"}}, params={"api_key": "hush-5"})
@@ -114,7 +116,7 @@ def test_secrets_and_tokens_stay_out(events_harness: EventsHarness) -> None:
         ]
 
 
-def test_a_large_run_says_what_is_left_out(events_harness: EventsHarness, run: str) -> None:
+def test_export_of_large_run_states_what_is_omitted(events_harness: EventsHarness, run: str) -> None:
     whole = str(entities(events_harness, run)).count("@id")
     for what in [*RECORD_LIMITS]:
         with patch.dict(RECORD_LIMITS, {what: int(what != "derivations")}):
@@ -123,6 +125,6 @@ def test_a_large_run_says_what_is_left_out(events_harness: EventsHarness, run: s
         assert str(crate).count("@id") < whole
 
 
-def test_a_run_that_has_not_begun_has_none(events_harness: EventsHarness) -> None:
+def test_unstarted_run_has_no_provenance(events_harness: EventsHarness) -> None:
     with pytest.raises(InvalidRequestError, match=r"409.*has no provenance"):
         events_harness.client.get_provenance(events_harness.start_run({"a": call(awaits={"event": "go"})}))

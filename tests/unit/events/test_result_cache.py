@@ -1,4 +1,4 @@
-"""The cache: one leads, and every question is counted once."""
+"""Tests for the result cache: of several tasks with one key, only the leader runs, and each request counts once."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def counts(events_harness: EventsHarness) -> tuple[int, int, int]:
     return stats.returned, stats.waited, stats.executed
 
 
-def test_one_leads_and_has_the_priority_of_its_followers(events_harness: EventsHarness) -> None:
+def test_only_leader_runs_and_inherits_priority_of_followers(events_harness: EventsHarness) -> None:
     leader, follower, _ = (
         submit_cached(events_harness),
         submit_cached(events_harness, priority=9, timeout=5, weight=2),
@@ -40,7 +40,7 @@ def test_one_leads_and_has_the_priority_of_its_followers(events_harness: EventsH
 
 
 @pytest.mark.parametrize("how", ["failed", "cancelled", "invalidated"])
-def test_a_leader_that_gives_no_result_hands_over(events_harness: EventsHarness, how: str) -> None:
+def test_follower_takes_over_when_leader_produces_no_result(events_harness: EventsHarness, how: str) -> None:
     leader, *followers = (submit_cached(events_harness) for _ in range(3))
     if how == "invalidated":
         events_harness.client.invalidate_cache(workflow="w")
@@ -59,7 +59,7 @@ def test_a_leader_that_gives_no_result_hands_over(events_harness: EventsHarness,
 
 
 def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
-    """Start a run whose task `a` leads the key of `ask`, and is then held back."""
+    """Start a run whose task `a` becomes leader of the key that `submit_cached` uses, but is subject to `obstacle`."""
     cached = call(cache=True, args={"n": 0})
     if obstacle == "limit":
         events_harness.transact(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", events_harness.now)))
@@ -76,12 +76,12 @@ def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
 
 
 @pytest.mark.parametrize("obstacle", ["max_parallel", "group", "limit", "worker", "retry", "pause"])
-def test_a_follower_takes_over_from_a_leader_that_cannot_work(events_harness: EventsHarness, obstacle: str) -> None:
+def test_follower_takes_over_from_blocked_leader(events_harness: EventsHarness, obstacle: str) -> None:
     leader, follower = blocked_leader(events_harness, obstacle), submit_cached(events_harness)
     assert events_harness.get_task(follower).state == "deferred"
     if obstacle == "pause":
         events_harness.send_command(leader, "pause")
-    if obstacle in ("retry", "pause"):  # the follower has already seen it work
+    if obstacle in ("retry", "pause"):  # In these cases the follower has already seen the leader running.
         events_harness.finish_attempts(leader, cause="error" if obstacle == "retry" else "lost")
     events_harness.advance_and_settle(seconds=6)
     assert [one.run for one in events_harness.list_in_flight() if one.task_name == "a"] == [follower]
@@ -91,7 +91,7 @@ def test_a_follower_takes_over_from_a_leader_that_cannot_work(events_harness: Ev
     assert (events_harness.get_task(leader).output, counts(events_harness)) == ("7", (0, 1, 1))
 
 
-def test_a_sub_workflow_takes_over_from_a_leader_that_waits_for_it(events_harness: EventsHarness) -> None:
+def test_sub_workflow_takes_over_from_leader_that_waits_for_it(events_harness: EventsHarness) -> None:
     inner = {"tasks": {"fetch": call(), "index": call(needs=["fetch"], cache=True)}}
     tasks = {"index": call(cache=True), "part": {"workflow": "inner"}}
     run = events_harness.start_run(tasks, top={"max_parallel": 1, "workflows": {"inner": inner}})
@@ -101,7 +101,7 @@ def test_a_sub_workflow_takes_over_from_a_leader_that_waits_for_it(events_harnes
     assert (events_harness.get_run(run).state, counts(events_harness)) == ("succeeded", (0, 1, 1))
 
 
-def test_a_follower_that_holds_the_limit_of_its_leader_takes_over(events_harness: EventsHarness) -> None:
+def test_follower_holding_limit_that_leader_needs_takes_over(events_harness: EventsHarness) -> None:
     events_harness.transact(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", events_harness.now)))
     events_harness.crash()
     runs = [
@@ -116,9 +116,7 @@ def test_a_follower_that_holds_the_limit_of_its_leader_takes_over(events_harness
 
 
 @pytest.mark.parametrize("has_worker", [True, False])
-def test_a_leader_keeps_the_key_if_its_follower_would_wait_as_well(
-    events_harness: EventsHarness, has_worker: bool
-) -> None:
+def test_leader_keeps_key_if_follower_would_also_have_to_wait(events_harness: EventsHarness, has_worker: bool) -> None:
     if has_worker:
         events_harness.add_workers(make_job_worker("j"))
         events_harness.start_run({f"busy{n}": job(priority=9) for n in range(4)})
@@ -129,7 +127,7 @@ def test_a_leader_keeps_the_key_if_its_follower_would_wait_as_well(
         assert (events_harness.get_task(leader).state, events_harness.get_task(follower).state) == ("ready", "deferred")
 
 
-def test_blocked_tasks_take_turns_at_growing_intervals_and_keep_their_age(events_harness: EventsHarness) -> None:
+def test_blocked_tasks_alternate_at_growing_intervals_and_keep_their_age(events_harness: EventsHarness) -> None:
     began, runs = (
         events_harness.now,
         [events_harness.start_run({"a": job(cache=True)}, owner=owner) for owner in ("me", "other")],
@@ -146,7 +144,7 @@ def test_blocked_tasks_take_turns_at_growing_intervals_and_keep_their_age(events
     assert [events_harness.get_run(run).state for run in runs] == ["succeeded"] * 2
 
 
-def test_a_lost_attempt_keeps_the_lead_and_is_counted_apart(events_harness: EventsHarness) -> None:
+def test_leader_keeps_key_after_lost_attempt_which_is_counted_separately(events_harness: EventsHarness) -> None:
     leader, _ = submit_cached(events_harness), submit_cached(events_harness)
     events_harness.finish_attempts(cause="lost")
     events_harness.crash()
@@ -166,7 +164,7 @@ def test_a_lost_attempt_keeps_the_lead_and_is_counted_apart(events_harness: Even
         ({"workflow": "v"}, 0),
     ],
 )
-def test_invalidation(events_harness: EventsHarness, which: Any, dropped: int) -> None:
+def test_invalidation_drops_only_matching_entries(events_harness: EventsHarness, which: Any, dropped: int) -> None:
     events_harness.client.announce_many([{"dataset": "d"}, {"dataset": "e"}])
     events_harness.finish_attempts(submit_cached(events_harness, awaits={"dataset": "d"}))
     events_harness.advance_and_settle(seconds=10)
@@ -175,7 +173,7 @@ def test_invalidation(events_harness: EventsHarness, which: Any, dropped: int) -
 
 
 @pytest.mark.parametrize("cache", [{"ttl": 5}, {"version": 2}, {"scope": "workflow"}, {"key": "k"}])
-def test_another_key_or_an_old_result_is_a_miss(events_harness: EventsHarness, cache: Any) -> None:
+def test_different_key_or_expired_result_is_miss(events_harness: EventsHarness, cache: Any) -> None:
     events_harness.finish_attempts(submit_cached(events_harness))
     events_harness.advance_and_settle(seconds=10)
     assert events_harness.list_in_flight(submit_cached(events_harness, cache=cache))
@@ -184,7 +182,7 @@ def test_another_key_or_an_old_result_is_a_miss(events_harness: EventsHarness, c
 def is_hit(
     events_harness: EventsHarness, task: str = "a", workflow: str = "w", owner: str = "me", **fields: Any
 ) -> bool:
-    """Run one cached call to its end, and return whether it needed no attempt."""
+    """Run one cached call to completion, and return whether it needed no attempt."""
     before = len(events_harness.dispatches)
     events_harness.finish_attempts(events_harness.start_run({task: call(**fields)}, workflow, owner=owner))
     return len(events_harness.dispatches) == before
@@ -199,7 +197,7 @@ def is_hit(
         ("project", ["same", "task", "workflow", "owner"]),
     ],
 )
-def test_an_explicit_key_is_shared_only_as_far_as_its_scope(
+def test_explicit_key_is_shared_only_within_its_scope(
     events_harness: EventsHarness, scope: str | None, shares_with: Any
 ) -> None:
     cache = {"key": "monday"} | ({"scope": scope} if scope else {})
@@ -209,7 +207,7 @@ def test_an_explicit_key_is_shared_only_as_far_as_its_scope(
 
 
 def square_all(events_harness: EventsHarness, tasks: Any, top: Any = None) -> list[int]:
-    """Run a workflow to its end, and return the arguments of the calls that were not cache hits."""
+    """Run a workflow to completion, and return the arguments of the calls that were not cache hits."""
     before, run = len(events_harness.dispatches), events_harness.start_run(tasks, top=top)
     while events_harness.list_in_flight():
         events_harness.finish_attempts()
@@ -218,7 +216,7 @@ def square_all(events_harness: EventsHarness, tasks: Any, top: Any = None) -> li
 
 
 @pytest.mark.parametrize("shape", ["map", "wide map", "chain", "sub-workflows", "chain of sub-workflows", "nested"])
-def test_an_explicit_key_belongs_to_the_value_of_its_item(events_harness: EventsHarness, shape: str) -> None:
+def test_explicit_key_is_specific_to_item_value(events_harness: EventsHarness, shape: str) -> None:
     cached = call(cache={"key": "monday"}, args={"n": "{{ item }}"})
     inner = {"params": {"n": 0}, "tasks": {"a": {**cached, **call(args={"n": "{{ params.n }}"})}}}
     middle = {"params": {"n": 0}, "tasks": {"a": {"workflow": "inner", "params": {"n": "{{ params.n }}"}}}}
@@ -235,13 +233,13 @@ def test_an_explicit_key_belongs_to_the_value_of_its_item(events_harness: Events
         assert square_all(events_harness, tasks, {"workflows": {"inner": inner, "middle": middle}}) == computed
 
 
-def test_items_share_a_wide_key_that_mentions_them(events_harness: EventsHarness) -> None:
+def test_items_share_workflow_scoped_key_that_references_item(events_harness: EventsHarness) -> None:
     cache = {"key": "{{ item > 1 }}", "scope": "workflow"}
     assert len(square_all(events_harness, {"a": call(cache=cache, for_each=[1, 2, 3], args={"n": "{{ item }}"})})) == 2
 
 
 @pytest.mark.parametrize(("scope", "computed"), [("task", 2), ("workflow", 1)])
-def test_two_calls_of_a_sub_workflow_share_only_a_wide_key(
+def test_two_calls_of_sub_workflow_share_only_workflow_scoped_key(
     events_harness: EventsHarness, scope: str, computed: int
 ) -> None:
     inner = {"tasks": {"a": call(cache={"key": "k", "scope": scope}, args={"n": 1})}}
@@ -249,7 +247,7 @@ def test_two_calls_of_a_sub_workflow_share_only_a_wide_key(
     assert len(square_all(events_harness, tasks, {"workflows": {"inner": inner}})) == computed
 
 
-def test_a_rerun_with_a_changed_upstream_output_misses(events_harness: EventsHarness) -> None:
+def test_rerun_with_changed_upstream_output_is_miss(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(), "b": call(cache=True, args={"n": "{{ tasks.a.output }}"})})
     for upstream, result in ((1, "of 1"), (2, "of 2"), (1, None)):
         events_harness.finish_attempts(output=upstream)
@@ -259,7 +257,7 @@ def test_a_rerun_with_a_changed_upstream_output_misses(events_harness: EventsHar
         events_harness.send_command(run, "rerun", tasks=["a"])
 
 
-def test_a_hit_names_the_attempt_whose_files_it_wants(events_harness: EventsHarness) -> None:
+def test_hit_names_attempt_whose_files_it_fetches(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
     job = {"argv": ["x", "{{ tasks.a.output }}"], "outputs": ["f"]}
     run = events_harness.start_run({"a": call(), "b": {"cache": True, "job": job}})
@@ -271,7 +269,7 @@ def test_a_hit_names_the_attempt_whose_files_it_wants(events_harness: EventsHarn
     assert events_harness.list_in_flight()[0].body == {"errand": {"fetch": ["f"], "run": run, "n": 1, "attempt": 1}}
 
 
-def test_the_items_of_a_map_share_their_work_and_a_person_is_asked_once(events_harness: EventsHarness) -> None:
+def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events_harness: EventsHarness) -> None:
     run = events_harness.start_run(
         {"a": call(cache=True, for_each=[1, 2, 1, 1], args={"n": "{{ item }}"}), "b": call(cache=True, approve=True)}
     )
@@ -280,7 +278,7 @@ def test_the_items_of_a_map_share_their_work_and_a_person_is_asked_once(events_h
     assert (events_harness.get_run(run).state, counts(events_harness)) == ("succeeded", (0, 2, 3))
 
 
-def test_of_those_that_find_the_files_gone_only_one_makes_them_again(events_harness: EventsHarness) -> None:
+def test_only_one_task_recreates_missing_cached_files(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j", slots=4))
     tasks = {"a": {"cache": True, "job": {"argv": ["x"], "outputs": ["f"]}}}
     events_harness.finish_attempts(events_harness.start_run(tasks))

@@ -1,4 +1,4 @@
-"""Windows over other runs, and the urgency that waiters lend."""
+"""Tests for tasks that wait for a window of another workflow's runs, and for the priority that those runs inherit."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ def waiter(events_harness: EventsHarness, runs: str, **more: Any) -> str:
         ("MINUTE+1..MINUTE+30", "UTC", "2026-03-01T12:10:30Z", "2026-03-01T12:11Z", 0.5),
     ],
 )
-def test_a_window_is_an_interval_in_its_zone(text: str, zone: str, logical: str, begins: str, hours: float) -> None:
+def test_window_resolves_to_interval_in_its_time_zone(
+    text: str, zone: str, logical: str, begins: str, hours: float
+) -> None:
     first = datetime.fromisoformat(begins)
     assert parse_window(text).get_interval(datetime.fromisoformat(logical), get_timezone(zone)) == (
         first,
@@ -43,7 +45,7 @@ def test_a_window_is_an_interval_in_its_zone(text: str, zone: str, logical: str,
     )
 
 
-def test_a_window_has_made_and_expected_fires_and_counts_those_before_the_beginning(
+def test_window_counts_existing_expected_and_pre_start_occurrences(
     events_harness: EventsHarness,
 ) -> None:
     events_harness.deploy_workflow("up", schedule="30 * * * *")
@@ -52,7 +54,8 @@ def test_a_window_has_made_and_expected_fires_and_counts_those_before_the_beginn
     events_harness.advance_to("13:00")
     run = waiter(events_harness, "HOUR-3..HOUR", before_first="ignore")
     assert "1 of 4, 2 before the beginning; missing: 2026-03-01T13:30:00Z (expected)" in events_harness.explain(run)
-    events_harness.deploy_workflow("up", schedule="15,30,45 * * * *")  # it is resolved once
+    # The window was already resolved, so the added times do not join it.
+    events_harness.deploy_workflow("up", schedule="15,30,45 * * * *")
     for time in ("13:15", "13:30"):
         events_harness.crash()
         events_harness.advance_to(time)
@@ -62,7 +65,7 @@ def test_a_window_has_made_and_expected_fires_and_counts_those_before_the_beginn
 
 
 @pytest.mark.parametrize(("rule", "state"), [("ignore", "ordered"), ("wait", "deferred"), ("fail", "upstream_failed")])
-def test_before_the_first_fire_and_a_backfill(events_harness: EventsHarness, rule: str, state: str) -> None:
+def test_before_first_rule_applies_and_backfill_ends_wait(events_harness: EventsHarness, rule: str, state: str) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     run = waiter(events_harness, "TODAY-1", before_first=rule)
     assert events_harness.get_task(run).state == state
@@ -73,7 +76,7 @@ def test_before_the_first_fire_and_a_backfill(events_harness: EventsHarness, rul
 
 
 @pytest.mark.parametrize(("rule", "state"), [("ok", "ordered"), ("fail", "upstream_failed")])
-def test_a_skipped_fire_tells_its_waiters(events_harness: EventsHarness, rule: str, state: str) -> None:
+def test_skipped_occurrence_ends_wait_according_to_rule(events_harness: EventsHarness, rule: str, state: str) -> None:
     events_harness.deploy_workflow("up", schedule={"cron": "30 * * * *", "misfire": "skip"})
     run = waiter(events_harness, "HOUR", skipped=rule)
     events_harness.advance_to("12:50")
@@ -84,7 +87,7 @@ def test_a_skipped_fire_tells_its_waiters(events_harness: EventsHarness, rule: s
     ("cause", "skipped", "end", "state"),
     [("error", "ok", "failed", "upstream_failed"), (None, "fail", "succeeded", "ordered")],
 )
-def test_an_archived_run_counts_as_it_ended(
+def test_archived_run_counts_with_its_final_state(
     events_harness: EventsHarness, cause: str | None, skipped: str, end: str, state: str
 ) -> None:
     events_harness.deploy_workflow("up", schedule="30 * * * *")
@@ -97,7 +100,7 @@ def test_an_archived_run_counts_as_it_ended(
     assert events_harness.client.list_occurrences("up").fires[0].run_state == end
 
 
-def test_a_failure_fails_its_waiters_at_once_unless_they_hope_for_a_rerun(events_harness: EventsHarness) -> None:
+def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harness: EventsHarness) -> None:
     up = events_harness.start_run({"a": call()}, "up")
     run, hoping = waiter(events_harness, "TODAY"), waiter(events_harness, "TODAY", failed="wait")
     events_harness.finish_attempts(cause="error")
@@ -111,7 +114,8 @@ def test_a_failure_fails_its_waiters_at_once_unless_they_hope_for_a_rerun(events
         "deferred",
     )
     assert up in events_harness.get_task(run, 1).message
-    events_harness.start_run({"a": call()}, "up")  # no member of theirs
+    # This later run is not a member of the windows, which are already resolved.
+    events_harness.start_run({"a": call()}, "up")
     for one in (up, run):
         events_harness.send_command(one, "retry")
     events_harness.finish_attempts(up)
@@ -122,14 +126,14 @@ def test_a_failure_fails_its_waiters_at_once_unless_they_hope_for_a_rerun(events
     ("runs", "state"),
     [("LAST_RUN", "upstream_failed"), ("LAST_RUN-1", "ordered"), ("LAST_SUCCESS", "ordered")],
 )
-def test_the_last_runs(events_harness: EventsHarness, runs: str, state: str) -> None:
+def test_last_run_and_last_success_select_correct_run(events_harness: EventsHarness, runs: str, state: str) -> None:
     for report in ({}, {"cause": "error"}):
         events_harness.finish_attempts(events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
     assert events_harness.get_task(waiter(events_harness, runs)).state == state
 
 
-def test_a_timeout_has_one_clock_and_is_alerted_at_its_half(events_harness: EventsHarness) -> None:
+def test_wait_timeout_survives_restart_and_alerts_at_half_time(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     run = events_harness.start_run({"a": call(awaits={"workflow": "up", "runs": "TODAY+1", "timeout": "2h"}, retry=5)})
     events_harness.advance_to("13:00")
@@ -143,14 +147,14 @@ def test_a_timeout_has_one_clock_and_is_alerted_at_its_half(events_harness: Even
     ) == ("failed", "timeout", True)
 
 
-def test_a_window_without_a_fire_is_refused_at_the_door_and_fails_behind_it(events_harness: EventsHarness) -> None:
+def test_window_without_occurrence_is_rejected_at_deploy_and_fails_at_runtime(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="0 0 * * FRI")
     with pytest.raises(InvalidRequestError, match=r"awaits\[0\]: TODAY can never be met"):
         events_harness.deploy_workflow("w", schedule="@daily", awaits={"workflow": "up", "runs": "TODAY"})
     assert "can never be met" in events_harness.get_task(waiter(events_harness, "TODAY")).message
 
 
-def test_circles_are_found_among_workflows_and_among_runs(events_harness: EventsHarness) -> None:
+def test_wait_cycles_are_detected_among_workflows_and_among_runs(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("x", awaits={"workflow": "y", "runs": "TODAY"})
     with pytest.raises(InvalidRequestError, match="y → x → y"):
         events_harness.deploy_workflow("y", awaits={"workflow": "x", "runs": "TODAY"})
@@ -163,7 +167,7 @@ def test_circles_are_found_among_workflows_and_among_runs(events_harness: Events
     assert sum("in a circle" in events_harness.get_task(run).message for run in runs) == 1
 
 
-def test_urgency_is_lent_along_the_whole_graph_until_the_waiter_goes(events_harness: EventsHarness) -> None:
+def test_priority_is_inherited_transitively_until_waiting_task_is_cancelled(events_harness: EventsHarness) -> None:
     bulk = events_harness.start_run({"a": job(priority=5)}, "bulk")
     first = events_harness.start_run({"a": job(priority=1, expect=10, produces="d/1")}, "first")
     other = events_harness.start_run({"a": job(priority=1, produces="d/2")}, "first")
@@ -178,7 +182,7 @@ def test_urgency_is_lent_along_the_whole_graph_until_the_waiter_goes(events_harn
     assert [one.run for one in events_harness.dispatches] == [first, bulk, other]
 
 
-def test_at_least_holds_although_members_are_ignored(events_harness: EventsHarness) -> None:
+def test_at_least_applies_even_if_members_are_ignored(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     assert (
         events_harness.get_task(waiter(events_harness, "TODAY-9..TODAY-3", at_least=5, before_first="ignore")).state
@@ -186,7 +190,7 @@ def test_at_least_holds_although_members_are_ignored(events_harness: EventsHarne
     )
 
 
-def test_the_times_that_a_backfill_has_before_it_are_expected_until_it_ends(events_harness: EventsHarness) -> None:
+def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     backfill = events_harness.client.create_backfill("up", "2026-02-25", "2026-02-28")
     events_harness.advance_and_settle()
@@ -197,7 +201,7 @@ def test_the_times_that_a_backfill_has_before_it_are_expected_until_it_ends(even
     assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("ordered", None)
 
 
-def test_a_waiter_follows_a_fire_that_a_deploy_has_moved(events_harness: EventsHarness) -> None:
+def test_wait_follows_occurrence_moved_by_redeploy(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="0 14 * * *")
     run = waiter(events_harness, "TODAY")
     events_harness.deploy_workflow("up", schedule="0 15 * * *")
@@ -208,13 +212,14 @@ def test_a_waiter_follows_a_fire_that_a_deploy_has_moved(events_harness: EventsH
 
 
 def decision(events_harness: EventsHarness, runs: str, **more: Any) -> str:
-    """Return the state of a new task that awaits a window, or `passes`."""
-    run = events_harness.start_run({"a": job(awaits={"workflow": "up", "runs": runs, **more})})  # no worker takes it
+    """Start a task that awaits a window, and return `passes` if the window is satisfied, or else the task's state."""
+    # No worker runs jobs, so the task stays ready if it passes.
+    run = events_harness.start_run({"a": job(awaits={"workflow": "up", "runs": runs, **more})})
     return "passes" if events_harness.get_task(run).state == "ready" else str(events_harness.get_task(run).state)
 
 
 def clean_up(events_harness: EventsHarness) -> None:
-    """Archive every run of `up`, and fold all fires."""
+    """Delete every run of the workflow `up`, as retention would, and compact all occurrences."""
     events_harness.advance_and_settle()
     for shard in {run.shard for run in events_harness.list_runs_of("up")}:
         events_harness.transact(
@@ -228,7 +233,9 @@ def clean_up(events_harness: EventsHarness) -> None:
 
 
 @pytest.mark.parametrize("runs", ["LAST_RUN", "LAST_SUCCESS", "TODAY-1"])
-def test_by_default_only_its_own_workflow_may_never_have_run(events_harness: EventsHarness, runs: str) -> None:
+def test_missing_history_is_tolerated_by_default_only_for_own_workflow(
+    events_harness: EventsHarness, runs: str
+) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     run = waiter(events_harness, runs)
     assert (events_harness.get_task(run).state, "before_first: ignore" in events_harness.get_task(run).message) == (
@@ -244,7 +251,7 @@ def test_by_default_only_its_own_workflow_may_never_have_run(events_harness: Eve
 
 
 @pytest.mark.parametrize("schedule", ["none", "kept", "changed"])
-def test_housekeeping_changes_no_decision(events_harness: EventsHarness, schedule: str) -> None:
+def test_retention_does_not_change_window_results(events_harness: EventsHarness, schedule: str) -> None:
     if schedule != "none":
         events_harness.deploy_workflow("up", schedule={"cron": "30 * * * *", "misfire": "skip"})
     for time, report in (("12:30", {}), ("13:30", {"cause": "error"})):
@@ -252,7 +259,7 @@ def test_housekeeping_changes_no_decision(events_harness: EventsHarness, schedul
         if schedule == "none":
             events_harness.start_run({"a": call()}, "up")
         events_harness.finish_attempts(**report)
-    events_harness.advance_to("15:00")  # the hour from 14:00 gets no run
+    events_harness.advance_to("15:00")  # The hour that starts at 14:00 gets no run.
     if schedule == "changed":
         events_harness.deploy_workflow("up", schedule="45 * * * *")
     windows = ["HOUR-3", "HOUR-2", "HOUR-1", "HOUR-4", "LAST_RUN", "LAST_RUN-1", "LAST_SUCCESS"]
@@ -265,7 +272,7 @@ def test_housekeeping_changes_no_decision(events_harness: EventsHarness, schedul
         clean_up(events_harness)
 
 
-def test_a_failed_backfill_stays_failed_after_housekeeping(events_harness: EventsHarness) -> None:
+def test_failed_backfill_stays_failed_after_retention(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", {"a": call(retry=0)}, schedule="@daily")
     events_harness.client.create_backfill("up", "2026-02-27", "2026-02-28")
     for report in ({}, {"cause": "error"}):
@@ -279,7 +286,7 @@ def test_a_failed_backfill_stays_failed_after_housekeeping(events_harness: Event
     ]
 
 
-def test_a_forgotten_outcome_satisfies_nothing(events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_purged_outcome_satisfies_no_window(events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "MAX_OUTCOMES", 1)
     for report in ({"cause": "error"}, {"cause": "error"}, {}):
         events_harness.finish_attempts(events_harness.start_run({"a": call()}, "up"), **report)
@@ -302,7 +309,7 @@ def test_a_forgotten_outcome_satisfies_nothing(events_harness: EventsHarness, mo
 
 @pytest.mark.parametrize("runs", ["TODAY-3..TODAY-1", "LAST_RUN-2..LAST_RUN"])
 @pytest.mark.parametrize("how", ["failed", "again"])
-def test_a_window_waits_for_a_backfill_that_repairs_it(events_harness: EventsHarness, how: str, runs: str) -> None:
+def test_window_waits_for_backfill_that_repairs_it(events_harness: EventsHarness, how: str, runs: str) -> None:
     events_harness.deploy_workflow("up", {"a": call(retry=0)}, schedule="@daily")
     events_harness.client.create_backfill("up", "2026-02-26", "2026-02-28")
     for _ in range(3):
@@ -320,7 +327,7 @@ def test_a_window_waits_for_a_backfill_that_repairs_it(events_harness: EventsHar
 
 
 @pytest.mark.parametrize("runs", ["TODAY", "LAST_RUN"])
-def test_a_window_waits_for_a_retry(events_harness: EventsHarness, runs: str) -> None:
+def test_window_waits_for_retry(events_harness: EventsHarness, runs: str) -> None:
     for report in ({}, {"cause": "error"}):
         events_harness.finish_attempts(up := events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
@@ -331,7 +338,7 @@ def test_a_window_waits_for_a_retry(events_harness: EventsHarness, runs: str) ->
     assert events_harness.get_task(run).state == "upstream_failed"
 
 
-def test_a_requested_retry_counts_before_its_scheduler_has_seen_it(events_harness: EventsHarness) -> None:
+def test_requested_retry_counts_before_scheduler_has_processed_it(events_harness: EventsHarness) -> None:
     up = events_harness.start_run({"a": call()}, "up")
     run = waiter(events_harness, "TODAY")
     events_harness.deliver(

@@ -1,4 +1,4 @@
-"""Sources: every event is stored, and gets its outcome. Subscriptions: no event is missed."""
+"""Tests that event sources store every event with its outcome, and that subscriptions miss no event."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def ingested(events_harness: EventsHarness, *bodies: str) -> list[str]:
     ],
     ids=range(8),
 )  # fmt: skip
-def test_a_bad_event_is_a_dead_letter_with_its_reason_and_holds_up_no_other(
+def test_invalid_event_becomes_dead_letter_without_blocking_others(
     events_harness: EventsHarness, body: str, description: str
 ) -> None:
     source(events_harness, filter="event.id != 0", key="event.id")
@@ -43,7 +43,7 @@ def test_a_bad_event_is_a_dead_letter_with_its_reason_and_holds_up_no_other(
     assert description in events_harness.list_alerts("dead-letter")[0][0]
 
 
-def test_a_key_expires_and_doubles_do_not_prolong_it(events_harness: EventsHarness) -> None:
+def test_deduplication_key_expires_and_duplicates_do_not_extend_it(events_harness: EventsHarness) -> None:
     source(events_harness, key="event.id", expire=2.5)
     assert [ingested(events_harness, '{"id": 1}')[0] for _ in range(5)] == [
         "taken",
@@ -54,7 +54,7 @@ def test_a_key_expires_and_doubles_do_not_prolong_it(events_harness: EventsHarne
     ]
 
 
-def test_dead_letters_stay_and_are_replayed_once(events_harness: EventsHarness) -> None:
+def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarness) -> None:
     source(events_harness, key="event.id", map={"run": "w", "params": {"n": "{{ event.id }}"}})
     assert ingested(events_harness, '{"id": 1}', '{"id": 1}', '{"id": "x"}') == ["dead"] * 3
     events_harness.advance_and_settle(days=40)
@@ -70,7 +70,7 @@ def test_dead_letters_stay_and_are_replayed_once(events_harness: EventsHarness) 
     events_harness.client.remove_source("s")
 
 
-def test_a_source_that_is_behind_refuses_its_own_events_only(events_harness: EventsHarness) -> None:
+def test_source_with_full_backlog_rejects_only_its_own_events(events_harness: EventsHarness) -> None:
     source(events_harness, backlog=2, max_bytes=9)
     events_harness.client.apply_sources({"sources": {"other": {"map": {"signal": "go"}, "backlog": 2}}})
     events_harness.client.ingest("s", ["1", "2"])
@@ -82,7 +82,7 @@ def test_a_source_that_is_behind_refuses_its_own_events_only(events_harness: Eve
     assert events_harness.last_dispatch().body["args"] == {"x": 4}
 
 
-def test_a_task_with_a_damaged_policy_leaves_its_wait_and_its_promise(events_harness: EventsHarness) -> None:
+def test_cancelled_task_with_corrupt_policy_leaves_no_wait_interests(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(awaits={"dataset": "a"}, produces=["b"])})
     events_harness.transact(lambda tx: tx._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken'"))
     events_harness.crash()
@@ -91,7 +91,7 @@ def test_a_task_with_a_damaged_policy_leaves_its_wait_and_its_promise(events_har
     assert events_harness.transact(lambda tx: tx._connection.exec_driver_sql("SELECT * FROM interests").all()) == []
 
 
-def test_a_damaged_row_of_the_dispatcher_stops_no_other() -> None:
+def test_corrupt_event_processor_rows_do_not_block_others() -> None:
     events_harness = EventsHarness()
     source(events_harness)
     bad, good = (events_harness.start_run({"a": call(awaits={"dataset": "a"})}) for _ in range(2))
@@ -110,7 +110,7 @@ def test_a_damaged_row_of_the_dispatcher_stops_no_other() -> None:
     ) == ("failed", "ordered", 3)
 
 
-def test_a_watcher_resumes_at_any_offset_and_is_told_when_it_is_too_late(events_harness: EventsHarness) -> None:
+def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(events_harness: EventsHarness) -> None:
     events_harness.start_run({"a": call()})
     events_harness.finish_attempts()
     assert events_harness.transact(lambda tx: tx.events.get_last_offset()) == 0

@@ -1,4 +1,4 @@
-"""The alerts of a subscription that cannot be pushed."""
+"""Tests for the alerts raised when events cannot be pushed to a subscription."""
 
 from __future__ import annotations
 
@@ -31,7 +31,9 @@ def push(events_harness: EventsHarness, *, broker_is_up: bool) -> None:
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_they_end_when_it_is_pushed_again_or_removed(events_harness: EventsHarness, *, is_removed: bool) -> None:
+def test_alerts_resolve_when_push_succeeds_or_subscription_is_removed(
+    events_harness: EventsHarness, *, is_removed: bool
+) -> None:
     events_harness.client.subscribe("all", amqp=True)
     for _ in range(6):
         push(events_harness, broker_is_up=False)
@@ -41,7 +43,7 @@ def test_they_end_when_it_is_pushed_again_or_removed(events_harness: EventsHarne
     assert [over for _, over in events_harness.list_alerts("watcher-down")][-2:] == [True, True]
 
 
-def test_that_of_lost_events_ends_after_a_day_without_a_gateway(events_harness: EventsHarness) -> None:
+def test_lost_events_alert_resolves_after_day_long_gateway_outage(events_harness: EventsHarness) -> None:
     events_harness.client.subscribe("all", amqp=True)
     events_harness.client.announce("a")
     events_harness.advance_and_settle(hours=26)

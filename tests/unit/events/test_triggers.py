@@ -1,4 +1,4 @@
-"""Data sets, and the workflows that they start."""
+"""Tests for datasets and the workflows that they trigger."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def outcomes(events_harness: EventsHarness) -> list[str]:
         ({"datasets": "a", "drop_above": {"max": 2, "per": 3}}, "a/1 a/2 a/3 a/4", ["a/1", "a/2", "a/4"]),
     ],
 )
-def test_a_trigger_makes_the_same_runs_however_late_it_looks(
+def test_trigger_creates_same_runs_regardless_of_processing_delay(
     events_harness: EventsHarness, on: Any, paths: str, runs: list[str], is_paused: bool
 ) -> None:
     announce(events_harness, "a/0")
@@ -72,7 +72,7 @@ def test_a_trigger_makes_the_same_runs_however_late_it_looks(
     assert taken(events_harness) == runs
 
 
-def test_latest_takes_only_the_newest_once_its_run_has_ended(events_harness: EventsHarness) -> None:
+def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harness: EventsHarness) -> None:
     triggered(events_harness, datasets="a", consume="latest")
     announce(events_harness, "a/1", "a/2", "a/3", "a/4")
     assert "goes on" in events_harness.client.list_consumers("trigger")[0].blocked
@@ -86,7 +86,7 @@ def test_latest_takes_only_the_newest_once_its_run_has_ended(events_harness: Eve
 
 @pytest.mark.parametrize("rule", [{"consume": "latest"}, {"debounce": {"wait": 30, "max_wait": 60}}])
 @pytest.mark.parametrize(("retracted", "runs"), [("4", ["a/3"]), ("34", ["a/2"]), ("234", [])])
-def test_the_newest_usable_version_replaces_a_retracted_one(
+def test_newest_usable_version_replaces_retracted_one(
     events_harness: EventsHarness, rule: Any, retracted: str, runs: Any
 ) -> None:
     triggered(events_harness, datasets="a", **rule)
@@ -100,7 +100,7 @@ def test_the_newest_usable_version_replaces_a_retracted_one(
     assert +Counter(events_harness.client.list_consumers("trigger")[0].counts) == Counter(outcomes(events_harness))
 
 
-def test_a_throttle_delays_and_drops_nothing(events_harness: EventsHarness) -> None:
+def test_throttle_delays_runs_without_dropping_any(events_harness: EventsHarness) -> None:
     triggered(events_harness, datasets="a", throttle={"max": 2, "per": 10})
     announce(events_harness, *(f"a/{n}" for n in range(5)), apart_s=0)
     for number in (2, 4, 5):
@@ -108,7 +108,7 @@ def test_a_throttle_delays_and_drops_nothing(events_harness: EventsHarness) -> N
         events_harness.advance_and_settle(seconds=10)
 
 
-def test_more_gatherings_than_a_turn_reads_all_go(
+def test_all_pending_batches_are_processed_when_they_exceed_one_step(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener.events.consumer._DUE_BATCH_LIMIT", 2)
@@ -119,7 +119,7 @@ def test_more_gatherings_than_a_turn_reads_all_go(
     assert sorted(taken(events_harness)) == [f"a/{n} a/{n}" for n in range(7)]
 
 
-def test_a_version_starts_once_when_it_is_first_good_enough_and_a_retracted_one_never(
+def test_version_triggers_once_when_checks_pass_and_never_if_retracted(
     events_harness: EventsHarness,
 ) -> None:
     triggered(events_harness, datasets=["a", "b"], needs="checked")
@@ -139,7 +139,7 @@ def test_a_version_starts_once_when_it_is_first_good_enough_and_a_retracted_one_
 
 
 @pytest.mark.parametrize(("is_replaced", "fates"), [(False, ["taken"]), (True, ["withdrawn", "taken"])])
-def test_a_version_that_was_blocked_at_its_turn_starts_once_it_passes(
+def test_version_blocked_when_batch_was_due_triggers_once_after_passing(
     events_harness: EventsHarness, fates: Any, *, is_replaced: bool
 ) -> None:
     triggered(events_harness, datasets="a", batch={"wait": "1m"})
@@ -152,7 +152,7 @@ def test_a_version_that_was_blocked_at_its_turn_starts_once_it_passes(
     assert (taken(events_harness), outcomes(events_harness)) == (["a/1"], fates)
 
 
-def test_lineage_says_who_made_which_version_from_which(events_harness: EventsHarness) -> None:
+def test_lineage_records_producing_run_and_source_versions(events_harness: EventsHarness) -> None:
     product = {"dataset": "b/{{ output.day }}", "checks": {"filled": "output.day > 0"}}
     triggered(events_harness, {"a": call(produces=product, awaits={"dataset": "mask"})}, datasets="a/1")
     assert (events_harness.client.get_dataset("a").starts, events_harness.client.get_dataset("a/2").starts) == (
@@ -174,7 +174,7 @@ def test_lineage_says_who_made_which_version_from_which(events_harness: EventsHa
 
 
 @pytest.mark.parametrize("output", [None, {"day": "../x"}, {"day": "*"}, {"day": "\0"}, {"day": "x" * 300}])
-def test_a_product_without_a_name_fails_its_task_and_nothing_is_announced(
+def test_invalid_produced_dataset_name_fails_task_and_announces_nothing(
     events_harness: EventsHarness, output: Any
 ) -> None:
     run = events_harness.start_run({"a": call(produces=["a", "b/{{ output.day }}"])})
@@ -184,7 +184,7 @@ def test_a_product_without_a_name_fails_its_task_and_nothing_is_announced(
 
 
 @pytest.mark.parametrize(("path", "versions"), [("a/{{ item }}", 3), ("a", 1)])
-def test_a_map_announces_for_each_item_if_it_names_the_item(
+def test_map_announces_per_item_if_dataset_path_uses_item(
     events_harness: EventsHarness, path: str, versions: int
 ) -> None:
     events_harness.start_run({"a": call(for_each=[1, 2, 3], produces=path)})
@@ -192,11 +192,11 @@ def test_a_map_announces_for_each_item_if_it_names_the_item(
     assert events_harness.client.get_dataset("a").versions == versions
 
 
-def test_a_repeated_key_makes_no_version(events_harness: EventsHarness) -> None:
+def test_repeated_key_creates_no_new_version(events_harness: EventsHarness) -> None:
     assert [events_harness.client.announce("a", key=key).version for key in "xyx"] == [1, 2, 1]
 
 
-def test_a_loop_is_refused_with_its_chain_until_a_link_is_gone(events_harness: EventsHarness) -> None:
+def test_trigger_cycle_is_rejected_with_its_path_until_link_is_removed(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("one", {"a": call(produces="b")}, on={"datasets": "a"})
     with pytest.raises(InvalidRequestError, match="two → a → one → b → two"):
         events_harness.deploy_workflow("two", {"a": call(produces="a")}, on={"datasets": "b"})
@@ -204,7 +204,7 @@ def test_a_loop_is_refused_with_its_chain_until_a_link_is_gone(events_harness: E
     events_harness.deploy_workflow("two", {"a": call(produces="a")}, on={"datasets": "b"})
 
 
-def test_a_stale_data_set_is_alerted_once(events_harness: EventsHarness) -> None:
+def test_stale_dataset_raises_one_alert(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("w", datasets={"a": {"fresh": "26h"}})
     announce(events_harness, "a/1", "a/2", apart_s=25 * 3600)
     assert events_harness.list_alerts("data-stale") == []
@@ -214,7 +214,7 @@ def test_a_stale_data_set_is_alerted_once(events_harness: EventsHarness) -> None
 
 
 @pytest.mark.parametrize("sound", [0, 1])
-def test_versions_that_are_taken_back_keep_no_data_set_fresh(events_harness: EventsHarness, sound: int) -> None:
+def test_retracted_versions_do_not_keep_dataset_fresh(events_harness: EventsHarness, sound: int) -> None:
     events_harness.deploy_workflow("w", datasets={"a": {"fresh": "26h"}})
     for day in range(2):
         events_harness.client.announce(f"a/{day}")
@@ -225,14 +225,14 @@ def test_versions_that_are_taken_back_keep_no_data_set_fresh(events_harness: Eve
     assert [over for _, over in events_harness.list_alerts("data-stale")] == [False]
 
 
-def test_the_alert_of_dead_letters_ends_with_their_trigger(events_harness: EventsHarness) -> None:
+def test_dead_letter_alert_resolves_when_trigger_is_removed(events_harness: EventsHarness) -> None:
     triggered(events_harness, datasets="a", filter="announcement.missing > 0")
     announce(events_harness, "a/1")
     events_harness.deploy_workflow("w")
     assert [over for _, over in events_harness.list_alerts("dead-letter")] == [False, True]
 
 
-def test_entries_stay_for_a_paused_consumer_and_leave_after_it(events_harness: EventsHarness) -> None:
+def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(events_harness: EventsHarness) -> None:
     triggered(events_harness, datasets="a")
     events_harness.client.control_consumer("trigger", "w", "pause")
     announce(events_harness, "a/1", apart_s=40 * 86_400)
@@ -245,7 +245,7 @@ def test_entries_stay_for_a_paused_consumer_and_leave_after_it(events_harness: E
     ) == (["a/1"], [], events_harness.list_runs())
 
 
-def test_misspelt_wiring_is_warned_of_and_a_blocked_product_is_noted(events_harness: EventsHarness) -> None:
+def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(produces={"dataset": "orders", "checks": {"filled": "false"}})})
     events_harness.finish_attempts()
     assert events_harness.get_task(run).message == "note: the check filled blocks orders"

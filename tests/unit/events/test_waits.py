@@ -1,4 +1,4 @@
-"""Waiting for data, events, files and answers; circuits."""
+"""Tests for tasks that wait for datasets, events, files and external answers, and for circuit breakers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 GOT = {"got": "{{ awaited }}"}
 
 
-def test_a_window_of_partitions_is_met_by_enough_usable_ones(events_harness: EventsHarness) -> None:
+def test_partition_window_is_satisfied_by_enough_usable_partitions(events_harness: EventsHarness) -> None:
     run = events_harness.start_run(
         {"a": call(args=GOT)}, top={"awaits": {"dataset": "a/{{ day }}", "days": "TODAY-2..TODAY", "at_least": 2}}
     )
@@ -30,7 +30,7 @@ def test_a_window_of_partitions_is_met_by_enough_usable_ones(events_harness: Eve
     assert [one["version"] for one in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
 
 
-def test_data_that_is_retracted_during_a_wait_is_awaited_again(events_harness: EventsHarness) -> None:
+def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHarness) -> None:
     events_harness.client.announce("a")
     run = events_harness.start_run({"a": call(awaits=[{"dataset": "a"}, {"event": "go"}])})
     events_harness.client.retract("a")
@@ -51,7 +51,9 @@ def test_data_that_is_retracted_during_a_wait_is_awaited_again(events_harness: E
         ([{"event": "x"}] * 3, [1, 2, 4]),
     ],
 )  # fmt: skip
-def test_events_count_from_the_look_back_and_each_once(events_harness: EventsHarness, awaits: Any, got: Any) -> None:
+def test_events_match_from_lookback_start_and_only_once_each(
+    events_harness: EventsHarness, awaits: Any, got: Any
+) -> None:
     for n, name in enumerate("xxxyx"):
         if n == 2:
             events_harness.start_run({"a": call(awaits=awaits, args=GOT)}, top={"params": {"n": 2}})
@@ -60,7 +62,7 @@ def test_events_count_from_the_look_back_and_each_once(events_harness: EventsHar
     assert [one.body["args"]["got"] for one in events_harness.dispatches] == [got]
 
 
-def test_why_tells_of_the_events_that_did_not_match(events_harness: EventsHarness) -> None:
+def test_why_reports_events_that_did_not_match(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(awaits={"event": "x", "match": "event.n > 5"})})
     assert "did not match" not in events_harness.explain(run)
     for n, name in enumerate("xxy"):
@@ -69,7 +71,7 @@ def test_why_tells_of_the_events_that_did_not_match(events_harness: EventsHarnes
     assert '(2 did not match, the last at 2026-03-01T12:00:01Z: {"n":1})' in events_harness.explain(run)
 
 
-def test_items_wait_each_for_its_own_and_a_map_for_all(events_harness: EventsHarness) -> None:
+def test_items_wait_individually_only_if_condition_uses_item(events_harness: EventsHarness) -> None:
     tasks = {
         name: call(for_each=[1, 2], awaits={"dataset": path}, args=GOT)
         for name, path in (("a", "d/{{ item }}"), ("b", "d/2"))
@@ -81,14 +83,14 @@ def test_items_wait_each_for_its_own_and_a_map_for_all(events_harness: EventsHar
 
 
 @pytest.mark.parametrize("what", ["cancel", "skip"])
-def test_a_task_that_leaves_its_wait_leaves_nothing_behind(events_harness: EventsHarness, what: str) -> None:
+def test_cancelled_or_skipped_task_leaves_no_wait_interests(events_harness: EventsHarness, what: str) -> None:
     run = events_harness.start_run({"a": call(awaits={"dataset": "a"}, produces="b")})
     events_harness.send_command(run, what, tasks=["a"])
     assert events_harness.get_run(run).finished_at
     assert events_harness.transact(lambda tx: tx.events.interests.find(9)) == []
 
 
-def test_a_file_counts_once_it_has_rested_and_waiters_share_their_looks(events_harness: EventsHarness) -> None:
+def test_file_counts_once_stable_and_waiting_tasks_share_sensor_checks(events_harness: EventsHarness) -> None:
     runs = [events_harness.start_run({"a": call(awaits={"file": "/f", "every": 10, "stable": 15})}) for _ in range(2)]
     for state, mark in [("absent", ""), ("there", "1"), ("there", "2"), ("down", ""), ("there", "2")]:
         assert not events_harness.dispatches
@@ -97,7 +99,7 @@ def test_a_file_counts_once_it_has_rested_and_waiters_share_their_looks(events_h
     assert {one.run for one in events_harness.dispatches} == {*runs}
 
 
-def test_a_host_that_cannot_be_asked_opens_its_circuit_and_one_without_the_file_does_not(
+def test_unreachable_host_opens_circuit_but_missing_file_does_not(
     events_harness: EventsHarness,
 ) -> None:
     run = events_harness.start_run({"a": call(awaits={"http": "https://podaac/x", "every": 1})})
@@ -117,7 +119,7 @@ def deferring(events_harness: EventsHarness, **more: Any) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("is_early", [True, False])
-def test_the_first_answer_ends_a_deferred_task(events_harness: EventsHarness, is_early: bool) -> None:
+def test_first_answer_completes_deferred_task(events_harness: EventsHarness, is_early: bool) -> None:
     run, token = deferring(events_harness, produces="a/{{ output }}")
     if not is_early:
         events_harness.finish_attempts(output={"deferred": True})
@@ -129,7 +131,7 @@ def test_the_first_answer_ends_a_deferred_task(events_harness: EventsHarness, is
     assert (events_harness.get_task(run).output, events_harness.client.get_dataset("a/1").versions) == ("1", 1)
 
 
-def test_a_late_answer_is_kept_and_does_not_end_the_next_try(events_harness: EventsHarness) -> None:
+def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harness: EventsHarness) -> None:
     run, token = deferring(events_harness, retry=1)
     events_harness.finish_attempts(output={"deferred": True})
     events_harness.advance_and_settle(hours=1)
@@ -145,7 +147,7 @@ def test_a_late_answer_is_kept_and_does_not_end_the_next_try(events_harness: Eve
 
 
 @pytest.mark.parametrize("state", ["cancelled", "failed"])
-def test_the_job_of_a_framework_is_killed_until_it_is_seen_gone(events_harness: EventsHarness, state: str) -> None:
+def test_external_job_is_killed_repeatedly_until_confirmed_gone(events_harness: EventsHarness, state: str) -> None:
     run = events_harness.start_run({"a": {"framework": {"name": "demo"}, "timeout": "1h"}})
     events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
     assert events_harness.answer_sensor_checks("running")[0].what == "job"
@@ -157,14 +159,14 @@ def test_the_job_of_a_framework_is_killed_until_it_is_seen_gone(events_harness: 
     assert events_harness.get_run(run).state == state
 
 
-def test_a_call_cannot_outlast_a_cancel_as_the_job_of_a_framework(events_harness: EventsHarness) -> None:
+def test_call_cannot_delay_cancel_by_posing_as_external_job(events_harness: EventsHarness) -> None:
     run, _ = deferring(events_harness)
     events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
     events_harness.send_command(run, "cancel")
     assert (events_harness.get_run(run).state, events_harness.answer_sensor_checks("running")) == ("cancelled", [])
 
 
-def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(events_harness: EventsHarness) -> None:
+def test_open_circuit_allows_one_probe_and_uses_no_retries(events_harness: EventsHarness) -> None:
     runs, probes = [events_harness.start_run({"a": call()}) for _ in range(5)], []
     events_harness.finish_attempts(cause="target_down", message="503")
     for second in range(1, 45):
@@ -185,7 +187,7 @@ def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(events_harnes
     assert [over for _, over in events_harness.list_alerts("circuit-open")] == [False, True]
 
 
-def test_a_task_that_alone_has_faults_fails_in_the_end(events_harness: EventsHarness) -> None:
+def test_task_eventually_fails_if_only_it_reports_target_down(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call()})
     for _ in range(10):
         events_harness.finish_attempts(run, cause="target_down")
@@ -194,7 +196,7 @@ def test_a_task_that_alone_has_faults_fails_in_the_end(events_harness: EventsHar
     assert (events_harness.get_task(run).state, events_harness.get_task(run).cause) == ("failed", "target_down")
 
 
-def test_a_person_opens_a_circuit_until_a_person_closes_it(events_harness: EventsHarness) -> None:
+def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
     events_harness.client.control_circuit("target:here", "open")
     events_harness.advance_and_settle()
@@ -225,7 +227,7 @@ def test_a_person_opens_a_circuit_until_a_person_closes_it(events_harness: Event
         ({"cache": True, "args": {"n": "$WARRENER_RUN"}}, "no part of its key"),
     ],
 )
-def test_mistakes_are_placed(fields: Any, description: str) -> None:
+def test_validation_errors_include_location(fields: Any, description: str) -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse({"workflow": "w", "on": {"datasets": "loop"}, "tasks": {"a": call(**fields)}})
     (problem,) = caught.value.problems
@@ -234,7 +236,7 @@ def test_mistakes_are_placed(fields: Any, description: str) -> None:
 
 
 @pytest.mark.parametrize("by_report", [True, False])
-def test_a_job_that_cannot_reach_its_host_opens_the_circuit_and_is_its_probe(
+def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     events_harness: EventsHarness, by_report: bool
 ) -> None:
     events_harness.add_workers(worker := make_job_worker("j", slots=2))
@@ -257,7 +259,7 @@ def test_a_job_that_cannot_reach_its_host_opens_the_circuit_and_is_its_probe(
     assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("ordered", [])
 
 
-def test_a_wait_goes_into_the_archive_with_its_run_and_comes_back(events_harness: EventsHarness) -> None:
+def test_wait_is_archived_and_restored_with_its_run(events_harness: EventsHarness) -> None:
     events_harness.client.announce("a")
     events_harness.finish_attempts(run := events_harness.start_run({"a": call(awaits={"dataset": "a"})}))
     events_harness.advance_and_settle()
