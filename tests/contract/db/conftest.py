@@ -1,4 +1,4 @@
-"""The databases that the suites of the store run on."""
+"""Fixtures that run the store contract tests against every database backend."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from warrener.db.base import Store
 
 @pytest.fixture(params=["sqlite", "in memory", "simulated", POSTGRESQL])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """Name an empty database as `databases.database` does."""
+    """Provide the name or URL of an empty database, in the form that `open_database` accepts."""
     if request.param == "postgresql":
         return str(request.getfixturevalue("postgresql_url"))
     return f"sqlite:///{tmp_path / 'store.db'}" if request.param == "sqlite" else request.param
@@ -21,7 +21,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @pytest.fixture
 async def store_factory(url: str) -> AsyncIterator[StoreFactory]:
-    """Open one and the same database as often as wanted."""
+    """Provide a function that opens a new store on the same database each time it is called."""
     made: list[Store] = []
     with open_database(url) as open_once:
 

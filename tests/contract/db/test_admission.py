@@ -1,4 +1,4 @@
-"""The queries behind admission: slots, queued runs and deferred intents."""
+"""Contract tests for the queries that admit runs: concurrency slots, queued runs and deferred commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ async def write(store: Store, changes: ChangeSet) -> None:
     await store.apply(lambda _: (None, changes))
 
 
-async def test_a_grant_holds_its_slot_even_if_the_run_has_ended(store: Store) -> None:
+async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store) -> None:
     ended = {"state": RunState.FAILED, "finished_at": NOW, "origin": ""}
     waiting, reopening = make_run_row("a", origin="", waits_for="origin"), make_run_row("b", **ended, paused_at=NOW)
     granted, over = make_run_row("c", **ended), make_run_row("d", **ended)
@@ -34,7 +34,7 @@ async def test_a_grant_holds_its_slot_even_if_the_run_has_ended(store: Store) ->
     assert not await store.read(lambda tx: tx.schedules.list_origin_slots(["default/other"]))
 
 
-async def test_a_restart_that_waits_for_the_quota_is_queued_and_not_counted(store: Store) -> None:
+async def test_restart_waiting_for_quota_is_queued_and_not_counted(store: Store) -> None:
     run, new = make_run_row("a", state=RunState.FAILED, finished_at=NOW), make_run_row("b", blocked=True)
     await write(store, ChangeSet(new_runs=[run, new]))
     run.state, run.finished_at, run.previous_state, run.previous_finished_at = RunState.ACCEPTED, None, run.state, NOW
@@ -44,7 +44,7 @@ async def test_a_restart_that_waits_for_the_quota_is_queued_and_not_counted(stor
     assert await store.read(lambda tx: tx.runs.count_unfinished_by_owner()) == {new.owner: 1}
 
 
-async def test_a_deferred_intent_is_stored_but_not_pending(store: Store) -> None:
+async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
     detail = '{"ticket":"abc"}'
     refused = AuditEntry(RUN, "retry", NOW, detail=detail, problem="no")
     await write(
@@ -59,7 +59,7 @@ async def test_a_deferred_intent_is_stored_but_not_pending(store: Store) -> None
     assert await store.read(lambda tx: tx.commands.find_by_ticket([RUN], "xyz")) == ([], [])
 
 
-async def test_a_run_whose_tasks_only_await_is_not_working(store: Store) -> None:
+async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store) -> None:
     idle = [
         make_task_row(RUN, 0, state=TaskState.DEFERRED, cause="awaits"),
         make_task_row(RUN, 1, state=TaskState.WAITING, unmet=1),

@@ -1,4 +1,4 @@
-"""What every store promises of alerts, letters and delays; see warrener/store/alerts.py."""
+"""Contract tests for storing alerts and notifications, and for finding overdue tasks and runs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def make_notification(**more: Any) -> NotificationRow:
     return NotificationRow(**{**fields, **more})
 
 
-async def test_an_alert_is_kept_as_it_was_raised_with_what_else_a_tick_changes(store: Store) -> None:
+async def test_alert_written_in_change_set_round_trips(store: Store) -> None:
     await raised(store, FAILED, BACK)
 
     first, second = await store.read(lambda tx: tx.alerts.list_unprocessed(100))
@@ -45,7 +45,7 @@ async def test_an_alert_is_kept_as_it_was_raised_with_what_else_a_tick_changes(s
     assert await store.read(lambda tx: tx.alerts.list_unprocessed(1)) == [first]
 
 
-async def test_a_message_is_received_once(store: Store) -> None:
+async def test_alert_message_is_received_once(store: Store) -> None:
     for _ in range(2):
         await store.transact(lambda tx: tx.alerts.receive(FAILED, NOW, "m1"))
     await store.transact(lambda tx: tx.alerts.receive(FAILED, NOW, "m2"))
@@ -53,7 +53,7 @@ async def test_a_message_is_received_once(store: Store) -> None:
     assert len(await store.read(lambda tx: tx.alerts.list_unprocessed(100))) == 2
 
 
-async def test_sorted_alerts_are_episodes_that_repeat_and_end(store: Store) -> None:
+async def test_processed_alerts_form_incidents_that_repeat_and_resolve(store: Store) -> None:
     first, second, third = await raised(store, FAILED, FAILED, BACK)
     done = ProcessedAlerts([first], [second, third], {first: 2}, [(first, LATER, "host-1 is back")])
     await store.transact(lambda tx: tx.alerts.save_processed(done, NOW))
@@ -64,7 +64,7 @@ async def test_sorted_alerts_are_episodes_that_repeat_and_end(store: Store) -> N
     assert await store.read(lambda tx: tx.alerts.list_unresolved(AlertKind.MEMBER_FAILED, 9)) == []
 
 
-async def test_alerts_that_no_desk_has_sorted_yet_stay(store: Store) -> None:
+async def test_unprocessed_alerts_remain_listed(store: Store) -> None:
     first, second = await raised(store, FAILED, FAILED)
     await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(dropped=[first]), NOW))
     assert await store.read(lambda tx: tx.alerts.list_unprocessed_ids(9)) == [second]
@@ -74,7 +74,7 @@ async def test_alerts_that_no_desk_has_sorted_yet_stay(store: Store) -> None:
     assert await store.read(lambda tx: tx.alerts.get_latest([])) == {}
 
 
-async def test_a_severity_that_only_a_newer_program_knows_is_that_of_the_kind(store: Store) -> None:
+async def test_unknown_severity_falls_back_to_default_of_kind(store: Store) -> None:
     await raised(store, replace(FAILED, severity=Severity.INFO))
     (row,) = await store.read(lambda tx: tx.alerts.list_unprocessed(9))
     assert row.alert.severity is Severity.INFO
@@ -83,7 +83,7 @@ async def test_a_severity_that_only_a_newer_program_knows_is_that_of_the_kind(st
     assert row.alert == FAILED
 
 
-async def test_running_episodes_are_read_page_by_page(store: Store) -> None:
+async def test_unresolved_incidents_are_paginated(store: Store) -> None:
     ids = await raised(store, *(replace(FAILED, subject=f"host-{n}") for n in range(3)))
 
     async def page(after: int = 0) -> list[int]:
@@ -92,7 +92,7 @@ async def test_running_episodes_are_read_page_by_page(store: Store) -> None:
     assert (await page(), await page(ids[1]), await page(ids[2])) == (ids[:2], ids[2:], [])
 
 
-async def test_what_one_desk_has_sorted_another_cannot(store: Store) -> None:
+async def test_alert_cannot_be_processed_twice(store: Store) -> None:
     ids = await raised(store, FAILED, replace(FAILED, subject="host-2"))
     await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(kept=ids[:1]), NOW))
 
@@ -101,7 +101,7 @@ async def test_what_one_desk_has_sorted_another_cannot(store: Store) -> None:
     assert len(await store.read(lambda tx: tx.alerts.list_unprocessed(9))) == 1
 
 
-async def test_an_alert_that_is_set_aside_keeps_nobody_from_the_next_one(store: Store) -> None:
+async def test_unreadable_alert_does_not_block_next_one(store: Store) -> None:
     first, second = await raised(store, FAILED, FAILED)
     assert await store.read(lambda tx: tx.alerts.list_unprocessed_ids(9)) == [first, second]
     await store.transact(lambda tx: tx.alerts.mark_unreadable(first, NOW))
@@ -111,7 +111,7 @@ async def test_an_alert_that_is_set_aside_keeps_nobody_from_the_next_one(store: 
     assert [row.over_text for row in await store.read(lambda tx: tx.alerts.list(AlertFilter()))] == [None, "unreadable"]
 
 
-async def test_alerts_are_listed_by_what_is_asked_for(store: Store) -> None:
+async def test_alerts_are_listed_by_filter(store: Store) -> None:
     task = Alert(AlertKind.TASK_FAILED, "r/t", "t failed", owner="ada")
     first, second = await raised(store, FAILED, task)
 
@@ -131,7 +131,7 @@ async def test_alerts_are_listed_by_what_is_asked_for(store: Store) -> None:
     assert (row.acked_at, row.acked_by, row.note) == (NOW, "ada", "on it")
 
 
-async def test_a_letter_is_taken_by_one_desk_only(store: Store) -> None:
+async def test_notification_is_claimed_by_only_one_sender(store: Store) -> None:
     await store.transact(lambda tx: tx.notifications.add([make_notification(), make_notification(try_at=LATER)]))
     (seen,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
 
@@ -141,17 +141,18 @@ async def test_a_letter_is_taken_by_one_desk_only(store: Store) -> None:
     assert [(one.tries, one.sealed) for one in taken] == [(1, True)]
     (waiting,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
     assert waiting == taken[0]
-    # Who sees that its holder does not move may take it over, once.
+    # A sender that sees no progress by the holder may take the notification over.
     over = await store.transact(lambda tx: tx.notifications.claim(waiting, "c"))
     assert over is not None
     assert over.tries == 2
-    await store.transact(lambda tx: tx.notifications.finish(taken[0], NOW, "sent"))  # it came too late
+    # The first holder finishes too late, which has no effect.
+    await store.transact(lambda tx: tx.notifications.finish(taken[0], NOW, "sent"))
     assert await store.read(lambda tx: tx.notifications.list_due(NOW, 9)) == [over]
     await store.transact(lambda tx: tx.notifications.finish(over, NOW, "sent"))
     assert await store.read(lambda tx: tx.notifications.list_due(NOW, 9)) == []
 
 
-async def test_a_letter_ends_and_goes_back_alone(store: Store) -> None:
+async def test_finishing_or_rescheduling_notification_does_not_affect_others(store: Store) -> None:
     await store.transact(
         lambda tx: tx.notifications.add([make_notification(try_at=NOW - n * timedelta(seconds=1)) for n in range(3)])
     )
@@ -163,7 +164,7 @@ async def test_a_letter_ends_and_goes_back_alone(store: Store) -> None:
     assert len(await store.read(lambda tx: tx.notifications.list_due(LATER, 9))) == 2
 
 
-async def test_a_sealed_letter_is_not_rewritten(store: Store) -> None:
+async def test_sealed_notification_cannot_be_updated(store: Store) -> None:
     await store.transact(lambda tx: tx.notifications.add([make_notification()]))
     (seen,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
     await store.transact(lambda tx: tx.notifications.update_content(replace(seen, content="new")))
@@ -177,7 +178,7 @@ async def test_a_sealed_letter_is_not_rewritten(store: Store) -> None:
     await store.transact(lambda tx: tx.notifications.update_content(replace(seen, content="newer")))
 
 
-async def test_the_latest_letter_of_each_fold_is_found(store: Store) -> None:
+async def test_latest_notification_of_each_group_is_found(store: Store) -> None:
     await store.transact(
         lambda tx: tx.notifications.add(
             [make_notification(), make_notification(content="2"), make_notification(fold="test:x")]
@@ -195,7 +196,7 @@ async def test_the_latest_letter_of_each_fold_is_found(store: Store) -> None:
     assert len(of_fold) == 1
 
 
-# ── delays ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Overdue tasks and runs ────────────────────────────────────────────────────────────────────────────────────────
 
 
 async def add_run(store: Store, key: str, *tasks: dict[str, Any], **more: Any) -> str:
@@ -205,7 +206,7 @@ async def add_run(store: Store, key: str, *tasks: dict[str, Any], **more: Any) -
     return run.id
 
 
-async def test_tasks_are_late_between_two_moments_until_they_are_finished(store: Store) -> None:
+async def test_unfinished_tasks_with_deadline_in_range_are_overdue(store: Store) -> None:
     run = await add_run(
         store,
         "k",
@@ -224,7 +225,7 @@ async def test_tasks_are_late_between_two_moments_until_they_are_finished(store:
     assert await store.read(lambda tx: tx.overdue.list_overdue_tasks((NOW, run, 0), NOW, 9)) == []
 
 
-async def test_an_open_run_tells_when_it_last_moved(store: Store) -> None:
+async def test_unfinished_run_includes_time_of_last_progress(store: Store) -> None:
     first = await add_run(store, "a", {"started_at": LATER}, {})
     second = await add_run(store, "b", {"ready_at": None}, accepted_at=NOW + timedelta(seconds=1))
     await add_run(store, "c", finished_at=NOW)
@@ -238,7 +239,9 @@ async def test_an_open_run_tells_when_it_last_moved(store: Store) -> None:
     assert set(await store.read(lambda tx: tx.overdue.get_unfinished_runs([first, "other"]))) == {first}
 
 
-async def test_large_open_runs_come_a_few_at_a_time(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_unfinished_runs_are_returned_in_smaller_pages(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("warrener.db.queries.alerts._MAX_TASKS", 4)
     for n, number in enumerate((9, 2, 2, 1)):
         await add_run(store, str(n), *[{}] * number, accepted_at=NOW + n * timedelta(seconds=1))
@@ -250,15 +253,15 @@ async def test_large_open_runs_come_a_few_at_a_time(store: Store, monkeypatch: p
     assert pages == [1, 2, 1]
 
 
-async def test_ready_tasks_are_counted_up_to_a_number(store: Store) -> None:
+async def test_ready_task_count_is_capped(store: Store) -> None:
     await add_run(store, "a", {}, {}, {"state": TaskState.WAITING})
 
     assert await store.read(lambda tx: tx.overdue.count_ready(9)) == 2
     assert await store.read(lambda tx: tx.overdue.count_ready(1)) == 1
 
 
-async def test_old_alerts_are_forgotten_and_old_letters_once_they_are_done_with(store: Store) -> None:
-    first, _ = await raised(store, FAILED, replace(FAILED, subject="host-2"))  # no desk is there for the second one
+async def test_purge_deletes_old_alerts_and_finished_notifications(store: Store) -> None:
+    first, _ = await raised(store, FAILED, replace(FAILED, subject="host-2"))  # The second alert is never processed.
     await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(kept=[first]), NOW))
     await store.transact(
         lambda tx: tx.notifications.add([make_notification(ended_at=NOW, outcome="sent"), make_notification()])

@@ -1,4 +1,4 @@
-"""The rows of the dispatcher."""
+"""Contract tests for the tables of the event processor."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def turn(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
         return work(journal)
 
 
-async def test_no_offset_is_overtaken(store: Store, store_factory: StoreFactory) -> None:
+async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, store_factory: StoreFactory) -> None:
     async def write(other: Store) -> None:
         for _ in range(10):
             await other.transact(partial(turn, lambda journal: announce(journal, "p", [Announcement("a/1", "me")])))
@@ -51,7 +51,7 @@ async def test_no_offset_is_overtaken(store: Store, store_factory: StoreFactory)
     assert (seen, [one.version for one in newest.values()]) == ([*range(31)], [30])
 
 
-async def test_news_wakes_only_those_with_an_interest_and_loans_add_up(store: Store) -> None:
+async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(store: Store) -> None:
     waits = [
         WaitRow(key, RUN, n, RUN, "p", "t", "[]", n, NEVER, 1.5, NOW, None) for n, key in enumerate([ANY_KEY, "a", "b"])
     ]
@@ -84,7 +84,7 @@ async def test_news_wakes_only_those_with_an_interest_and_loans_add_up(store: St
     await store.transact(partial(turn, work))
 
 
-async def test_memos_keep_their_order_and_wakeups_their_shards(store: Store) -> None:
+async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: Store) -> None:
     inbox_items = [InboxItemRow(0, "made", str(n), "x" * 400_000, NOW) for n in range(3)]
     changes = ChangeSet(
         inbox_items=inbox_items, wakeups=[WakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]
@@ -95,7 +95,7 @@ async def test_memos_keep_their_order_and_wakeups_their_shards(store: Store) -> 
     assert ([one.subject for one in first], are_all, [one.shard for one in left]) == (["0", "1"], False, [2])
 
 
-async def test_wakeups_and_intents_can_leave_out_owners_and_workflows(store: Store) -> None:
+async def test_wakeups_and_commands_can_exclude_owners_and_workflows(store: Store) -> None:
     run = make_run_row("a")
     await store.apply(lambda _: (None, ChangeSet(new_runs=[run])))
     wakeup = WakeupRow(0, run.shard, run.id, 0, "t", "met", "", "[]")
@@ -119,7 +119,7 @@ async def test_wakeups_and_intents_can_leave_out_owners_and_workflows(store: Sto
     ]
 
 
-async def test_a_run_has_its_logical_time_or_else_that_of_its_acceptance(store: Store) -> None:
+async def test_run_time_is_logical_time_or_else_acceptance_time(store: Store) -> None:
     runs = [
         make_run_row("a"),
         make_run_row("b", logical_time=NOW - DAY),
@@ -131,7 +131,7 @@ async def test_a_run_has_its_logical_time_or_else_that_of_its_acceptance(store: 
     assert [one.run for one in found] == [run.id for run in runs[:2]]
 
 
-async def test_runs_that_have_left_the_store_keep_their_outcomes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deleted_runs_keep_their_outcomes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "MAX_OUTCOMES", 2)
     runs = [
         make_run_row(f"k{n}", state="failed", finished_at=NOW - DAY, logical_time=NOW - n * DAY) for n in range(1, 5)

@@ -1,4 +1,4 @@
-"""What every store promises of drains, penalties and deaths; see warrener/store/restraints.py."""
+"""Contract tests for storing drains, host quarantines and worker crashes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from warrener.db.rows.host_restrictions import DrainRow, WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 
-async def test_drains_are_kept_until_they_are_lifted(store: Store) -> None:
+async def test_drains_are_stored_until_deleted(store: Store) -> None:
     first = DrainRow("worker", "w", "anna", "new disk", NOW)
     again = DrainRow("worker", "w", "ben", "", NOW + DAY)
     host = DrainRow("host", "w", "anna", "", NOW)
@@ -21,7 +21,7 @@ async def test_drains_are_kept_until_they_are_lifted(store: Store) -> None:
     assert await store.read(lambda tx: tx.host_restrictions.list_drains()) == [host]
 
 
-async def test_a_penalty_takes_the_place_of_the_one_before(store: Store) -> None:
+async def test_quarantine_replaces_previous_one(store: Store) -> None:
     first = [HostQuarantine(host, 1, 0, None, "why", NOW) for host in ("a", "b")]
     later = [HostQuarantine("b", 3, 1, NOW + DAY, "why not", NOW)]
     for changes in (ChangeSet(quarantines=first), ChangeSet(quarantines=later, cleared_quarantines=["a"])):
@@ -29,7 +29,7 @@ async def test_a_penalty_takes_the_place_of_the_one_before(store: Store) -> None
     assert await store.read(lambda tx: tx.host_restrictions.list_quarantines()) == later
 
 
-async def test_deaths_are_of_tasks_that_go_on(store: Store) -> None:
+async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store) -> None:
     over, open_ = make_task_row(RUN, 0, finished_at=NOW), make_task_row(RUN, 1)
     await insert_tasks(store, over, open_)
     deaths = [

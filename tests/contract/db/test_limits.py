@@ -1,4 +1,4 @@
-"""What every store promises of limits and their portions; see warrener/store/limits.py."""
+"""Contract tests for storing limits and their per-scheduler allocations."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from warrener.db.rows.limits import (
 from warrener.scheduling.limits import LimitAllocation
 
 
-async def test_a_limit_takes_the_place_of_the_one_before(store: Store) -> None:
+async def test_limit_replaces_previous_one(store: Store) -> None:
     first, later = LimitRow("licence", 3, "anna", "", NOW), LimitRow("licence", 5, "ben", "more", NOW + DAY)
     for row in (first, later):
         await store.transact(lambda tx, row=row: tx.limits.set(row))  # type: ignore[misc]
@@ -51,7 +51,7 @@ async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
     assert [(row.lane, row.limits) for row in loaded] == [("job", "licence,tape*2")]
 
 
-async def test_portions_are_kept_by_scheduler(store: Store) -> None:
+async def test_allocations_are_stored_per_scheduler(store: Store) -> None:
     await store.transact(
         lambda tx: tx.limits.save_allocations("a", {"x": LimitAllocation(2, 1, 0, 0), "y": LimitAllocation(0, 0, 3, 2)})
     )
@@ -65,16 +65,14 @@ async def test_portions_are_kept_by_scheduler(store: Store) -> None:
     assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("b")) == {"x": LimitAllocation(1, 1, 1, 1)}
 
 
-async def test_a_scheduler_can_have_portions_of_very_many_limits(store: Store) -> None:
+async def test_scheduler_can_have_allocations_for_very_many_limits(store: Store) -> None:
     portions = {f"writer:{n}": LimitAllocation(1, 1, 0, 0) for n in range(40_000)}
     for _ in range(2):
         await store.transact(lambda tx: tx.limits.save_allocations("a", portions))
     assert len(await store.read(lambda tx: tx.limits.get_allocations(portions))) == len(portions)
 
 
-async def test_transactions_that_wait_for_their_turn_miss_no_change_of_a_portion(
-    store: Store, store_factory: StoreFactory
-) -> None:
+async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_factory: StoreFactory) -> None:
     def take_one(tx: Transaction) -> None:
         tx.limits.lock()
         tx.limits.save_allocations(
@@ -86,7 +84,7 @@ async def test_transactions_that_wait_for_their_turn_miss_no_change_of_a_portion
     assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {"x": LimitAllocation(21, 0, 0, 0)}
 
 
-async def test_kept_limits_and_holds_come_and_go(store: Store) -> None:
+async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> None:
     stored, hold = RetainedLimitRow(RUN, 0, "tape", 2, 1, NOW), LimitHoldRow("h", "tape", 1, "anna", "", NOW, NOW + DAY)
     await store.transact(lambda tx: tx.write(ChangeSet(retained_limits=[stored])))
     await store.transact(lambda tx: tx.limits.add_hold(hold))
@@ -97,7 +95,7 @@ async def test_kept_limits_and_holds_come_and_go(store: Store) -> None:
     assert await store.read(lambda tx: (tx.limits.list_retained(), tx.limits.list_holds())) == ([], [])
 
 
-async def test_buckets_and_charges_are_replaced_and_forgotten(store: Store) -> None:
+async def test_token_buckets_and_share_usage_are_replaced_and_purged(store: Store) -> None:
     bucket, charge = (
         TokenBucketRow("api", 0.5, NOW, NOW + DAY),
         ShareUsageRow(TaskQueue("job"), "ada", "a", 1e9 + 0.25, NOW),
@@ -113,7 +111,7 @@ async def test_buckets_and_charges_are_replaced_and_forgotten(store: Store) -> N
     assert await store.read(lambda tx: (tx.limits.get_buckets(["api"]), tx.limits.list_share_usage())) == ({}, [])
 
 
-async def test_runs_are_found_by_their_key_of_concurrency(store: Store) -> None:
+async def test_runs_are_found_by_concurrency_key(store: Store) -> None:
     rows = [
         make_run_row(f"k{n}", concurrency="p/x", blocked=blocked, accepted_at=NOW + n * DAY)
         for n, blocked in enumerate((False, True, None, True))
@@ -127,7 +125,7 @@ async def test_runs_are_found_by_their_key_of_concurrency(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.count_unfinished_by_owner()) == {"me": 5}
 
 
-async def test_tasks_are_found_by_their_turn_and_by_their_workers(store: Store) -> None:
+async def test_tasks_are_found_by_queue_position_and_by_worker(store: Store) -> None:
     ready = [make_task_row(RUN, n, level=5 - n) for n in range(3)]
     done = make_task_row(RUN, 3, state=TaskState.SUCCEEDED, worker="a", policy='{"together":{"by":"host"}}')
     await insert_tasks(store, *ready, done, make_task_row(RUN, 4, state=TaskState.RUNNING, worker="a"))

@@ -1,4 +1,4 @@
-"""What every store promises of maps and their items; see warrener/store/maps.py."""
+"""Contract tests for storing maps and their items."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.maps import MapItemsRow, MapRow
 
 
-async def test_a_map_is_open_until_its_items_have_ended(store: Store) -> None:
+async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
     active, empty, far = MapRow(RUN, 0, 1, 5, 3), MapRow(RUN, 1, 1, 8, 0, is_open=False), MapRow(RUN, 2, 2, 9, 1)
     await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[active, empty, far])))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
@@ -21,13 +21,13 @@ async def test_a_map_is_open_until_its_items_have_ended(store: Store) -> None:
     assert await store.read(lambda tx: tx.maps.load([over.ref, far.ref])) == {over.ref: over, far.ref: far}
 
 
-async def test_a_map_that_begins_anew_takes_the_place_of_the_one_before(store: Store) -> None:
+async def test_restarted_map_replaces_previous_one(store: Store) -> None:
     for row in (MapRow(RUN, 0, 1, 5, 3, made=3, ended=3, failed=2, is_open=False), MapRow(RUN, 0, 1, 8, 4)):
         await store.transact(lambda tx, row=row: tx.write(ChangeSet(new_maps=[row])))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.maps.load([row.ref])) == {row.ref: row}
 
 
-async def test_an_item_is_in_the_last_part_that_begins_before_it(store: Store) -> None:
+async def test_item_is_in_last_chunk_that_starts_at_or_before_it(store: Store) -> None:
     parts = [MapItemsRow(RUN, 0, 0, "[1,2]"), MapItemsRow(RUN, 0, 2, "[3]"), MapItemsRow(RUN, 1, 1, "[9]")]
     await store.transact(lambda tx: tx.write(ChangeSet(new_items=parts)))
     places = [await store.read(lambda tx, n=n: tx.maps.get_item_chunk(TaskRef(RUN, 0), n)) for n in range(4)]  # type: ignore[misc]
@@ -38,7 +38,7 @@ async def test_an_item_is_in_the_last_part_that_begins_before_it(store: Store) -
     assert await store.read(lambda tx: tx.maps.get_item_chunk(TaskRef(RUN, 0), 1)) == restarted
 
 
-async def test_numbers_that_are_kept_for_items_are_taken(store: Store) -> None:
+async def test_last_task_number_includes_numbers_reserved_for_items(store: Store) -> None:
     other = make_run_row().id
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 0
     await insert_tasks(store, *(make_task_row(RUN, n) for n in range(3)), make_task_row(other, 70))
@@ -47,8 +47,8 @@ async def test_numbers_that_are_kept_for_items_are_taken(store: Store) -> None:
     assert await store.read(lambda tx: tx.maps.get_last_task_number(RUN)) == 6
 
 
-async def test_the_items_of_a_map_tell_how_far_it_is(store: Store) -> None:
-    """Items of its first go, before a person retried it, count no more; nor does a map that has none now."""
+async def test_map_progress_is_computed_from_its_items(store: Store) -> None:
+    """Items from before an operator retried the map are not counted, and a map without items is omitted."""
     states = [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED, TaskState.READY]
     items = [make_task_row(RUN, n, parent=0, state=state, output=f"{n}") for n, state in enumerate(states, start=2)]
     row = MapRow(RUN, 0, 1, first=3, size=9, made=3)

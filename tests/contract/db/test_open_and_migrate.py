@@ -1,4 +1,4 @@
-"""Databases as they are found: to be migrated, killed, away, or of a wrong URL."""
+"""Tests for opening and migrating databases, including unavailable databases and invalid URLs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.alembic
 
 @pytest.mark.postgresql
 @pytest.mark.parametrize("used", ["shards", "runs"])
-async def test_a_later_migration_waits_until_the_tables_are_not_in_use(
+async def test_later_migration_requires_tables_not_to_be_in_use(
     postgresql_url: str, used: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with open_store(postgresql_url) as store:
@@ -62,7 +62,7 @@ def _describe_schema(connection: Connection) -> dict[str, Any]:
         for column in inspector.get_columns(table):
             found[f"{table}.{column['name']}"] = (str(column["type"]), column["nullable"], column["default"])
         found[f"{table} primary key"] = inspector.get_pk_constraint(table)["constrained_columns"]
-    # Reflection skips expression indexes, so the catalogue is read directly.
+    # Reflection skips expression indexes, so the catalog is read directly.
     if connection.dialect.name == "postgresql":
         indexes = "SELECT indexname, indexdef FROM pg_indexes WHERE schemaname = 'public' AND tablename"
     else:
@@ -74,7 +74,7 @@ def _describe_schema(connection: Connection) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_the_migrations_create_the_schema_that_tables_py_declares(store_factory: StoreFactory) -> None:
+async def test_migrations_create_schema_declared_in_tables_py(store_factory: StoreFactory) -> None:
     def recreate_from_metadata(connection: Connection) -> dict[str, Any]:
         metadata.drop_all(connection)
         assert _describe_schema(connection) == {}
@@ -89,7 +89,7 @@ async def test_the_migrations_create_the_schema_that_tables_py_declares(store_fa
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_database_with_an_unknown_revision_is_rejected(store_factory: StoreFactory) -> None:
+async def test_database_with_unknown_revision_is_rejected(store_factory: StoreFactory) -> None:
     store = store_factory()
     await store.migrate(shards=SHARDS)
     await store._run(lambda one: one.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
@@ -99,28 +99,30 @@ async def test_a_database_with_an_unknown_revision_is_rejected(store_factory: St
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_start_finds_out_whether_there_is_anything_to_migrate(store_factory: StoreFactory) -> None:
+async def test_startup_detects_whether_migration_is_needed(store_factory: StoreFactory) -> None:
     store = store_factory()
     assert not await store.look(migrations.is_up_to_date)
     await store.migrate(shards=SHARDS)
     assert await store.look(migrations.is_up_to_date)
 
 
-async def test_a_deployment_keeps_its_number_of_shards(store_factory: StoreFactory, store: Store) -> None:
+async def test_installation_keeps_its_number_of_shards(store_factory: StoreFactory, store: Store) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
     assert (await store_factory().migrate(shards=99)).shards == SHARDS
     await store.transact(lambda tx: tx.shards.fence(epochs))
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_programs_that_start_together_migrate_in_turn(store_factory: StoreFactory, url: str) -> None:
+async def test_services_that_start_together_migrate_one_at_a_time(store_factory: StoreFactory, url: str) -> None:
     made = await asyncio.gather(*(store_factory().migrate(shards=number) for number in (3, 5, 7)))
     assert len(set(made)) == 1
     assert len(await store_factory().read(lambda tx: tx.shards.list_all())) == made[0].shards
 
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
-async def test_programs_that_find_the_tables_there_make_one_deployment(store_factory: StoreFactory, url: str) -> None:
+async def test_services_that_find_existing_tables_create_one_installation(
+    store_factory: StoreFactory, url: str
+) -> None:
     def forget(tx: Transaction) -> None:
         for table in (installation, shards):
             tx.runs._connection.execute(delete(table))
@@ -134,9 +136,7 @@ async def test_programs_that_find_the_tables_there_make_one_deployment(store_fac
 
 
 @pytest.mark.postgresql
-async def test_a_database_that_was_killed_is_away_and_comes_back(
-    postgresql: PostgreSQLServer, postgresql_url: str
-) -> None:
+async def test_killed_database_is_unavailable_and_recovers(postgresql: PostgreSQLServer, postgresql_url: str) -> None:
     store = open_store(postgresql_url)
     try:
         await store.migrate(shards=1)
@@ -161,7 +161,7 @@ async def test_a_database_that_was_killed_is_away_and_comes_back(
 
 
 @pytest.mark.postgresql
-async def test_an_answer_that_was_lost_is_not_waited_for_twice_nor_for_long(
+async def test_lost_response_times_out_quickly_and_discards_connection(
     postgresql: PostgreSQLServer, postgresql_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert _APPLY_TIMEOUT_S < 20
@@ -183,7 +183,8 @@ async def test_an_answer_that_was_lost_is_not_waited_for_twice_nor_for_long(
             async with asyncio.timeout(20):
                 with pytest.raises(StoreUnavailableError):
                     await store.apply(poll)
-            assert not stored  # for the next one, who would wait as long
+            # The connection did not return to the pool, where the next caller would wait for it just as long.
+            assert not stored
             proxy.heal()
             await store.apply(poll)
         finally:
@@ -191,12 +192,12 @@ async def test_an_answer_that_was_lost_is_not_waited_for_twice_nor_for_long(
 
 
 @pytest.mark.parametrize("url", ["nonsense", "mysql://host/db", "sqlite://", "sqlite:///:memory:", "", "postgresql//x"])
-def test_a_wrong_url_names_the_setting(url: str) -> None:
+def test_invalid_url_error_names_setting(url: str) -> None:
     with pytest.raises(InvalidSettingsError, match=r"^WARRENER_STORE is no URL .* give postgresql://"):
         open_store(url)
 
 
-async def test_a_file_gives_room_back(tmp_path: Path) -> None:
+async def test_sqlite_file_shrinks_after_purge(tmp_path: Path) -> None:
     path = tmp_path / "store.db"
     store = open_store(f"sqlite:///{path}")
     await store.migrate(shards=SHARDS)
@@ -206,6 +207,6 @@ async def test_a_file_gives_room_back(tmp_path: Path) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=dead_letters)))
     for _ in range(4):
         await store.transact(lambda tx: tx.retention.purge_diagnostics(NOW, 500))
-    await store.close()  # the log beside the file goes into it
+    await store.close()  # Closing the store merges the write-ahead log into the database file.
     assert path.stat().st_size < 2_000_000
     assert sqlite3.connect(path).execute("PRAGMA freelist_count").fetchone() == (0,)

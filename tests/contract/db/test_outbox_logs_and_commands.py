@@ -1,4 +1,4 @@
-"""What every store keeps beside runs and tasks: mail, logs, intents, evidence, run times and settings."""
+"""Contract tests for the inbox and outbox, logs, run commands, dead letters, stale reports, run times and settings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener.db.rows.diagnostics import DeadLetterRow, LogChunkRow, StaleReport
 from warrener.db.rows.tasks import RunTimeRow
 
 
-async def test_the_inbox_remembers_for_a_while(store: Store) -> None:
+async def test_inbox_remembers_handled_messages_until_purged(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("a", NOW), ("b", NOW)])))
     await store.transact(lambda tx: tx.write(ChangeSet(handled_messages=[("c", NOW + timedelta(days=1))])))
     assert await store.read(lambda tx: tx.messages.filter_handled(["a", "c", "d"])) == {"a", "c"}
@@ -30,7 +30,7 @@ async def test_the_inbox_remembers_for_a_while(store: Store) -> None:
     assert await store.read(lambda tx: tx.messages.filter_handled(["a", "b", "c", "d"])) == {"c"}
 
 
-async def test_the_outbox_keeps_messages_until_they_are_sent(store: Store) -> None:
+async def test_outbox_keeps_messages_until_sent(store: Store) -> None:
     message = Message(
         "x", "key", "orders/1", b"\x00\xff", "m1", priority=7, mandatory=False, correlation_id="c", headers={"a": "b"}
     )
@@ -41,7 +41,7 @@ async def test_the_outbox_keeps_messages_until_they_are_sent(store: Store) -> No
     assert await store.read(lambda tx: tx.messages.list_unsent([1, 2], 10)) == [other]
 
 
-async def test_log_pieces_only_become_longer(store: Store) -> None:
+async def test_log_chunks_are_replaced_only_by_longer_ones(store: Store) -> None:
     def piece(start: int, text: str, stream: str = "stdout", at: int | None = None) -> LogChunkRow:
         return LogChunkRow(RUN, 0, 1, stream, start, text, at)
 
@@ -57,7 +57,7 @@ async def test_log_pieces_only_become_longer(store: Store) -> None:
     assert await found(10) == []
 
 
-async def test_intents_are_done_in_order(store: Store) -> None:
+async def test_pending_commands_are_listed_in_order(store: Store) -> None:
     far = make_run_row(shard=2).id
     for run, what in ((RUN, "cancel"), (far, "cancel"), (RUN, "retry")):
         await store.transact(
@@ -70,7 +70,7 @@ async def test_intents_are_done_in_order(store: Store) -> None:
     assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(far))] == [far]
 
 
-async def test_what_people_did_to_a_run_stays_with_it(store: Store) -> None:
+async def test_audit_entries_are_listed_per_run(store: Store) -> None:
     cancel = AuditEntry(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
     late = AuditEntry(RUN, "skip", NOW, problem="it was over")
     for one in (cancel, AuditEntry(make_run_row().id, "retry", NOW), late):
@@ -78,7 +78,7 @@ async def test_what_people_did_to_a_run_stays_with_it(store: Store) -> None:
     assert await store.read(lambda tx: tx.commands.list_audit_entries(RUN)) == [cancel, late]
 
 
-async def test_the_newest_parked_messages_are_kept_up_to_a_number_and_a_size(store: Store) -> None:
+async def test_dead_letters_are_trimmed_to_newest_by_count_and_size(store: Store) -> None:
     messages = [DeadLetterRow(0, f"m{n}", "bad", "x", "y", "k", b"12345", {}, NOW) for n in range(4)]
     await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=messages)))
 
@@ -92,7 +92,7 @@ async def test_the_newest_parked_messages_are_kept_up_to_a_number_and_a_size(sto
     assert await stored(0, 14) == []
 
 
-async def test_evidence_and_parked_messages(store: Store) -> None:
+async def test_stale_reports_and_dead_letters_round_trip(store: Store) -> None:
     stale_report = StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)
     dead_letters = DeadLetterRow(0, "m1", "bad", "x", "y", "k", b"\x00", {"a": "b"}, NOW, "flora")
     for _ in range(2):
@@ -106,7 +106,7 @@ async def test_evidence_and_parked_messages(store: Store) -> None:
     assert await store.read(lambda tx: tx.diagnostics.get_dead_letter(found.id)) is None
 
 
-async def test_configured_settings_have_versions_that_only_grow(store: Store) -> None:
+async def test_setting_versions_increase_monotonically(store: Store) -> None:
     assert await store.read(lambda tx: tx.configuration.list_all()) == []
     assert await store.transact(lambda tx: tx.configuration.set("log", "debug", NOW)) == 1
     assert await store.transact(lambda tx: tx.configuration.set("other", "x", NOW)) == 2
@@ -118,7 +118,7 @@ async def test_configured_settings_have_versions_that_only_grow(store: Store) ->
 
 
 @pytest.mark.usefixtures("store")
-async def test_settings_that_are_configured_at_once_get_versions_of_their_own(store_factory: StoreFactory) -> None:
+async def test_concurrently_configured_settings_get_distinct_versions(store_factory: StoreFactory) -> None:
     def set_on(store: Store, name: str) -> Awaitable[int]:
         return store.transact(lambda tx: tx.configuration.set(name, "x", NOW))
 
@@ -126,7 +126,7 @@ async def test_settings_that_are_configured_at_once_get_versions_of_their_own(st
     assert sorted(versions) == [1, 2, 3, 4, 5, 6]
 
 
-async def test_the_newest_targets_file_holds(store: Store) -> None:
+async def test_newest_targets_file_is_returned(store: Store) -> None:
     assert await store.read(lambda tx: (tx.targets.get_version(), tx.targets.get_latest())) == (0, None)
     rows = [ConfigFileRow(version, "{}", "ada", NOW + timedelta(seconds=version)) for version in (1, 2)]
     await store.transact(lambda tx: [tx.targets.add(row) for row in rows])
@@ -135,7 +135,7 @@ async def test_the_newest_targets_file_holds(store: Store) -> None:
         await store.transact(lambda tx: tx.targets.add(rows[1]))
 
 
-async def test_run_times_are_kept_written_over_and_forgotten(store: Store) -> None:
+async def test_run_times_are_saved_overwritten_and_purged(store: Store) -> None:
     later = NOW + timedelta(days=2)
     old = [RunTimeRow("w", "b", 2.5, NOW), RunTimeRow("w", "a", 1, NOW), RunTimeRow("v", "a", 9, NOW)]
     await store.transact(lambda tx: tx.run_times.save(old))

@@ -1,4 +1,4 @@
-"""What every store promises of pages, groups and change numbers; see warrener/store/tasks.py."""
+"""Contract tests for task pagination, task groups and change numbers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def failing(n: int) -> list[TaskChange]:
     return [TaskChange(make_task_row(RUN, n, state=TaskState.FAILED), TaskState.READY, 0)]
 
 
-async def test_pages_follow_each_other_without_a_gap(store: Store) -> None:
+async def test_pages_follow_each_other_without_gaps(store: Store) -> None:
     await insert_tasks(store, *(make_task_row(RUN, n) for n in range(4)), make_task_row(make_run_row().id, 9))
     await write(store, tasks=failing(2))
     assert await page(store, limit=1) == ([0], 0)
@@ -42,7 +42,7 @@ async def test_pages_follow_each_other_without_a_gap(store: Store) -> None:
     assert await page(store, states=[TaskState.FAILED, TaskState.EXPIRED]) == ([2], None)
 
 
-async def test_a_group_has_the_tasks_that_name_it_or_the_present_items_of_a_map(store: Store) -> None:
+async def test_group_contains_tasks_that_name_it_or_current_items_of_map(store: Store) -> None:
     policies = ['{"group":"a%"}', '{"groups":["","A%"]}', '{"group":damaged']
     items = [
         make_task_row(RUN, n, parent=0, policy=policies[0], started_at=NOW + n * DAY, finished_at=NOW + n * DAY)
@@ -60,7 +60,7 @@ async def test_a_group_has_the_tasks_that_name_it_or_the_present_items_of_a_map(
     assert await page(store, group="a") == ([], None)
 
 
-async def test_change_numbers_grow_from_owner_to_owner(store: Store) -> None:
+async def test_change_numbers_increase_across_shard_leaders(store: Store) -> None:
     await insert_tasks(store, *(make_task_row(RUN, n) for n in range(3)))
     for n in range(2):
         before = await last(store)
@@ -74,7 +74,7 @@ async def test_change_numbers_grow_from_owner_to_owner(store: Store) -> None:
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_scheduler_that_knows_no_change_numbers_goes_on_writing(store: Store) -> None:
+async def test_task_inserted_without_change_number_can_be_read_and_updated(store: Store) -> None:
     row = {column.name: getattr(make_task_row(RUN), column.name) for column in tasks.c if column.name != "changed"}
     await store._run(lambda connection: connection.execute(insert(tasks), row), "transact")
     assert (await page(store), (await last(store)).number) == (([0], None), 0)
@@ -83,7 +83,7 @@ async def test_a_scheduler_that_knows_no_change_numbers_goes_on_writing(store: S
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_backup_and_the_archive_each_begin_an_era(store: Store) -> None:
+async def test_backup_restore_and_archive_restore_each_start_new_era(store: Store) -> None:
     run = make_run_row(state="failed", tasks=1, finished_at=NOW - DAY)
     definition, task = (
         DefinitionRow("d", "w", "1", "{}", NOW),

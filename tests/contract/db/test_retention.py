@@ -1,4 +1,4 @@
-"""What every store promises of runs that are over; see warrener/store/past.py."""
+"""Contract tests for deleting finished runs and restoring them from the archive."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from warrener.db.store import open_store
 
 
 async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: Any) -> RunRow:
-    """Add a run that finished so many days ago, with a row of each sort for each of its tasks."""
+    """Add a run that finished `days` days ago, with a row in each related table for each of its tasks."""
     fields = {"state": "failed", "tasks": tasks, "finished_at": NOW - days * DAY, "digest": "d"} | more
     run = make_run_row(key, **fields)
     numbers = range(tasks)
@@ -45,7 +45,7 @@ async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: An
 
 
 async def retire(store: Store, before: datetime, limit: int) -> list[ArchiveRow]:
-    """Drop everything that finished before a moment, step by step; return it."""
+    """Delete all runs that finished before `before`, in batches of `limit` rows, and return the deleted rows."""
     gone: list[ArchiveRow] = []
     while rows := await store.read(lambda tx: tx.retention.find_expired_rows(1, before, limit)):
         await store.transact(lambda tx, rows=rows: tx.retention.delete_rows(rows, before))  # type: ignore[misc]
@@ -55,7 +55,7 @@ async def retire(store: Store, before: datetime, limit: int) -> list[ArchiveRow]
 
 
 @pytest.mark.parametrize("limit", [1, 4, 500])
-async def test_runs_that_are_over_leave_with_everything_of_theirs(store: Store, limit: int) -> None:
+async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit: int) -> None:
     old, older = await add_over(store, "old", 3), await add_over(store, "older", 4)
     young, other = await add_over(store, "young", 1), await add_over(store, "other", 4, shard=2)
     open_ = await add_over(store, "open", 4, state="running", finished_at=None)
@@ -77,7 +77,7 @@ async def test_runs_that_are_over_leave_with_everything_of_theirs(store: Store, 
     assert await store.read(lambda tx: tx.runs.get_definition("d")) is not None
 
 
-async def test_a_definition_leaves_once_no_run_has_it(store: Store) -> None:
+async def test_definition_is_deleted_once_no_run_uses_it(store: Store) -> None:
     await add_over(store, "old", 3)
     assert await store.read(lambda tx: tx.retention.list_unused_definitions(9)) == []
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d"])) == 0
@@ -88,7 +88,7 @@ async def test_a_definition_leaves_once_no_run_has_it(store: Store) -> None:
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_definition_does_not_leave_under_a_run_that_comes(store: Store, url: str) -> None:
+async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: Store, url: str) -> None:
     await add_over(store, "old", 3)
     await retire(store, NOW, 500)
     came = threading.Event()
@@ -107,21 +107,21 @@ async def test_a_definition_does_not_leave_under_a_run_that_comes(store: Store, 
     def comes(tx: Transaction) -> None:
         tx.write(ChangeSet(definitions=[DefinitionRow("d", "w", "1", "{}", NOW)], new_runs=[make_run_row("new")]))
         came.set()
-        time.sleep(0.5)  # the other one tries meanwhile
+        time.sleep(0.5)  # The other transaction tries to delete the definition in the meantime.
 
     dropping = asyncio.get_running_loop().run_in_executor(None, drops)
     await store.transact(comes)
     assert await dropping == 0
 
 
-async def test_the_key_of_a_run_that_left_is_free_again(store: Store) -> None:
+async def test_key_of_deleted_run_can_be_reused(store: Store) -> None:
     await add_over(store, "k", 3)
     await retire(store, NOW, 500)
     assert await store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", "k")])) == {}
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k")])))
 
 
-async def test_a_run_comes_back_as_it_was_and_stays_for_a_while(store: Store) -> None:
+async def test_restored_run_is_unchanged_and_not_immediately_expired(store: Store) -> None:
     run = await add_over(store, "k", 3)
     before = await store.read(
         lambda tx: (tx.runs.load([run.id]), tx.tasks.list_by_run(run.id), tx.tasks.list_run_needs(run.id))
@@ -139,7 +139,7 @@ async def test_a_run_comes_back_as_it_was_and_stays_for_a_while(store: Store) ->
     assert len(await retire(store, NOW + DAY, 500)) == len(gone)
 
 
-async def test_evidence_comes_back_though_its_numbers_are_taken(store: Store) -> None:
+async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Store) -> None:
     await store.transact(
         lambda tx: tx.write(ChangeSet(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)]))
     )
@@ -151,7 +151,7 @@ async def test_evidence_comes_back_though_its_numbers_are_taken(store: Store) ->
         assert len(await store.read(lambda tx, ref=ref: tx.diagnostics.list_stale_reports(ref))) == 1  # type: ignore[misc]
 
 
-async def test_a_run_that_is_leaving_comes_back_whole_and_stays(store: Store) -> None:
+async def test_partly_deleted_run_is_fully_restored_and_retained(store: Store) -> None:
     run = await add_over(store, "k", 3)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     await store.transact(lambda tx: tx.retention.delete_rows(rows[:2], NOW))
@@ -161,7 +161,7 @@ async def test_a_run_that_is_leaving_comes_back_whole_and_stays(store: Store) ->
     assert await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500)) == []
 
 
-async def test_what_is_no_whole_run_does_not_come_back(store: Store) -> None:
+async def test_incomplete_or_invalid_run_is_not_restored(store: Store) -> None:
     run = await add_over(store, "k", 3)
     gone = await retire(store, NOW, 500)
     rows = [{"table": row.table, **row.fields} for row in gone]
@@ -183,7 +183,7 @@ async def test_what_is_no_whole_run_does_not_come_back(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.list_by_run(run.id)) == []
 
 
-async def test_a_run_that_was_retried_meanwhile_stays(store: Store) -> None:
+async def test_run_retried_during_deletion_is_not_deleted(store: Store) -> None:
     run = await add_over(store, "k", 3)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
     run.state, run.finished_at = "running", None
@@ -192,7 +192,7 @@ async def test_a_run_that_was_retried_meanwhile_stays(store: Store) -> None:
     assert len(await store.read(lambda tx: tx.tasks.list_by_run(run.id))) == 3
 
 
-async def test_a_run_that_goes_on_does_not_come_back_from_the_archive(store: Store) -> None:
+async def test_active_run_is_not_overwritten_from_archive(store: Store) -> None:
     run = await add_over(store, "k", 3)
     archived = [
         {"table": row.table, **row.fields}
@@ -204,7 +204,7 @@ async def test_a_run_that_goes_on_does_not_come_back_from_the_archive(store: Sto
     assert await store.read(lambda tx: tx.runs.load([run.id])) == {run.id: run}
 
 
-async def test_old_evidence_is_forgotten(store: Store) -> None:
+async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> None:
     stale_reports = [StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW - days * DAY) for days in (5, 4, 1)]
     dead_letters = [DeadLetterRow(0, f"m{days}", "no", "x", "k", "t", b"", {}, NOW - days * DAY) for days in (5, 1)]
     await store.transact(lambda tx: tx.write(ChangeSet(stale_reports=stale_reports, dead_letters=dead_letters)))
@@ -217,7 +217,7 @@ async def test_old_evidence_is_forgotten(store: Store) -> None:
     assert [one.message_id for one in await store.read(lambda tx: tx.diagnostics.list_dead_letters(9))] == ["m1"]
 
 
-async def test_a_run_stays_while_somebody_wants_something_of_it(store: Store) -> None:
+async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:
     over = make_run_row("a", state="failed", finished_at=NOW)
     later = NOW + DAY
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[over])))

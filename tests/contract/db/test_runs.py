@@ -1,4 +1,4 @@
-"""What every store promises of runs and their definitions; see warrener/store/runs.py."""
+"""Contract tests for storing runs and their workflow definitions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from warrener.db.rows.runs import DefinitionRow, RunFilter, build_annotations
 _rng = Random(1)
 
 
-async def test_a_run_comes_back_as_it_was(store: Store) -> None:
+async def test_run_round_trips(store: Store) -> None:
     row = make_run_row(priority=3, logical_time=NOW, site="north", tasks=3, unfinished=2, failed=1, finished_at=NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
     assert await store.read(lambda tx: tx.runs.load([row.id])) == {row.id: row}
@@ -27,7 +27,7 @@ async def test_a_run_comes_back_as_it_was(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.load([row.id, row.id])) == {row.id: row}
 
 
-async def test_it_tells_which_of_many_runs_are_over(store: Store) -> None:
+async def test_finished_flags_are_returned_for_many_runs(store: Store) -> None:
     open_, over, unknown = make_run_row("a"), make_run_row("b", state="failed", finished_at=NOW), make_run_row("c")
     reopening = make_run_row("d", state="failed", finished_at=NOW, paused_at=NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[open_, over, reopening])))
@@ -37,7 +37,7 @@ async def test_it_tells_which_of_many_runs_are_over(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.get_finished_flags([])) == {}
 
 
-async def test_it_finds_the_runs_that_work_for_tasks_of_a_run(store: Store) -> None:
+async def test_child_runs_of_run_are_found(store: Store) -> None:
     outer = make_run_row("outer")
     first, second, other = (make_run_row(f"k{n}", parent=outer.id, parent_n=n) for n in (0, 0, 1))
     second.key, other.finished_at = "k2", NOW
@@ -49,7 +49,7 @@ async def test_it_finds_the_runs_that_work_for_tasks_of_a_run(store: Store) -> N
     assert not await store.read(lambda tx: tx.runs.list_active_children(first.id))
 
 
-async def test_a_second_run_of_a_key_is_refused(store: Store) -> None:
+async def test_second_run_with_same_key_is_rejected(store: Store) -> None:
     first, second = make_run_row("k"), make_run_row("k")
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[first])))
     with pytest.raises(StoreRejectedError):
@@ -59,7 +59,7 @@ async def test_a_second_run_of_a_key_is_refused(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k", owner="you")])))
 
 
-async def test_a_key_is_unique_within_a_project(store: Store) -> None:
+async def test_key_is_unique_within_project(store: Store) -> None:
     ours, theirs = make_run_row("k"), make_run_row("k", project="flora")
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[ours, theirs])))
     names = {run.run_key: run for run in (ours, theirs)}
@@ -69,14 +69,14 @@ async def test_a_key_is_unique_within_a_project(store: Store) -> None:
         await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k", project="flora")])))
 
 
-async def test_a_refusal_tells_no_log_what_people_submitted(store: Store) -> None:
+async def test_rejection_error_does_not_leak_submitted_values(store: Store) -> None:
     first, second = (make_run_row("k", params='{"diagnosis": "flu"}') for _ in range(2))
     with pytest.raises(StoreRejectedError) as refused:
         await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[first, second])))
     assert "flu" not in "".join(traceback.format_exception(refused.value))
 
 
-async def test_any_number_of_keys_is_asked_for_at_once(store: Store) -> None:
+async def test_any_number_of_keys_can_be_queried_in_one_call(store: Store) -> None:
     row = make_run_row("k7")
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[row])))
     names = [RunKey("me", f"k{number}") for number in range(40_000)]
@@ -85,7 +85,7 @@ async def test_any_number_of_keys_is_asked_for_at_once(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.load([*ids, row.id])) == {row.id: row}
 
 
-async def test_a_definition_is_kept_once(store: Store) -> None:
+async def test_definition_is_stored_once(store: Store) -> None:
     one = DefinitionRow("d", "w", "1", '{"a":1}', NOW)
     for _ in range(2):
         await store.transact(lambda tx: tx.write(ChangeSet(definitions=[one, one])))
@@ -93,7 +93,7 @@ async def test_a_definition_is_kept_once(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.get_definition("e")) is None
 
 
-async def test_accepted_runs_come_oldest_first_with_their_definition(store: Store) -> None:
+async def test_accepted_runs_are_listed_oldest_first_with_their_definition(store: Store) -> None:
     rows = [
         make_run_row(str(number), shard=number % 3, id=new_run_id(NOW + timedelta(seconds=number), number % 3, _rng))
         for number in range(6)
@@ -112,7 +112,7 @@ async def test_accepted_runs_come_oldest_first_with_their_definition(store: Stor
 
 
 @pytest.mark.slow
-async def test_definitions_are_not_read_all_at_once_and_long_ones_not_with_others(store: Store) -> None:
+async def test_list_accepted_limits_total_definition_size_and_omits_long_ones(store: Store) -> None:
     rows = [
         make_run_row(str(n), id=new_run_id(NOW + timedelta(seconds=n), 1, _rng), digest=f"d{n % 2}") for n in range(90)
     ]
@@ -126,7 +126,7 @@ async def test_definitions_are_not_read_all_at_once_and_long_ones_not_with_other
     assert len(found) == 2 * 34
 
 
-async def test_sites_are_of_unfinished_runs(store: Store) -> None:
+async def test_sites_are_returned_only_for_unfinished_runs(store: Store) -> None:
     here, done, none = (
         make_run_row("a", site="north"),
         make_run_row("b", site="north", finished_at=NOW),
@@ -137,7 +137,7 @@ async def test_sites_are_of_unfinished_runs(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: "north"}
 
 
-async def test_paused_runs_and_the_latest_run_of_a_task_are_found(store: Store) -> None:
+async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:
     paused, far = make_run_row("a", paused_at=NOW), make_run_row("b", paused_at=NOW, shard=2)
     children = [
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), parent=paused.id, parent_n=n // 2)
@@ -149,7 +149,7 @@ async def test_paused_runs_and_the_latest_run_of_a_task_are_found(store: Store) 
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(far.id, 0))) is None
 
 
-async def test_runs_are_listed_newest_first_and_found_by_their_beginning(store: Store) -> None:
+async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store) -> None:
     rows = [
         make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), state="failed" if n % 2 else "running")
         for n in range(4)
@@ -164,11 +164,11 @@ async def test_runs_are_listed_newest_first_and_found_by_their_beginning(store: 
     assert await store.read(lambda tx: tx.runs.find_by_prefix("zz")) == []
 
 
-# ── searching ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Search ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 async def search(store: Store, **wanted: Any) -> list[str]:
-    """Return the keys of the runs that a search finds, in its order, page after page."""
+    """Return the keys of the runs that a search finds across all pages, in result order."""
     found: list[str] = []
     before, pages = None, 0
     while pages == 0 or before is not None:
@@ -198,7 +198,7 @@ async def test_runs_are_found_by_their_tags(store: Store) -> None:
     assert [(mark.n, mark.text) for mark in stored] == [(0, "big"), (1, "nightly"), (2, "big")]
 
 
-async def test_runs_are_found_by_what_they_were_given_and_what_came_out(store: Store) -> None:
+async def test_runs_are_found_by_parameters_and_outputs(store: Store) -> None:
     given = [
         '{"year":2012}',
         '{"year":"2012","city":"K\\u00f6ln"}',
@@ -219,7 +219,7 @@ async def test_runs_are_found_by_what_they_were_given_and_what_came_out(store: S
     assert await search(store, outputs=[("loss", "0.5")], params=[("year", "2012")]) == ["1", "0"]
 
 
-async def test_a_search_looks_through_a_bounded_number_of_runs(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_search_scans_bounded_number_of_runs(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 3)
     monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 3)
     monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_TASKS", 10)

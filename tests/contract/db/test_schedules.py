@@ -1,4 +1,4 @@
-"""Deployed workflows and the ledger of their fires."""
+"""Contract tests for storing deployed workflows and the history of their occurrences."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def write(store: Store, changes: ChangeSet) -> None:
     await store.apply(lambda _: (None, changes))
 
 
-async def test_a_scheduler_overwrites_nothing_that_a_person_changed_meanwhile(store: Store) -> None:
+async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: Store) -> None:
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
     await write(store, ChangeSet(schedule_refreshes=[(1, NAME), (2, "of/another")]))
     seen, row = await store.read(lambda tx: (tx.schedules.list_refreshes([1], 9), tx.schedules.load([NAME])[NAME]))
@@ -43,21 +43,21 @@ async def test_a_scheduler_overwrites_nothing_that_a_person_changed_meanwhile(st
         await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
 
 
-async def test_a_deployed_definition_stays_without_runs(store: Store) -> None:
+async def test_deployed_definition_is_retained_without_runs(store: Store) -> None:
     await write(store, ChangeSet(definitions=[DefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"]))
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "e"])) == 1
     assert await store.read(lambda tx: tx.runs.get_short_definitions(["d", "e"])) == {"d": "{}"}
 
 
-async def test_the_rule_of_a_moment_is_that_of_its_version(store: Store) -> None:
+async def test_rule_at_given_time_comes_from_version_deployed_then(store: Store) -> None:
     second = FIRST._replace(version=2, rule="later", since=FIRST.since + DAY)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.deploy(second, 1)))
     rules = await store.read(lambda tx: [tx.schedules.get_rule_at(NAME, FIRST.since + n * DAY) for n in (-1, 0, 1)])
     assert rules == [None, FIRST.rule, "later"]
 
 
-async def test_run_times_are_those_with_a_scheduled_or_backfilled_run(store: Store) -> None:
+async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store: Store) -> None:
     started = [fire._replace(run=RUN) for fire in FIRES]
     more = [started[1]._replace(origin="b"), started[2]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[3]]
     await write(store, ChangeSet(occurrences=[*started[:2], *more, *started[4:]]))
@@ -66,7 +66,7 @@ async def test_run_times_are_those_with_a_scheduled_or_backfilled_run(store: Sto
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 1, newest_first=True)) == [TIMES[4]]
 
 
-async def test_a_backfill_knows_its_runs(store: Store) -> None:
+async def test_backfill_tracks_its_runs(store: Store) -> None:
     backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))
     failed = make_run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
@@ -85,7 +85,7 @@ async def test_a_backfill_knows_its_runs(store: Store) -> None:
     assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
 
 
-async def test_folding_keeps_the_counts_and_which_times_have_run(store: Store) -> None:
+async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) -> None:
     started = [one._replace(state="started", run=RUN) for one in FIRES]
     others = [FIRES[2]._replace(state="skipped"), started[3]._replace(origin=MANUAL_ORIGIN_PREFIX + RUN), FIRES[4]]
     await write(store, ChangeSet(occurrences=[*started[:2], *others, started[5]._replace(at=NOW + DAY)]))
@@ -102,7 +102,7 @@ async def test_folding_keeps_the_counts_and_which_times_have_run(store: Store) -
     assert await store.read(lambda tx: tx.occurrences.list_waiting(NAME, 9)) == [FIRES[4]]
 
 
-async def test_runs_are_found_by_both_of_their_times(store: Store) -> None:
+async def test_run_timers_include_not_before_and_expiry(store: Store) -> None:
     runs = [
         make_run_row("a", not_before=TIMES[1], expires_at=TIMES[4]),
         make_run_row("b", expires_at=TIMES[0]),

@@ -1,4 +1,4 @@
-"""What every store promises of shards and schedulers; see warrener/store/shards.py."""
+"""Contract tests for shard leases and scheduler heartbeats."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.rows.shards import SchedulerRow
 
 
-async def test_who_takes_a_shard_fences_the_one_before(store: Store) -> None:
+async def test_acquiring_shard_fences_previous_leader(store: Store) -> None:
     free = await store.read(lambda tx: tx.shards.list_all())
     assert [(row.shard, row.owner, row.epoch) for row in free] == [(n, None, 0) for n in range(SHARDS)]
     first = await store.transact(lambda tx: tx.shards.acquire(free, "one"))
@@ -31,7 +31,7 @@ async def test_who_takes_a_shard_fences_the_one_before(store: Store) -> None:
     assert owners == ["two", None, None, None]
 
 
-async def test_a_beat_keeps_a_shard_from_those_who_saw_it_still(store: Store) -> None:
+async def test_renewal_prevents_takeover_based_on_earlier_read(store: Store) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
     seen = await store.read(lambda tx: tx.shards.list_all())
     await store.transact(lambda tx: tx.shards.renew(epochs))
@@ -39,7 +39,7 @@ async def test_a_beat_keeps_a_shard_from_those_who_saw_it_still(store: Store) ->
 
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
-async def test_who_takes_a_shard_waits_for_the_fenced_commit(
+async def test_shard_takeover_waits_for_commit_of_previous_leader(
     store_factory: StoreFactory, store: Store, url: str
 ) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
@@ -54,7 +54,7 @@ async def test_who_takes_a_shard_waits_for_the_fenced_commit(
             sequence.append("written")
 
         async def take() -> None:
-            await third.transact(lambda tx: tx.shards.renew(epochs))  # the owner's own beat passes
+            await third.transact(lambda tx: tx.shards.renew(epochs))  # The leader's own lease renewal is not blocked.
             sequence.append("kept")
             await other.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "two"))
             sequence.append("taken")
@@ -63,7 +63,7 @@ async def test_who_takes_a_shard_waits_for_the_fenced_commit(
     assert sequence == ["kept", "written", "taken"]
 
 
-async def test_schedulers_that_take_part_beat(store: Store) -> None:
+async def test_scheduler_heartbeats_are_recorded(store: Store) -> None:
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("two", "l1"))
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("one", "l1"))
     assert await store.read(lambda tx: tx.schedulers.list_all()) == [
@@ -71,19 +71,21 @@ async def test_schedulers_that_take_part_beat(store: Store) -> None:
         SchedulerRow("two", "l1", 1),
     ]
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("two", "l1"))
-    await store.transact(lambda tx: tx.schedulers.record_heartbeat("one", "l2"))  # it was started anew
+    # The scheduler has restarted with a new instance ID.
+    await store.transact(lambda tx: tx.schedulers.record_heartbeat("one", "l2"))
     assert await store.read(lambda tx: tx.schedulers.list_all()) == [
         SchedulerRow("one", "l2", 2),
         SchedulerRow("two", "l1", 2),
     ]
 
 
-async def test_a_scheduler_is_forgotten_only_while_its_beat_stands_still(store: Store) -> None:
+async def test_scheduler_is_deleted_only_if_its_heartbeat_has_not_advanced(store: Store) -> None:
     for name in ("one", "two", "three"):
         await store.transact(lambda tx, name=name: tx.schedulers.record_heartbeat(name, "l1"))
     seen = await store.read(lambda tx: tx.schedulers.list_all())
     await store.transact(lambda tx: tx.schedulers.record_heartbeat("two", "l1"))
     await store.transact(lambda tx: tx.schedulers.delete_stale(seen[1:]))
     assert [row.name for row in await store.read(lambda tx: tx.schedulers.list_all())] == ["one", "two"]
-    await store.transact(lambda tx: tx.schedulers.record_heartbeat("three", "l1"))  # it was only paused, and comes back
+    # The scheduler was only paused, and now returns.
+    await store.transact(lambda tx: tx.schedulers.record_heartbeat("three", "l1"))
     assert [row.name for row in await store.read(lambda tx: tx.schedulers.list_all())] == ["one", "three", "two"]

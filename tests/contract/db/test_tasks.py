@@ -1,4 +1,4 @@
-"""What every store promises of tasks and their attempts; see warrener/store/tasks.py."""
+"""Contract tests for storing tasks and their attempts."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from warrener.scheduling.ordering import NEVER, TaskSortKey, get_aged_level, get
 
 
 @pytest.mark.parametrize("projects", [["default"], ["flora"], ["default", "flora"]])
-async def test_a_task_has_the_project_of_its_run(store: Store, projects: list[str]) -> None:
+async def test_task_stores_project_of_its_run(store: Store, projects: list[str]) -> None:
     rows = [make_task_row(RUN, n, project=project) for n, project in enumerate(projects)]
     await insert_tasks(store, *rows)
     assert [row.project for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))] == projects
 
 
-async def test_a_guard_that_does_not_hold_keeps_nothing(store: Store) -> None:
+async def test_failed_guard_rolls_back_all_changes(store: Store) -> None:
     first, second = make_task_row(RUN, 0), make_task_row(RUN, 1)
     await insert_tasks(store, first, second)
     first.state = second.state = TaskState.DISPATCHED
@@ -35,7 +35,7 @@ async def test_a_guard_that_does_not_hold_keeps_nothing(store: Store) -> None:
     assert {row.state for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))} == {TaskState.READY}
 
 
-async def test_a_task_comes_back_as_it_was(store: Store) -> None:
+async def test_task_round_trips(store: Store) -> None:
     row = make_task_row(RUN)
     await insert_tasks(store, row)
     row.state, row.attempt, row.tries, row.worker, row.boot = TaskState.FAILED, 3, 2, "w", "b"
@@ -52,7 +52,7 @@ async def test_a_task_comes_back_as_it_was(store: Store) -> None:
     assert (found.section, found.templated) == ('{"x":1}', False)
 
 
-async def test_of_each_attempt_the_latest_usage_is_kept(store: Store) -> None:
+async def test_latest_usage_of_each_attempt_is_stored(store: Store) -> None:
     first, last = UsageRow(RUN, 0, 1, None, '{"share":0.5}'), UsageRow(RUN, 0, 1, '{"cpu_s":1.5}', '{"share":0.7}')
     next_, other = UsageRow(RUN, 0, 2, '{"cpu_s":2.5}'), UsageRow(RUN, 1, 1, "{}")
     for rows in ([first, other], [last, next_]):
@@ -61,7 +61,7 @@ async def test_of_each_attempt_the_latest_usage_is_kept(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.list_usage([])) == []
 
 
-async def test_ready_tasks_come_in_their_turn(store: Store) -> None:
+async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
     rng = Random(2)
     rows = [
         make_task_row(
@@ -86,7 +86,7 @@ async def test_ready_tasks_come_in_their_turn(store: Store) -> None:
 
 
 @pytest.mark.parametrize("number", [1, 64, 1024])
-async def test_the_line_is_one_for_any_number_of_shards(store: Store, number: int) -> None:
+async def test_ready_queue_has_one_order_across_any_number_of_shards(store: Store, number: int) -> None:
     rows = [make_task_row(RUN, n, shard=n * 37 % number, ready_at=NOW - timedelta(seconds=n)) for n in range(50)]
     await insert_tasks(store, *rows)
     found = await store.read(lambda tx: tx.tasks.list_ready(range(number), "job", 20))
@@ -97,7 +97,7 @@ async def test_the_line_is_one_for_any_number_of_shards(store: Store, number: in
     }
 
 
-async def test_age_lifts_ready_tasks_in_the_store(store: Store) -> None:
+async def test_aging_raises_level_of_ready_tasks(store: Store) -> None:
     priorities = [priority for priority in range(10) for _ in range(3)]
     rows = [
         make_task_row(
@@ -117,14 +117,14 @@ async def test_age_lifts_ready_tasks_in_the_store(store: Store) -> None:
     assert found == {row.n: get_aged_level(row.priority, row.n * timedelta(minutes=7)) for row in rows}
 
 
-async def test_age_lifts_the_longest_overdue_first(store: Store) -> None:
+async def test_aging_handles_longest_waiting_tasks_first(store: Store) -> None:
     await insert_tasks(store, *(make_task_row(RUN, n, ready_at=NOW - timedelta(minutes=10 + n)) for n in range(5)))
     await store.transact(lambda tx: tx.tasks.age_priorities([1], NOW, 2))
     assert [row.level for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))] == [5, 5, 5, 4, 4]
     assert await store.transact(lambda tx: tx.tasks.age_priorities([], NOW, 2)) == set()
 
 
-async def test_due_tasks_come_earliest_first(store: Store) -> None:
+async def test_due_tasks_are_listed_earliest_first(store: Store) -> None:
     rows = [make_task_row(RUN, n, due_at=NOW - timedelta(seconds=n)) for n in range(5)]
     rows += [
         make_task_row(RUN, 5, due_at=NOW + timedelta(microseconds=1)),
@@ -136,7 +136,7 @@ async def test_due_tasks_come_earliest_first(store: Store) -> None:
     assert [row.n for row in await store.read(lambda tx: tx.tasks.list_due([1], NOW, 40))] == [4, 3, 2, 1, 0]
 
 
-async def test_what_is_in_flight(store: Store) -> None:
+async def test_list_in_flight_returns_only_in_flight_states(store: Store) -> None:
     await insert_tasks(store, *(make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)))
     found = await store.read(lambda tx: tx.tasks.list_in_flight([1, 2]))
     assert {row.state for row in found} == {
@@ -148,7 +148,7 @@ async def test_what_is_in_flight(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.list_in_flight([0])) == []
 
 
-async def test_runs_of_which_a_task_of_a_kind_has_succeeded(store: Store) -> None:
+async def test_runs_are_filtered_by_succeeded_task_of_given_kinds(store: Store) -> None:
     ids = [RunId(f"{notification}{RUN[1:]}") for notification in "abc"]
     await insert_tasks(
         store,
@@ -163,7 +163,7 @@ async def test_runs_of_which_a_task_of_a_kind_has_succeeded(store: Store) -> Non
     assert await store.read(lambda tx: tx.tasks.filter_runs_with_success([], {"job"})) == set()
 
 
-async def test_successors_and_outputs(store: Store) -> None:
+async def test_successors_and_dependencies_are_listed(store: Store) -> None:
     rows = [make_task_row(RUN, n, output=f"{n}") for n in range(4)]
     await insert_tasks(store, *rows, needs=[(RUN, 0, 2, None), (RUN, 1, 2, "failed"), (RUN, 0, 3, None)])
     found = await store.read(lambda tx: tx.tasks.list_successors([rows[0].ref, rows[1].ref]))
@@ -175,7 +175,7 @@ async def test_successors_and_outputs(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.list_successors([])) == []
 
 
-async def test_the_needs_of_a_revised_run_change_and_go(store: Store) -> None:
+async def test_dependencies_of_revised_run_are_updated_and_removed(store: Store) -> None:
     await insert_tasks(store, needs=[(RUN, 0, 1, None), (RUN, 0, 2, None), (RUN, 1, 2, None)])
     await store.transact(
         lambda tx: tx.write(
@@ -187,7 +187,7 @@ async def test_the_needs_of_a_revised_run_change_and_go(store: Store) -> None:
     assert sorted(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == [(0, 1, "failed"), (3, 1, None)]
 
 
-async def test_people_see_failed_tasks_first_and_of_items_only_those(store: Store) -> None:
+async def test_display_lists_failed_tasks_first_and_only_failed_items(store: Store) -> None:
     plain = [make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)]
     items = [make_task_row(RUN, 50 + n, parent=0, state=state) for n, state in enumerate(TaskState)]
     await insert_tasks(store, *plain, *items, make_task_row(make_run_row().id))
@@ -202,7 +202,7 @@ async def test_people_see_failed_tasks_first_and_of_items_only_those(store: Stor
     assert set(await store.read(lambda tx: tx.tasks.list_numbers(RUN))) == {row.n for row in (*plain, *items)}
 
 
-async def test_what_a_cancel_has_to_end_is_open(store: Store) -> None:
+async def test_open_tasks_are_those_that_cancel_must_end(store: Store) -> None:
     open_ = set(TaskState) - FINAL_TASK_STATES - {TaskState.CANCELLING}
     rows = [make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)]
     rows += [make_task_row(RUN, 50 + n, parent=1, state=state) for n, state in enumerate(TaskState)]
@@ -221,7 +221,7 @@ async def test_what_a_cancel_has_to_end_is_open(store: Store) -> None:
     assert {row.n for row in ready} == {99, *(row.n for row in rows if row.state == TaskState.READY)}
 
 
-async def test_what_is_held_waits_for_nothing_but_room(store: Store) -> None:
+async def test_held_tasks_are_those_waiting_only_for_capacity(store: Store) -> None:
     waiting = {"state": TaskState.WAITING, "unmet": 0}
     await insert_tasks(
         store,
@@ -240,8 +240,8 @@ async def test_what_is_held_waits_for_nothing_but_room(store: Store) -> None:
     assert await held("a_b", "none") == [0, 2]
 
 
-async def test_times_of_a_clock_that_was_ahead_are_set_back(store: Store) -> None:
-    """Retries and graces that a correct clock has set stay, however long they are."""
+async def test_timestamps_written_by_fast_clock_are_corrected(store: Store) -> None:
+    """Retry delays and start timeouts that a correct clock set are unchanged, however long they are."""
     hour = timedelta(hours=1)
     soon, later = NOW + hour / 2, NOW + 2 * hour
     retry = {"state": TaskState.WAITING, "ready_at": None, "attempt": 1}
@@ -260,7 +260,7 @@ async def test_times_of_a_clock_that_was_ahead_are_set_back(store: Store) -> Non
     assert [row.ready_at for row in found] == [soon - hour, NOW, None, None, soon]
 
 
-async def test_the_ends_of_tasks_and_their_numbers(store: Store) -> None:
+async def test_task_results_and_numbers_are_looked_up(store: Store) -> None:
     rows = [
         make_task_row(RUN, 0, state=TaskState.SUCCEEDED, output="7"),
         make_task_row(RUN, 1, state=TaskState.FAILED),
@@ -273,13 +273,13 @@ async def test_the_ends_of_tasks_and_their_numbers(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.get_numbers_by_name(RUN, ["t1", "t2", "x"])) == {"t1": 1, "t2": 2}
 
 
-async def test_attempts_that_ended(store: Store) -> None:
+async def test_finished_attempts_are_listed_in_order(store: Store) -> None:
     rows = [AttemptRow(RUN, 0, n, "retry", "w", NOW, None, NOW, "exit", "no", 1) for n in (2, 1)]
     await store.transact(lambda tx: tx.write(ChangeSet(attempts=rows)))
     assert await store.read(lambda tx: tx.tasks.list_attempts(TaskRef(RUN, 0))) == rows[::-1]
 
 
-async def test_a_new_list_of_items_takes_the_place_of_the_one_before(store: Store) -> None:
+async def test_new_item_list_replaces_previous_one(store: Store) -> None:
     map_ = TaskRef(RUN, 7)
     before = [MapItemsRow(RUN, 7, first, "[1, 2]") for first in (0, 2, 4)]
     await store.transact(lambda tx: tx.write(ChangeSet(new_items=before)))
@@ -295,13 +295,13 @@ async def test_a_new_list_of_items_takes_the_place_of_the_one_before(store: Stor
     ]
 
 
-async def test_maps_are_found_among_all_tasks_of_a_large_run(store: Store) -> None:
+async def test_maps_are_found_among_all_tasks_of_large_run(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(RUN, 7, get_run_shard(RUN), 100_000, 3)])))
     refs = [TaskRef(RUN, n) for n in range(100_000)]
     assert list(await store.read(lambda tx: tx.maps.load(refs))) == [TaskRef(RUN, 7)]
 
 
-async def test_how_long_outputs_are_together(store: Store) -> None:
+async def test_output_length_is_summed_over_tasks(store: Store) -> None:
     await insert_tasks(store, *(make_task_row(RUN, n, output="x" * n or None) for n in range(5)))
     assert await store.read(lambda tx: tx.tasks.get_output_length(RUN)) == 10
     assert await store.read(lambda tx: tx.tasks.get_output_length(RUN, range(1, 4))) == 6

@@ -1,4 +1,4 @@
-"""What every store promises of its transactions; see warrener/store."""
+"""Contract tests for store transactions."""
 
 from __future__ import annotations
 
@@ -20,12 +20,13 @@ from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
 
 
-@pytest.mark.parametrize("url", ["sqlite", "in memory", POSTGRESQL], indirect=True)  # a simulation has its own time
-async def test_a_store_tells_the_time_of_day(store: Store) -> None:
+# The simulated store is omitted because it has its own clock.
+@pytest.mark.parametrize("url", ["sqlite", "in memory", POSTGRESQL], indirect=True)
+async def test_store_returns_current_time(store: Store) -> None:
     assert abs(await store.now() - datetime.now(UTC)) < timedelta(minutes=1)
 
 
-async def test_what_raises_keeps_nothing(store: Store) -> None:
+async def test_exception_rolls_back_transaction(store: Store) -> None:
     row = make_run_row()
 
     def work(tx: Transaction) -> None:
@@ -38,7 +39,7 @@ async def test_what_raises_keeps_nothing(store: Store) -> None:
     assert await store.transact(lambda tx: 5) == 5
 
 
-async def test_changes_hold_only_under_the_epochs_of_their_shards(store: Store) -> None:
+async def test_changes_are_written_only_with_current_shard_epochs(store: Store) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
     await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, new_runs=[make_run_row("a")])))
     await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all()[:1], "two"))
@@ -50,23 +51,24 @@ async def test_changes_hold_only_under_the_epochs_of_their_shards(store: Store) 
 
 
 def run_added(key: str) -> Callable[[Transaction], tuple[int, ChangeSet]]:
-    """Add a run, and count those that were there."""
+    """Return a function for `Store.apply` that counts the existing runs and adds one."""
     return lambda tx: (len(tx.runs.list(RunFilter())), ChangeSet(new_runs=[make_run_row(key)]))
 
 
-async def test_each_application_reads_what_those_before_it_have_written(store: Store) -> None:
+async def test_each_apply_reads_writes_of_previous_ones(store: Store) -> None:
     assert await asyncio.gather(*(store.apply(run_added(key)) for key in "abcde")) == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("url", ["sqlite", "simulated", POSTGRESQL], indirect=True)  # nothing overlaps in memory
-async def test_what_was_built_on_a_failed_application_is_undone(store: Store) -> None:
+# The in-memory store is omitted because its transactions never overlap.
+@pytest.mark.parametrize("url", ["sqlite", "simulated", POSTGRESQL], indirect=True)
+async def test_writes_that_depend_on_failed_apply_are_rolled_back(store: Store) -> None:
     ends = await asyncio.gather(*(store.apply(run_added(key)) for key in "aabc"), return_exceptions=True)
     assert [type(end) for end in ends] == [int, StoreRejectedError, DependentWriteError, DependentWriteError]
     assert await store.apply(run_added("b")) == 1
 
 
-async def test_who_is_cancelled_again_and_again_leaves_nothing_behind(store_factory: StoreFactory, url: str) -> None:
-    """Whatever a transaction does at that moment, its connection is free when the task is over."""
+async def test_repeatedly_cancelled_transaction_releases_its_connection(store_factory: StoreFactory, url: str) -> None:
+    """At whatever point a transaction is cancelled, its connection is free when the asyncio task has finished."""
     store = store_factory()
     await store.migrate(shards=SHARDS)
     for moment_s in (0.0, 0.001, 0.003, 0.01, 0.03):
@@ -83,7 +85,7 @@ async def test_who_is_cancelled_again_and_again_leaves_nothing_behind(store_fact
 
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
-async def test_a_program_frozen_in_a_transaction_holds_nobody_up_for_long(
+async def test_service_frozen_in_transaction_does_not_block_others_for_long(
     store_factory: StoreFactory, store: Store, url: str
 ) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
@@ -117,7 +119,7 @@ async def test_a_program_frozen_in_a_transaction_holds_nobody_up_for_long(
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_a_reader_sees_one_picture_whatever_is_written_meanwhile(store: Store, url: str) -> None:
+async def test_reader_sees_consistent_snapshot_during_concurrent_writes(store: Store, url: str) -> None:
     looked, written = threading.Event(), threading.Event()
 
     def work(tx: Transaction) -> tuple[int, int]:
@@ -163,7 +165,7 @@ async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
 
 
 @pytest.mark.parametrize("moment", [datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)])
-async def test_a_moment_that_nobody_could_read_back_is_refused_at_the_write(store: Store, moment: datetime) -> None:
+async def test_timestamp_that_cannot_be_read_back_is_rejected_on_write(store: Store, moment: datetime) -> None:
     with pytest.raises(StoreRejectedError, match="too near to an end of the calendar"):
         await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row(logical_time=moment)])))
     with pytest.raises(StoreRejectedError, match="too near to an end of the calendar"):
@@ -171,7 +173,7 @@ async def test_a_moment_that_nobody_could_read_back_is_refused_at_the_write(stor
 
 
 @pytest.mark.parametrize(("stored", "read"), [(-(2**62), MIN_DATETIME), (2**62, MAX_DATETIME)])
-async def test_a_moment_that_is_none_is_read_as_the_nearest_one(store: Store, stored: int, read: datetime) -> None:
+async def test_out_of_range_timestamp_is_clamped_on_read(store: Store, stored: int, read: datetime) -> None:
     run = make_run_row()
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[run])))
     await store.transact(lambda tx: tx.runs._connection.exec_driver_sql(f"UPDATE runs SET logical_time = {stored}"))
@@ -180,7 +182,7 @@ async def test_a_moment_that_is_none_is_read_as_the_nearest_one(store: Store, st
 
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
 @pytest.mark.parametrize(("n", "reason"), [(0, "a\0b"), (10**12, "fine")])
-async def test_a_value_that_no_column_takes_is_refused(store: Store, url: str, n: int, reason: str) -> None:
+async def test_value_that_column_cannot_store_is_rejected(store: Store, url: str, n: int, reason: str) -> None:
     with pytest.raises(StoreRejectedError):
         await store.transact(
             lambda tx: tx.write(ChangeSet(stale_reports=[StaleReportRow(RUN, n, 1, "w", reason, "{}", NOW)]))
