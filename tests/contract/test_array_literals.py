@@ -1,4 +1,4 @@
-"""PostgreSQL reads from an array's text what was written into it, whatever that is."""
+"""PostgreSQL parses our array literals back into the original values, whatever they contain."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def read(url: str, kind: str, text: str) -> list[object]:
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(values=st.lists(st.none() | _STORABLE_TEXT | _ODD, min_size=1, max_size=12))
-async def test_texts_come_back(postgresql_url: str, values: list[str | None]) -> None:
+async def test_text_array_round_trips(postgresql_url: str, values: list[str | None]) -> None:
     assert await read(postgresql_url, "text", format_text_array(values)) == values
 
 
@@ -39,11 +39,11 @@ async def test_texts_come_back(postgresql_url: str, values: list[str | None]) ->
         ("smallint", []),
     ],
 )
-async def test_numbers_come_back(postgresql_url: str, kind: str, values: list[float | None]) -> None:
+async def test_number_array_round_trips(postgresql_url: str, kind: str, values: list[float | None]) -> None:
     assert await read(postgresql_url, kind, format_number_array(values)) == values
 
 
 @pytest.mark.parametrize("values", [["a\0b", "c"], ["a\0b"], [None, "\0"]])
-async def test_a_text_with_a_zero_byte_is_refused_and_never_split(postgresql_url: str, values: list[str]) -> None:
+async def test_text_with_null_byte_is_rejected_instead_of_split(postgresql_url: str, values: list[str]) -> None:
     with pytest.raises(asyncpg.CharacterNotInRepertoireError):
         await read(postgresql_url, "text", format_text_array(values))

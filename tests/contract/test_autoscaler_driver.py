@@ -1,4 +1,4 @@
-"""What every driver of a pool promises."""
+"""Contract tests that every autoscaler `PoolDriver` must pass."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener_services.autoscaler.drivers.command import CommandDriver
 
 Again = Callable[[], PoolDriver]
 REQUIRED_PATHS = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}
-"""What each cannot do without."""
+"""For each driver, a path without which it cannot work."""
 
 
 @pytest.fixture(params=REQUIRED_PATHS)
@@ -25,7 +25,7 @@ def required_path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 @pytest.fixture
 async def again(required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Again]:
-    """Make the driver of one pool, as each life of the program does."""
+    """Provide a factory of drivers for one pool. Each call corresponds to a restart of the autoscaler."""
     monkeypatch.chdir(tmp_path)
     if required_path.name == "pool":
         async with open_process_pool(tmp_path) as pool:
@@ -42,7 +42,7 @@ async def again(required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 async def brought_to(driver: PoolDriver, count: int) -> None:
-    """Scale until it is so: who has only just begun cannot be told to leave yet."""
+    """Scale repeatedly until the pool has `count` members, because a member that just started cannot be stopped yet."""
 
     async def reached() -> bool:
         await driver.scale(count, {})
@@ -51,14 +51,14 @@ async def brought_to(driver: PoolDriver, count: int) -> None:
     await wait_until(reached)
 
 
-async def test_the_number_of_members_is_what_it_should_be(again: Again) -> None:
+async def test_pool_scales_to_requested_size(again: Again) -> None:
     driver = again()
     assert (await driver.list_members()).count == 0
     for count in (3, 1, 2, 0):
         await brought_to(driver, count)
 
 
-async def test_doing_it_twice_does_no_harm_nor_does_a_new_life_of_the_program(again: Again) -> None:
+async def test_scaling_is_idempotent_across_restarts(again: Again) -> None:
     await again().scale(2, {})
     seen = await again().list_members()
     await again().scale(2, {})
@@ -66,7 +66,7 @@ async def test_doing_it_twice_does_no_harm_nor_does_a_new_life_of_the_program(ag
     assert len(seen.active) == 2
 
 
-async def test_a_failure_is_told_and_can_be_tried_again(again: Again, required_path: Path) -> None:
+async def test_failure_raises_driver_error_and_can_be_retried(again: Again, required_path: Path) -> None:
     assert (await again().list_members()).count == 0
     whole = required_path.rename(required_path.with_name("aside"))
     required_path.write_text("nothing")

@@ -1,4 +1,4 @@
-"""What every broker promises, on every broker; see warrener/broker.py."""
+"""Contract tests that every `Broker` implementation must pass. See `warrener.broker.base`."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ _SERVERS = {"rabbitmq": ("amqp_url", ""), "rabbitmq4": ("amqp4_url", ""), "quoru
 
 _ABOUT = "quorum queues keep their bounds about: some in flight more"
 _ON_QUORUM = {
-    "test_a_full_queue_that_refuses_says_so_at_once_and_keeps_what_it_has": _ABOUT,
-    "test_a_queue_that_refuses_is_also_bounded_in_bytes": _ABOUT,
-    "test_among_many_publishes_in_flight_exactly_what_fits_is_kept": _ABOUT,
-    "test_higher_priorities_come_first_and_equal_ones_keep_their_order": "quorum queues have two priorities, 2 : 1",
-    "test_a_paused_subscription_pulls_nothing_and_holds_only_what_was_taken": "quorum queues return in another order",
-    "test_an_unused_queue_expires": "quorum queues expire some seconds late",
+    "test_full_rejecting_queue_raises_immediately_and_keeps_its_messages": _ABOUT,
+    "test_rejecting_queue_enforces_byte_limit": _ABOUT,
+    "test_concurrent_publishes_fill_rejecting_queue_exactly": _ABOUT,
+    "test_delivery_is_by_priority_then_fifo": "quorum queues have two priorities, 2 : 1",
+    "test_paused_subscription_returns_prefetched_messages_and_receives_none": "quorum queues return in another order",
+    "test_unused_queue_expires": "quorum queues expire some seconds late",
 }
-"""What quorum queues do not promise; nothing but the order of the urgent rests on it."""
+"""The tests that quorum queues cannot pass, with the reason. Only the ordering of urgent work depends on them."""
 
 
 @pytest.fixture(
@@ -62,7 +62,7 @@ _ON_QUORUM = {
     ]
 )
 async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Connect]:
-    """Connect to one and the same empty broker as often as wanted."""
+    """Provide a function that opens a new connection to the same, initially empty, broker."""
     made: list[Broker] = []
     if request.param == "memory":
         node = MemoryNode()
@@ -102,7 +102,7 @@ async def publish(broker: Broker, *texts: str, **more: object) -> None:
 
 
 async def take(subscription: Subscription, count: int, within_s: float = 10) -> list[Delivery]:
-    """Take exactly this many."""
+    """Receive exactly `count` deliveries."""
     taken: list[Delivery] = []
     async with asyncio.timeout(within_s):
         while len(taken) < count:
@@ -115,7 +115,7 @@ def texts(deliveries: Sequence[Delivery]) -> list[str]:
 
 
 async def nothing_comes(broker: Broker, subscription: Subscription) -> bool:
-    """Tell that a take stays without an answer, for as long as a message needs through another queue."""
+    """Return whether the subscription receives nothing while a probe message passes through another queue."""
     waiting = asyncio.create_task(subscription.receive(1))
     probe = QueueDeclaration(f"probe.{next(_numbers)}", exclusive=True)
     echo = await broker.subscribe([probe], prefetch=1)
@@ -131,7 +131,7 @@ async def nothing_comes(broker: Broker, subscription: Subscription) -> bool:
 # ── publishing ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_published_message_is_delivered_as_it_was(broker):
+async def test_published_message_is_delivered_unchanged(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     sent = order("hello", priority=7, reply_to="me", correlation_id="c", headers={"shard": "3"})
     await broker.publish(sent)
@@ -142,38 +142,38 @@ async def test_a_published_message_is_delivered_as_it_was(broker):
     assert got.redelivered is False
 
 
-async def test_what_nobody_misses_is_thrown_together_and_the_rest_of_it_arrives(broker):
+async def test_best_effort_publish_drops_bad_messages_and_delivers_others(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     lost = [order("lost", key="nobody"), order("x" * (MAX_BODY_BYTES + 1)), order("lost too", key="nobody")]
     await broker.publish_best_effort([order("one"), *lost[:2], order("two"), lost[2]])
     assert texts(await take(subscription, 2)) == ["one", "two"]
 
 
-async def test_an_empty_body_and_the_largest_body_travel(broker):
+async def test_empty_and_maximum_size_bodies_are_delivered(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await broker.publish(order(""))
     await broker.publish(order("x" * MAX_BODY_BYTES))
     assert [len(got.body) for got in await take(subscription, 2)] == [0, MAX_BODY_BYTES]
 
 
-async def test_a_body_beyond_the_limit_is_refused(broker):
+async def test_oversized_body_is_rejected(broker):
     await broker.declare([JOBS])
     with pytest.raises(InvalidRequestError, match=r"1048577 bytes.*stage the data"):
         await broker.publish(order("x" * (MAX_BODY_BYTES + 1)))
 
 
-async def test_a_mandatory_message_that_no_queue_takes_is_unroutable(broker):
+async def test_mandatory_message_without_queue_raises_unroutable_error(broker):
     with pytest.raises(UnroutableError, match=r"orders/1.*warrener.orders.*'nowhere'"):
         await broker.publish(order(key="nowhere"))
     with pytest.raises(UnroutableError, match="default exchange"):
         await broker.publish(order(exchange="", key="nowhere"))
 
 
-async def test_a_message_that_is_not_mandatory_may_go_nowhere(broker):
+async def test_non_mandatory_message_without_queue_is_dropped(broker):
     await broker.publish(order(key="nowhere", mandatory=False))
 
 
-async def test_an_unknown_exchange_is_refused_and_does_no_harm(broker):
+async def test_unknown_exchange_is_rejected_and_connection_stays_usable(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     with pytest.raises(InvalidRequestError, match="no exchange 'elsewhere'"):
         await broker.publish(order(exchange="elsewhere"))
@@ -181,7 +181,7 @@ async def test_an_unknown_exchange_is_refused_and_does_no_harm(broker):
     assert texts(await take(subscription, 1)) == ["a"]
 
 
-async def test_a_strange_priority_or_key_is_refused_and_does_no_harm(broker):
+async def test_invalid_priority_or_key_is_rejected_and_connection_stays_usable(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     with pytest.raises(InvalidRequestError, match="priority 10"):
         await publish(broker, "a", priority=10)
@@ -191,7 +191,7 @@ async def test_a_strange_priority_or_key_is_refused_and_does_no_harm(broker):
     assert texts(await take(subscription, 1)) == ["b"]
 
 
-async def test_each_of_many_publishes_in_flight_waits_for_its_own_confirm(broker):
+async def test_concurrent_publishes_each_get_their_own_confirm(broker):
     subscription = await broker.subscribe([JOBS], prefetch=1000)
     keys = ["job" if number % 3 else "nowhere" for number in range(300)]
     answers = await asyncio.gather(*(broker.publish(order(key=key)) for key in keys), return_exceptions=True)
@@ -199,7 +199,7 @@ async def test_each_of_many_publishes_in_flight_waits_for_its_own_confirm(broker
     await take(subscription, 200)
 
 
-async def test_a_publish_can_be_cancelled(broker):
+async def test_publish_can_be_cancelled(broker):
     await broker.declare([JOBS])
     publishing = asyncio.create_task(broker.publish(order("a")))
     publishing.cancel()
@@ -208,19 +208,19 @@ async def test_a_publish_can_be_cancelled(broker):
     await publish(broker, "b")
 
 
-async def test_a_reply_goes_straight_to_a_queue(broker, connect):
+async def test_reply_is_routed_through_default_exchange(broker, connect):
     answers = await broker.subscribe([QueueDeclaration("answers-of-a-client", exclusive=True)], prefetch=10)
     await connect().publish(order("done", exchange="", key="answers-of-a-client"))
     [got] = await take(answers, 1)
     assert (got.exchange, got.routing_key, got.body) == ("", "answers-of-a-client", b"done")
 
 
-async def test_declaring_tells_which_queues_were_not_there(broker):
+async def test_declare_returns_newly_created_queues(broker):
     assert await broker.declare([JOBS]) == [JOBS.name]
     assert await broker.declare([JOBS, QueueDeclaration("another")]) == ["another"]
 
 
-async def test_who_consumes_hears_of_durable_queues_that_were_not_there(broker):
+async def test_subscriber_is_notified_of_missing_durable_queues(broker):
     lost: list[str] = []
     queues = [JOBS, get_dispatch_queue("env"), get_control_queue("me", "wake")]
     subscription = await broker.subscribe(queues, prefetch=10, on_queue_lost=lost.append)
@@ -230,15 +230,15 @@ async def test_who_consumes_hears_of_durable_queues_that_were_not_there(broker):
     assert lost == ["orders.job", "orders.env"]
 
 
-async def test_a_message_expires_in_its_queue(broker):
+async def test_message_expires_in_queue(broker):
     await broker.declare([JOBS])
     await publish(broker, "old", expires=timedelta(milliseconds=1))
-    await asyncio.sleep(0.05)  # expiring is about time
+    await asyncio.sleep(0.05)  # Expiry depends on real time.
     await publish(broker, "new", expires=timedelta(minutes=1))
     assert texts(await take(await broker.subscribe([JOBS], prefetch=10), 1)) == ["new"]
 
 
-async def test_a_full_queue_drops_its_oldest_messages(broker):
+async def test_full_queue_drops_oldest_messages(broker):
     short = QueueDeclaration("short", [(EVENTS_EXCHANGE, "runs")], max_length=2)
     await broker.declare([short])
     await publish(broker, "a", "b", "c", key="runs", exchange=EVENTS_EXCHANGE)
@@ -246,7 +246,7 @@ async def test_a_full_queue_drops_its_oldest_messages(broker):
     assert texts(await take(subscription, 2)) == ["b", "c"]
 
 
-async def test_a_full_queue_that_refuses_says_so_at_once_and_keeps_what_it_has(broker):
+async def test_full_rejecting_queue_raises_immediately_and_keeps_its_messages(broker):
     inbox = QueueDeclaration("inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=3, rejects_when_full=True)
     await broker.declare([inbox])
     await publish(broker, *"abc", key="inbox", exchange=REPORTS_EXCHANGE)
@@ -260,7 +260,7 @@ async def test_a_full_queue_that_refuses_says_so_at_once_and_keeps_what_it_has(b
     assert texts(await take(subscription, 1)) == ["e"]
 
 
-async def test_a_queue_that_refuses_is_also_bounded_in_bytes(broker):
+async def test_rejecting_queue_enforces_byte_limit(broker):
     inbox = QueueDeclaration(
         "inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=100, max_bytes=1000, rejects_when_full=True
     )
@@ -270,7 +270,7 @@ async def test_a_queue_that_refuses_is_also_bounded_in_bytes(broker):
         await publish(broker, "z", key="inbox", exchange=REPORTS_EXCHANGE)
 
 
-async def test_among_many_publishes_in_flight_exactly_what_fits_is_kept(broker):
+async def test_concurrent_publishes_fill_rejecting_queue_exactly(broker):
     inbox = QueueDeclaration("inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=50, rejects_when_full=True)
     await broker.declare([inbox])
     messages = [
@@ -288,7 +288,7 @@ async def test_among_many_publishes_in_flight_exactly_what_fits_is_kept(broker):
 # ── routing ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_direct_exchange_routes_by_the_whole_key(broker):
+async def test_direct_exchange_routes_by_exact_key(broker):
     jobs = await broker.subscribe([JOBS], prefetch=10)
     stages = await broker.subscribe([get_dispatch_queue("stage")], prefetch=10)
     await publish(broker, "s", key="stage")
@@ -297,7 +297,7 @@ async def test_a_direct_exchange_routes_by_the_whole_key(broker):
     assert texts(await take(stages, 1)) == ["s"]
 
 
-async def test_a_topic_exchange_copies_to_every_queue_that_wants_it(broker):
+async def test_topic_exchange_copies_to_every_matching_queue(broker):
     alice = await broker.subscribe([get_control_queue("alice", "heartbeat", "wake")], prefetch=10)
     bob = await broker.subscribe([get_control_queue("bob", "heartbeat")], prefetch=10)
     await publish(broker, "w", key="wake", exchange=CONTROL_EXCHANGE)
@@ -332,13 +332,13 @@ async def test_topic_patterns(broker, pattern, key, wanted):
             await sending
 
 
-async def test_a_fanout_exchange_ignores_the_key(broker):
+async def test_fanout_exchange_ignores_routing_key(broker):
     dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=10)
     await publish(broker, "p", key="whatever", exchange=DEAD_LETTER_EXCHANGE)
     assert texts(await take(dead_letters, 1)) == ["p"]
 
 
-async def test_a_queue_with_two_matching_bindings_gets_one_copy(broker):
+async def test_queue_with_two_matching_bindings_gets_one_copy(broker):
     queue = QueueDeclaration("both", [(EVENTS_EXCHANGE, "runs"), (EVENTS_EXCHANGE, "#")], exclusive=True)
     subscription = await broker.subscribe([queue], prefetch=10)
     await publish(broker, "a", "b", key="runs", exchange=EVENTS_EXCHANGE)
@@ -356,10 +356,10 @@ async def test_one_subscription_consumes_several_queues(broker):
         assert [text for text in texts(got) if text.endswith(str(shard))] == [f"a{shard}", f"b{shard}"]
 
 
-# ── order ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── ordering ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_higher_priorities_come_first_and_equal_ones_keep_their_order(broker):
+async def test_delivery_is_by_priority_then_fifo(broker):
     await broker.declare([JOBS])
     for priority in (0, 5, 9, 5, 0, 9):
         await publish(broker, f"{priority}", priority=priority)
@@ -368,7 +368,7 @@ async def test_higher_priorities_come_first_and_equal_ones_keep_their_order(brok
     assert got == ["9", "9'", "9", "9'", "5", "5'", "5", "5'", "0", "0'", "0", "0'"]
 
 
-async def test_a_take_returns_all_that_is_there_up_to_its_limit(broker):
+async def test_receive_returns_available_messages_up_to_limit(broker):
     subscription = await broker.subscribe([JOBS], prefetch=100)
     await publish(broker, *"abcde")
     first = await take(subscription, 2)
@@ -376,10 +376,10 @@ async def test_a_take_returns_all_that_is_there_up_to_its_limit(broker):
     assert texts(await take(subscription, 3)) == ["c", "d", "e"]
 
 
-# ── settling ────────────────────────────────────────────────────────────────────────────────────────────
+# ── acknowledging and requeuing ─────────────────────────────────────────────────────────────────────────
 
 
-async def test_at_most_prefetch_deliveries_are_unsettled(broker):
+async def test_prefetch_limits_unacknowledged_deliveries(broker):
     subscription = await broker.subscribe([JOBS], prefetch=3)
     await publish(broker, *"abcde")
     first = await take(subscription, 3)
@@ -388,18 +388,18 @@ async def test_at_most_prefetch_deliveries_are_unsettled(broker):
     assert texts(await take(subscription, 1)) == ["d"]
 
 
-async def test_settled_deliveries_do_not_come_back_and_others_do(broker, connect):
+async def test_only_unacknowledged_messages_are_redelivered(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abcdef")
     got = await take(subscription, 6)
-    await subscription.ack([got[4], got[1], got[0]])  # a prefix and one beyond it
+    await subscription.ack([got[4], got[1], got[0]])  # The first two deliveries, and one after a gap.
     await subscription.close()
     again = await take(await connect().subscribe([JOBS], prefetch=10), 3)
     assert texts(again) == ["c", "d", "f"]
     assert all(delivery.redelivered for delivery in again)
 
 
-async def test_settling_in_any_order_and_twice_is_harmless(broker):
+async def test_out_of_order_and_repeated_acks_are_harmless(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abcdefgh")
     got = await take(subscription, 8)
@@ -410,7 +410,7 @@ async def test_settling_in_any_order_and_twice_is_harmless(broker):
     assert texts(await take(subscription, 1)) == ["i"]
 
 
-async def test_what_is_given_back_comes_first_again_marked_redelivered(broker):
+async def test_requeued_messages_come_first_and_are_marked_redelivered(broker):
     subscription = await broker.subscribe([JOBS], prefetch=2)
     await publish(broker, *"abc")
     await subscription.requeue(await take(subscription, 2))
@@ -422,7 +422,7 @@ async def test_what_is_given_back_comes_first_again_marked_redelivered(broker):
     assert (last.body, last.redelivered) == (b"c", False)
 
 
-async def test_what_one_gives_back_another_takes(broker, connect):
+async def test_requeued_message_goes_to_another_consumer(broker, connect):
     greedy = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, "a")
     held = await take(greedy, 1)
@@ -432,7 +432,7 @@ async def test_what_one_gives_back_another_takes(broker, connect):
     assert texts(await take(other, 1)) == ["a"]
 
 
-async def test_a_delivery_settled_after_its_subscription_closed_does_nothing(broker, connect):
+async def test_ack_and_requeue_after_close_have_no_effect(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, "a")
     held = await take(subscription, 1)
@@ -442,7 +442,7 @@ async def test_a_delivery_settled_after_its_subscription_closed_does_nothing(bro
     assert texts(await take(await connect().subscribe([JOBS], prefetch=10), 1)) == ["a"]
 
 
-async def test_competing_subscriptions_share_and_none_gets_what_another_has(broker, connect):
+async def test_competing_consumers_receive_disjoint_messages(broker, connect):
     one = await broker.subscribe([JOBS], prefetch=5)
     two = await connect().subscribe([JOBS], prefetch=5)
     await publish(broker, *"abcdefghij")
@@ -453,7 +453,7 @@ async def test_competing_subscriptions_share_and_none_gets_what_another_has(brok
 # ── pausing, closing ────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_paused_subscription_pulls_nothing_and_holds_only_what_was_taken(broker, connect):
+async def test_paused_subscription_returns_prefetched_messages_and_receives_none(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, *"abc")
     held = await take(subscription, 1)
@@ -478,7 +478,7 @@ async def test_pausing_and_resuming_twice_is_harmless(broker):
     assert texts(await take(subscription, 2)) == ["a", "b"]
 
 
-async def test_a_waiting_take_ends_when_its_subscription_closes(broker):
+async def test_closing_subscription_interrupts_pending_receive(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     waiting = asyncio.create_task(subscription.receive(1))
     await asyncio.sleep(0)
@@ -490,7 +490,7 @@ async def test_a_waiting_take_ends_when_its_subscription_closes(broker):
     await subscription.close()
 
 
-async def test_a_cancelled_take_loses_nothing(broker):
+async def test_cancelled_receive_loses_no_message(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     waiting = asyncio.create_task(subscription.receive(1))
     await asyncio.sleep(0)
@@ -500,7 +500,7 @@ async def test_a_cancelled_take_loses_nothing(broker):
     assert texts(await take(subscription, 1)) == ["a"]
 
 
-async def test_a_closed_broker_gives_everything_back_and_refuses_calls(broker, connect):
+async def test_closed_broker_requeues_deliveries_and_rejects_calls(broker, connect):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     await publish(broker, "a", "b")
     await take(subscription, 1)
@@ -520,7 +520,7 @@ async def test_a_closed_broker_gives_everything_back_and_refuses_calls(broker, c
     assert texts(again) == ["a", "b"]
 
 
-async def test_an_open_broker_becomes_ready(broker):
+async def test_open_broker_becomes_ready(broker):
     await broker.declare([JOBS])
     await publish(broker, "a")
     assert await broker.is_ready()
@@ -530,42 +530,42 @@ async def test_an_open_broker_becomes_ready(broker):
 # ── queues ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_declaring_again_is_harmless_and_keeps_the_messages(broker, connect):
+async def test_redeclaring_queue_keeps_its_messages(broker, connect):
     await broker.declare([JOBS])
     await publish(broker, "a")
     await connect().declare([JOBS, JOBS])
     assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
 
 
-async def test_a_queue_with_other_arguments_is_an_error_that_names_the_difference(broker):
+async def test_conflicting_queue_arguments_raise_error_naming_difference(broker):
     await broker.declare([JOBS])
     other = QueueDeclaration(JOBS.name, JOBS.bindings, max_length=5)
     for call in (broker.declare([other]), broker.subscribe([other], prefetch=1)):
         with pytest.raises(BrokerUnavailableError, match=r"orders.job exists with other arguments.*max.length"):
             await call
-    await publish(broker, "a")  # the connection is as good as before
+    await publish(broker, "a")  # The connection is still usable.
     assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]
 
 
-async def test_an_exclusive_queue_belongs_to_one_connection(broker, connect):
+async def test_exclusive_queue_belongs_to_one_connection(broker, connect):
     await broker.subscribe([get_control_queue("me", "wake")], prefetch=1)
     with pytest.raises(BrokerUnavailableError, match=r"control.me belongs to another connection"):
         await connect().subscribe([get_control_queue("me", "wake")], prefetch=1)
 
 
-async def test_an_exclusive_queue_goes_with_its_subscription(broker, connect):
+async def test_exclusive_queue_is_deleted_when_subscription_closes(broker, connect):
     subscription = await broker.subscribe([get_control_queue("me", "wake")], prefetch=1)
     await subscription.close()
     with pytest.raises(UnroutableError):
         await publish(connect(), "w", key="wake", exchange=CONTROL_EXCHANGE)
 
 
-async def test_an_unused_queue_expires(broker):
+async def test_unused_queue_expires(broker):
     await broker.declare([QueueDeclaration("brief", [(DISPATCH_EXCHANGE, "brief")], expires=timedelta(seconds=2))])
     await publish(broker, "a", key="brief")
 
     async def publish_until_it_is_gone():
-        for _ in range(100):  # expiring is about time
+        for _ in range(100):  # Expiry depends on real time.
             await asyncio.sleep(0.3)
             await publish(broker, "b", key="brief")
 
@@ -573,15 +573,15 @@ async def test_an_unused_queue_expires(broker):
         await publish_until_it_is_gone()
 
 
-async def test_a_used_queue_does_not_expire(broker):
+async def test_queue_with_consumer_does_not_expire(broker):
     brief = QueueDeclaration("brief", [(DISPATCH_EXCHANGE, "brief")], expires=timedelta(milliseconds=100))
     subscription = await broker.subscribe([brief], prefetch=1)
-    await asyncio.sleep(0.3)  # expiring is about time
+    await asyncio.sleep(0.3)  # Expiry depends on real time.
     await publish(broker, "a", key="brief")
     assert texts(await take(subscription, 1)) == ["a"]
 
 
-async def test_closed_subscriptions_are_not_kept(broker):
+async def test_closed_subscriptions_are_garbage_collected(broker):
     stored = []
     for _ in range(3):
         subscription = await broker.subscribe([JOBS], prefetch=1)
@@ -590,11 +590,12 @@ async def test_closed_subscriptions_are_not_kept(broker):
         await subscription.close()
         del subscription
     gc.collect()
-    assert [one() for one in stored[:2]] == [None, None]  # of the last one a library may have something in hand yet
+    # A library may still hold a reference to the last subscription.
+    assert [one() for one in stored[:2]] == [None, None]
     assert await broker.is_ready()
 
 
-async def test_a_subscription_goes_on_after_its_connections_are_renewed(broker):
+async def test_subscription_continues_after_reconnect(broker):
     subscription = await broker.subscribe([JOBS], prefetch=10)
     broker.reconnect("the test says so")
     await retry_until_success(lambda: publish(broker, "later"), BrokerUnavailableError)

@@ -1,4 +1,4 @@
-"""What every clock promises, that of the simulation and that of played owners alike."""
+"""Contract tests that every `Clock` must pass, including the simulation's clock and the `LoopClock` of tests."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ A_WHILE_S = 0.02
 
 @dataclass
 class Host:
-    """A host, whose programs have clocks of their own."""
+    """A host on which each process has its own clock object."""
 
     clock: Callable[[], Clock]
-    pass_by: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(A_WHILE_S)  # passing is what clocks are about
+    pass_by: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(A_WHILE_S)  # Real clocks need real time to pass.
 
 
 def _shared() -> Iterator[Host]:
@@ -59,11 +59,11 @@ def host(request: pytest.FixtureRequest) -> Iterator[Host]:
     yield from HOSTS[request.param]()
 
 
-async def test_the_time_of_day_is_told_in_utc(host: Host) -> None:
+async def test_now_is_in_utc(host: Host) -> None:
     assert host.clock().now().tzinfo is UTC
 
 
-async def test_all_time_that_passes_is_counted_by_both_clocks(host: Host) -> None:
+async def test_wall_clock_and_uptime_both_advance(host: Host) -> None:
     clock = host.clock()
     now, boot_s = clock.now(), clock.uptime_s()
     await host.pass_by()
@@ -71,13 +71,13 @@ async def test_all_time_that_passes_is_counted_by_both_clocks(host: Host) -> Non
     assert clock.uptime_s() - boot_s >= 0.9 * A_WHILE_S
 
 
-async def test_the_programs_of_a_host_count_from_the_same_boot(host: Host) -> None:
-    """A worker writes the end of a lease, and the runner of its job reads it."""
+async def test_processes_on_one_host_share_uptime(host: Host) -> None:
+    """The worker writes a lease deadline as an uptime, and the job's runner reads it."""
     one, other = host.clock(), host.clock()
     assert one.uptime_s() <= other.uptime_s() <= one.uptime_s()
 
 
-async def test_time_never_goes_back(host: Host) -> None:
+async def test_time_never_goes_backwards(host: Host) -> None:
     clock = host.clock()
     moments = [(clock.now(), clock.uptime_s()) for _ in range(1_000)]
     assert moments == sorted(moments)

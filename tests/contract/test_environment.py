@@ -1,4 +1,4 @@
-"""What every kind of environment promises, with each of its builders."""
+"""Contract tests for building environments, run with each installer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BUILDERS: tuple[InstallerChoice, ...] = ("uv", "pip")
 
 @dataclass
 class BuildOutput:
-    """What a builder printed, and a way to wait for words in it."""
+    """Collects a builder's output, and lets a test wait for a phrase in it."""
 
     lines: list[str] = field(default_factory=list)
     more: asyncio.Event = field(default_factory=asyncio.Event)
@@ -49,7 +49,7 @@ def venvs(request: pytest.FixtureRequest, tmp_path: Path) -> VenvBuilder:
 
 @pytest.fixture
 def uv(tmp_path: Path) -> VenvBuilder:
-    """Only one builder, where the promise is kept by code that all share: pip takes seconds for each venv."""
+    """Provide only the uv builder, for tests of code that all installers share. pip takes seconds per venv."""
     return VenvBuilder(tmp_path / "envs", environ={**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"})
 
 
@@ -58,7 +58,7 @@ def run(*argv: object) -> str:
 
 
 def package(directory: Path, build: str) -> str:
-    """Make a source package `slow`, whose build runs this code first; return its requirement."""
+    """Create a source package `slow` whose build first runs the code in `build`, and return its requirement."""
     directory.mkdir()
     (directory / "pyproject.toml").write_text(
         '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
@@ -87,7 +87,7 @@ def rubble(envs: Path) -> list[str]:
     return [path.name for path in envs.iterdir() if not path.name.endswith(".lock")]
 
 
-async def test_an_environment_has_its_packages_and_is_found_again(venvs: VenvBuilder) -> None:
+async def test_environment_has_its_packages_and_is_reused(venvs: VenvBuilder) -> None:
     received = BuildOutput()
     built = await venvs.build(SIX, log=received)
     assert not built.reused
@@ -101,7 +101,7 @@ async def test_an_environment_has_its_packages_and_is_found_again(venvs: VenvBui
     assert (again.path, again.digest) == (built.path, built.digest)
 
 
-async def test_a_damaged_environment_is_built_anew_and_says_so(uv: VenvBuilder) -> None:
+async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: VenvBuilder) -> None:
     received = BuildOutput()
     built = await uv.build(SIX, log=received)
     assert (await uv.build(SIX, log=received)).reused
@@ -112,7 +112,7 @@ async def test_a_damaged_environment_is_built_anew_and_says_so(uv: VenvBuilder) 
     assert (await uv.build(SIX, log=received)).reused
 
 
-async def test_what_a_job_adds_is_no_damage(uv: VenvBuilder) -> None:
+async def test_files_added_by_job_do_not_trigger_rebuild(uv: VenvBuilder) -> None:
     built = await uv.build(SIX, log=BuildOutput())
     (built.site_packages / "more.py").write_text("")
     (built.site_packages / "six.py").touch()
@@ -121,7 +121,7 @@ async def test_what_a_job_adds_is_no_damage(uv: VenvBuilder) -> None:
 
 
 @pytest.mark.parametrize("name", [".complete", ".files"])
-async def test_nobody_waits_for_a_pipe_that_a_job_left_in_an_environment(uv: VenvBuilder, name: str) -> None:
+async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: VenvBuilder, name: str) -> None:
     built = await uv.build(SIX, log=BuildOutput())
     (built.path / name).unlink()
     os.mkfifo(built.path / name)
@@ -129,7 +129,7 @@ async def test_nobody_waits_for_a_pipe_that_a_job_left_in_an_environment(uv: Ven
     assert run(again.python, "-c", "import six; print(six.__version__)") == "1.16.0"
 
 
-async def test_many_at_once_build_it_once(uv: VenvBuilder) -> None:
+async def test_concurrent_builds_build_once(uv: VenvBuilder) -> None:
     received = BuildOutput()
     async with asyncio.TaskGroup() as group:
         building = [group.create_task(uv.build(EnvSpec.model_validate({}), log=received)) for _ in range(4)]
@@ -139,7 +139,7 @@ async def test_many_at_once_build_it_once(uv: VenvBuilder) -> None:
     assert sum("building" in line and "for Python" in line for line in received.lines) == 1
 
 
-async def test_a_failed_build_says_why_and_leaves_nothing(venvs: VenvBuilder, tmp_path: Path) -> None:
+async def test_failed_build_reports_reason_and_leaves_no_files(venvs: VenvBuilder, tmp_path: Path) -> None:
     wanted = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
     with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
         await venvs.build(EnvSpec.model_validate({"requirements": [wanted]}), log=BuildOutput())
@@ -147,7 +147,7 @@ async def test_a_failed_build_says_why_and_leaves_nothing(venvs: VenvBuilder, tm
     assert rubble(tmp_path / "envs") == []
 
 
-async def test_a_build_sees_no_secret_of_the_worker(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_build_does_not_see_worker_secrets(uv: VenvBuilder, tmp_path: Path) -> None:
     wanted = package(
         tmp_path / "curious", "open(os.path.join(os.path.dirname(__file__), 'seen'), 'w').write(str(dict(os.environ)))"
     )
@@ -157,20 +157,20 @@ async def test_a_build_sees_no_secret_of_the_worker(uv: VenvBuilder, tmp_path: P
     assert "s3cr3t" not in seen
 
 
-async def test_hashes_in_a_lock_are_required_of_all(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_lock_with_hashes_requires_hash_for_every_package(uv: VenvBuilder, tmp_path: Path) -> None:
     assert not (await uv.build(EnvSpec.model_validate({"lock": LOCK}), log=BuildOutput())).reused
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
         await uv.build(EnvSpec.model_validate({"lock": LOCK + "idna==3.10\n"}), log=BuildOutput())
     assert len(rubble(tmp_path / "envs")) == 1
 
 
-async def test_a_wrong_hash_in_a_lock_fails_the_build(venvs: VenvBuilder, tmp_path: Path) -> None:
+async def test_wrong_hash_in_lock_fails_build(venvs: VenvBuilder, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
         await venvs.build(EnvSpec.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=BuildOutput())
     assert rubble(tmp_path / "envs") == []
 
 
-async def test_a_cancelled_build_leaves_no_process_and_nothing_to_find(venvs: VenvBuilder, tmp_path: Path) -> None:
+async def test_cancelled_build_leaves_no_processes_or_files(venvs: VenvBuilder, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     wanted = package(
@@ -218,16 +218,14 @@ async def worker(envs: Path, builder: str, recipe: dict[str, Any]) -> asyncio.su
     )
 
 
-async def test_two_processes_at_once_build_it_once(tmp_path: Path) -> None:
+async def test_two_concurrent_processes_build_once(tmp_path: Path) -> None:
     workers = [await worker(tmp_path / "envs", "uv", {}) for _ in range(2)]
     printed = [(await one.communicate())[0].decode().splitlines()[-1].split() for one in workers]
     assert sorted(token for token, _ in printed) == ["new", "reused"]
     assert printed[0][1] == printed[1][1]
 
 
-async def test_while_the_builder_of_a_killed_worker_lives_nobody_builds_over_it(
-    uv: VenvBuilder, tmp_path: Path
-) -> None:
+async def test_build_waits_for_surviving_installer_of_killed_worker(uv: VenvBuilder, tmp_path: Path) -> None:
     begun, gate = tmp_path / "begun", tmp_path / "gate"
     os.mkfifo(begun)
     os.mkfifo(gate)
@@ -254,7 +252,7 @@ async def test_while_the_builder_of_a_killed_worker_lives_nobody_builds_over_it(
     assert run(built.python, "-c", "import slow; print(slow.x)") == "1"
 
 
-async def test_a_killed_builder_is_a_failure_and_leaves_nothing(uv: VenvBuilder, tmp_path: Path) -> None:
+async def test_killed_installer_fails_build_and_leaves_no_files(uv: VenvBuilder, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     wanted = package(
@@ -269,7 +267,7 @@ async def test_a_killed_builder_is_a_failure_and_leaves_nothing(uv: VenvBuilder,
     assert rubble(tmp_path / "envs") == []
 
 
-async def test_rubble_and_broken_environments_are_built_anew(uv: VenvBuilder) -> None:
+async def test_incomplete_or_broken_environment_is_rebuilt(uv: VenvBuilder) -> None:
     built = await uv.build(EnvSpec.model_validate({}), log=BuildOutput())
     (built.path / ".complete").unlink()
     (built.path / "rest").touch()
@@ -281,13 +279,13 @@ async def test_rubble_and_broken_environments_are_built_anew(uv: VenvBuilder) ->
     assert not (await uv.build(EnvSpec.model_validate({}), log=BuildOutput())).reused
 
 
-async def test_a_python_that_is_not_there_is_named_and_not_downloaded(uv: VenvBuilder) -> None:
+async def test_missing_python_is_reported_and_not_downloaded(uv: VenvBuilder) -> None:
     with pytest.raises(TaskFailedError, match=r"no Python 3\.30 on this host: install python3\.30") as failed:
         await uv.build(EnvSpec.model_validate({"python": "3.30"}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
 
 
-async def test_a_python_by_version_is_found_on_the_path(uv: VenvBuilder) -> None:
+async def test_python_version_is_found_on_path(uv: VenvBuilder) -> None:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     built = await uv.build(EnvSpec.model_validate({"python": version}), log=BuildOutput())
     assert run(built.python, "-c", "import sys; print('%d.%d' % sys.version_info[:2])") == version
@@ -295,7 +293,7 @@ async def test_a_python_by_version_is_found_on_the_path(uv: VenvBuilder) -> None
 
 @pytest.fixture
 def without_ensurepip(tmp_path: Path) -> str:
-    """A Python like that of Debian without python3-venv."""
+    """Provide a Python without `ensurepip`, as on Debian when python3-venv is not installed."""
     python = tmp_path / "python-without-ensurepip"
     real = getattr(sys, "_base_executable", sys.executable)
     python.write_text(f'#!/bin/sh\n{real} "$@" | sed \'s/"ensurepip": true/"ensurepip": false/\'\n')
@@ -303,12 +301,12 @@ def without_ensurepip(tmp_path: Path) -> str:
     return str(python)
 
 
-async def test_without_ensurepip_pip_names_the_package_to_install(tmp_path: Path, without_ensurepip: str) -> None:
+async def test_pip_without_ensurepip_names_package_to_install(tmp_path: Path, without_ensurepip: str) -> None:
     venvs = VenvBuilder(tmp_path / "envs", environ=os.environ, builder="pip", python=without_ensurepip)
     with pytest.raises(TaskFailedError, match="install python3-venv"):
         await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())
 
 
-async def test_without_ensurepip_uv_does_it(tmp_path: Path, without_ensurepip: str) -> None:
+async def test_uv_builds_without_ensurepip(tmp_path: Path, without_ensurepip: str) -> None:
     venvs = VenvBuilder(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
     assert not (await venvs.build(EnvSpec.model_validate({}), log=BuildOutput())).reused

@@ -1,4 +1,4 @@
-"""What every performer promises a worker, that of each kind and those of the simulation alike."""
+"""Contract tests that every `TaskExecutor` must pass, including those of the simulation."""
 
 from __future__ import annotations
 
@@ -46,11 +46,14 @@ Section = dict[str, Json]
 
 @dataclass
 class ExecutorTestbed:
-    """A performer; work for it that ends well, that fails, and that does not end; and whether the last is at work."""
+    """An executor factory with three task specs: one succeeds, one fails, and one never finishes.
+
+    `busy` returns whether the task that never finishes is currently running.
+    """
 
     site: SiteLayout
     again: Callable[[], TaskExecutor]
-    """The performer of another life of the worker."""
+    """Creates a new executor, as a restarted worker would."""
     well: Section
     fails: Section
     endless: Section
@@ -65,7 +68,7 @@ class ExecutorTestbed:
         return Assignment(dispatch, self.site, "0" * 32, InstanceId("b"), None, log)
 
     async def begun(self, executor: TaskExecutor) -> tuple[Assignment, asyncio.Task[Json]]:
-        """Begin what does not end, and wait until it is at work."""
+        """Start the task that never finishes, and wait until it is running."""
         assignment = self.assignment(self.endless)
         performing = asyncio.ensure_future(executor.execute(assignment))
         await wait_until(lambda: self.busy() or performing.done())
@@ -73,12 +76,15 @@ class ExecutorTestbed:
         return assignment, performing
 
     async def rests(self, assignment: Assignment) -> None:
-        """See that no work is left, but for a thread that is told of; a killed process takes a moment to go."""
+        """Wait until nothing is running, unless the assignment reports a lingering thread.
+
+        A killed process takes a moment to exit.
+        """
         if assignment.lingering_thread is None:
             await wait_until(lambda: not self.busy(), timeout_s=2)
 
 
-# ── the places ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── testbeds ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def jobs(directory: Path) -> Iterator[ExecutorTestbed]:
@@ -224,35 +230,35 @@ def testbed(
         place.ends()
 
 
-# ── the promises ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── contract ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_work_that_is_done_has_an_output_also_when_it_is_done_again(testbed: ExecutorTestbed) -> None:
+def test_successful_task_returns_output_also_when_repeated(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
         assignment = testbed.assignment(testbed.well)
-        for _ in range(2):  # as after a crash, or a redelivery
+        for _ in range(2):  # The second execution simulates a crash or a redelivery.
             assert await testbed.again().execute(assignment) is not None
 
     testbed.play(scenario())
 
 
 @pytest.mark.parametrize("testbed", ["jobs", "staging"], indirect=True)
-def test_the_work_of_another_project_is_in_that_projects_folder(testbed: ExecutorTestbed) -> None:
+def test_task_of_named_project_runs_in_project_directory(testbed: ExecutorTestbed) -> None:
     assignment = testbed.assignment(testbed.well, project="physics")
     testbed.play(testbed.again().execute(assignment))
     runs = testbed.site.root / "runs"
     assert [*runs.glob("*"), *runs.glob("*/*")] == [runs / "physics", runs / "physics" / assignment.dispatch.run]
 
 
-def test_work_that_fails_is_a_failure_of_the_task(testbed: ExecutorTestbed) -> None:
+def test_failing_task_raises_error(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
-        with pytest.raises((TaskFailedError, ValueError)):  # what a function raises is told as it is
+        with pytest.raises((TaskFailedError, ValueError)):  # A function's exception is propagated unchanged.
             await testbed.again().execute(testbed.assignment(testbed.fails))
 
     testbed.play(scenario())
 
 
-def test_nothing_is_left_of_work_that_was_stopped(testbed: ExecutorTestbed) -> None:
+def test_stopped_task_leaves_nothing_running(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
         assignment, performing = await testbed.begun(testbed.again())
         assignment.stop_reason = "cancelled"
@@ -265,7 +271,7 @@ def test_nothing_is_left_of_work_that_was_stopped(testbed: ExecutorTestbed) -> N
 
 
 @pytest.mark.parametrize("after_s", [0, 0.1], ids=["stopped at once", "stopped later"])
-def test_only_what_can_outlive_a_worker_is_left_by_one_that_stops(testbed: ExecutorTestbed, after_s: float) -> None:
+def test_only_recoverable_tasks_survive_worker_shutdown(testbed: ExecutorTestbed, after_s: float) -> None:
     async def scenario() -> None:
         executor = testbed.again()
         assignment, performing = await testbed.begun(executor)
@@ -294,7 +300,7 @@ def test_only_what_can_outlive_a_worker_is_left_by_one_that_stops(testbed: Execu
     testbed.play(scenario())
 
 
-def test_light_work_ends_once_and_as_it_would_be_performed(testbed: ExecutorTestbed) -> None:
+def test_cancelled_lightweight_task_invokes_callback_once(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
         executor, ends = testbed.again(), list[BaseException | None]()
         assignment = testbed.assignment(testbed.endless)
@@ -302,7 +308,7 @@ def test_light_work_ends_once_and_as_it_would_be_performed(testbed: ExecutorTest
             return
         begun = executor.start(assignment, lambda _, error: ends.append(error))
         if begun is None:
-            assert not testbed.busy()  # it must be performed
+            assert not testbed.busy()  # This task must go through `execute` instead.
             return
         await wait_until(testbed.busy)
         begun.cancel()
@@ -313,7 +319,7 @@ def test_light_work_ends_once_and_as_it_would_be_performed(testbed: ExecutorTest
     testbed.play(scenario())
 
 
-def test_no_whole_log_is_kept_of_work_that_never_began(testbed: ExecutorTestbed) -> None:
+def test_full_log_is_none_for_task_that_never_started(testbed: ExecutorTestbed) -> None:
     async def scenario() -> None:
         if isinstance(executor := testbed.again(), LogRetainingExecutor):
             assert await executor.read_full_log(testbed.assignment(testbed.well).ref, 0) is None

@@ -1,4 +1,4 @@
-"""What every gossip promises, on every implementation."""
+"""Contract tests that every `Membership` implementation must pass."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SOON = timedelta(milliseconds=300)
 
 @dataclass(frozen=True)
 class Pool:
-    """A gossip over a pool with at least the member `own`."""
+    """A `Membership` whose cluster contains at least the local member, named `own`."""
 
     gossip: Membership
     own: str
@@ -45,24 +45,24 @@ async def pool(request: pytest.FixtureRequest) -> AsyncIterator[Pool]:
     await gossip.close()
 
 
-async def test_members_are_there_with_status_and_address(pool):
+async def test_members_are_listed_with_status_and_address(pool):
     (member,) = [m for m in await pool.gossip.list_members() if m.name == pool.own]
     assert member.status is MemberStatus.ALIVE
     assert member.address.startswith("127.0.0.1:")
 
 
-async def test_its_own_name_is_that_of_a_member(pool):
+async def test_local_name_is_member_name(pool):
     assert await pool.gossip.get_local_name() == pool.own
 
 
-async def test_what_was_told_can_be_read_back(pool):
+async def test_local_tags_can_be_read_back(pool):
     await pool.gossip.set_tags({"free": "3"})
     assert dict(await pool.gossip.get_local_tags()) == {"free": "3"}
     await pool.gossip.set_tags({"free": None})
     assert dict(await pool.gossip.get_local_tags()) == {}
 
 
-async def test_the_full_picture_comes_first_and_again(pool):
+async def test_watch_starts_with_snapshot_and_repeats_it(pool):
     async with aclosing(pool.gossip.watch_changes()) as changes, asyncio.timeout(10):
         first = await anext(changes)
         assert first.is_snapshot
@@ -72,19 +72,19 @@ async def test_the_full_picture_comes_first_and_again(pool):
                 break
 
 
-async def test_tags_that_are_told_are_seen_and_removed(pool):
+async def test_tags_can_be_set_and_removed(pool):
     await pool.gossip.set_tags({"role": "job", "free": "3"})
     assert await own_tags(pool) == {"role": "job", "free": "3"}
     await pool.gossip.set_tags({"role": None, "free": "2"})
     assert await own_tags(pool) == {"free": "2"}
 
 
-async def test_removing_a_tag_that_is_not_there_does_nothing(pool):
+async def test_removing_unknown_tag_does_nothing(pool):
     await pool.gossip.set_tags({"never": None})
     assert await own_tags(pool) == {}
 
 
-async def test_told_tags_come_as_a_change(pool):
+async def test_tag_update_is_reported_as_change(pool):
     async with aclosing(pool.gossip.watch_changes()) as changes, asyncio.timeout(10):
         await anext(changes)
         await pool.gossip.set_tags({"role": "stage"})
@@ -95,20 +95,20 @@ async def test_told_tags_come_as_a_change(pool):
     assert member.tags == {"role": "stage"}
 
 
-async def test_tags_that_are_too_long_are_refused_and_change_nothing(pool):
+async def test_oversized_tags_are_rejected_and_change_nothing(pool):
     await pool.gossip.set_tags({"free": "1"})
     with pytest.raises(InvalidRequestError, match="512"):
         await pool.gossip.set_tags({"role": "x" * 600})
     assert await own_tags(pool) == {"free": "1"}
 
 
-async def test_the_longest_tags_that_are_carried_are_the_same(pool):
+async def test_tag_size_limit_is_exact(pool):
     await pool.gossip.set_tags({"role": "w", "free": "x" * 495})
     with pytest.raises(InvalidRequestError):
         await pool.gossip.set_tags({"role": "w", "free": "x" * 496})
 
 
-async def test_several_watchers_see_the_same(pool):
+async def test_concurrent_watchers_receive_same_snapshot(pool):
     async with (
         aclosing(pool.gossip.watch_changes()) as one,
         aclosing(pool.gossip.watch_changes()) as other,
@@ -117,7 +117,7 @@ async def test_several_watchers_see_the_same(pool):
         assert await anext(one) == await anext(other)
 
 
-async def test_closing_ends_watchers_and_commands_with_gossip_unavailable(pool):
+async def test_close_fails_watchers_and_requests_with_unavailable_error(pool):
     seen = asyncio.Event()
 
     async def watch() -> None:
@@ -140,7 +140,7 @@ async def own_tags(pool: Pool) -> dict[str, str]:
     return dict(member.tags)
 
 
-async def test_gossip_without_agents_has_no_name_and_takes_no_tags():
+async def test_empty_static_membership_has_no_name_and_ignores_tags():
     gossip = open_membership("static://")
     assert await gossip.get_local_name() is None
     await gossip.set_tags({"role": "job"})
@@ -148,7 +148,7 @@ async def test_gossip_without_agents_has_no_name_and_takes_no_tags():
     assert await anext(gossip.watch_changes()) == MembershipChange((), is_snapshot=True)
 
 
-async def test_opening_waits_for_nothing_and_hides_the_key():
+async def test_open_does_not_connect_and_repr_hides_key():
     gossip = open_membership("serf://s3cr%40t@127.0.0.1:1")
     assert "s3cr" not in repr(gossip) + repr(vars(gossip))
     with pytest.raises(MembershipUnavailableError, match=r"127\.0\.0\.1:1 cannot be reached"):
@@ -171,7 +171,7 @@ async def test_opening_waits_for_nothing_and_hides_the_key():
         "memory://",
     ],
 )
-def test_another_url_is_refused_by_name_and_without_the_key(url):
+def test_invalid_url_error_names_setting_and_hides_key(url):
     with pytest.raises(InvalidSettingsError, match=r"WARRENER_GOSSIP: .*serf://\[key@\]host:port") as caught:
         open_membership(url)
     assert "s3cr" not in str(caught.value)

@@ -1,4 +1,4 @@
-"""What every spool promises a worker: reports, proofs, notes and a limit that outlive it."""
+"""Contract tests for `WorkerStorage`: reports, ended instances, the journal and the slot limit survive a restart."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ Again = Callable[[], WorkerStorage]
 
 @pytest.fixture(params=["a folder", "memory", "simulated"])
 def again(request: pytest.FixtureRequest, tmp_path: Path) -> Again:
-    """Open the spool of a worker, as each of its lives does."""
+    """Provide a function that opens the same worker's storage, as each new worker instance does."""
     if request.param == "a folder":
         return lambda: DirectorySpool(tmp_path / "spool" / "w1")
     stored = MemorySpool() if request.param == "memory" else SimSpool(Random(1), FaultRates())
     return lambda: stored
 
 
-async def test_reports_are_kept_until_they_are_dropped(again: Again) -> None:
+async def test_reports_are_stored_until_deleted(again: Again) -> None:
     assert list(await again().load()) == []
     await again().put([make_spooled_report(0), make_spooled_report(1)])
     await again().put([make_spooled_report(1, "newer")])
@@ -39,7 +39,7 @@ async def test_reports_are_kept_until_they_are_dropped(again: Again) -> None:
     assert list(await again().load()) == [make_spooled_report(1, "newer")]
 
 
-async def test_the_proofs_of_lives_are_kept_until_they_are_forgotten(again: Again) -> None:
+async def test_ended_instances_are_stored_until_deleted(again: Again) -> None:
     dispatch = FakeScheduler().make_dispatch(0)
     instances = [
         EndedInstance(run=dispatch.run, n=0, attempt=1, boot=instance_id, token="0" * 32)
@@ -53,7 +53,7 @@ async def test_the_proofs_of_lives_are_kept_until_they_are_forgotten(again: Agai
     assert list(await again().list_instances()) == instances[1:]
 
 
-async def test_the_last_limit_is_kept(again: Again) -> None:
+async def test_latest_slot_limit_is_stored(again: Again) -> None:
     assert await again().load_limit() is None
     for slots in (3, 2):
         await again().save_limit(SlotLimit(slots=slots))
@@ -62,6 +62,6 @@ async def test_the_last_limit_is_kept(again: Again) -> None:
     assert limit.slots == 2
 
 
-async def test_notes_outlive_the_worker(again: Again) -> None:
+async def test_journal_survives_worker_restart(again: Again) -> None:
     (await again().open_journal())[0:2] = b"ab"
     assert bytes((await again().open_journal())[0:2]) == b"ab"

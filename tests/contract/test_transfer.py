@@ -1,4 +1,4 @@
-"""What every transfer promises, by each scheme that workflows may name; see warrener/transfer.py."""
+"""Contract tests that the `Transfer` of every supported URL scheme must pass."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ RUN = RunId("0123456789abcdef")
 
 @dataclass(frozen=True)
 class Server:
-    """What serves files by one scheme: `hold` gives it one, `allowed` is what `open_transfers` must be told of it."""
+    """A file server for one URL scheme.
+
+    `hold` adds a file to the server, and `allowed` holds the `open_transfers` arguments that permit access to it.
+    """
 
     url: Callable[[str], str]
     hold: Callable[[str, bytes], object]
@@ -90,12 +93,12 @@ def make_ssh_server(server: SshServer, root: Path, scheme: str) -> Server:
 
 
 SERVERS = {"file": files, "http": http, "https": https, "sftp": sftp, "scp": scp}
-"""A new scheme has its server here."""
+"""The test server for each scheme. Add an entry here when you add a scheme."""
 
 
 @dataclass(frozen=True)
 class TransferTestbed:
-    """Somewhere that the transfer of a scheme fetches from, and the run that it fetches for."""
+    """The transfer for one scheme, the server that it fetches from, and the run directory that it writes to."""
 
     scheme: str
     server: Server
@@ -131,7 +134,7 @@ async def testbed(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         yield made
 
 
-def test_workflows_may_name_the_schemes_that_have_a_transfer_and_no_others(tmp_path: Path) -> None:
+def test_workflow_schemes_match_available_transfers(tmp_path: Path) -> None:
     assert open_transfers(SiteLayout("here", tmp_path)).keys() == STAGE_SCHEMES.keys()
 
 
@@ -139,7 +142,7 @@ def files_below(directory: Path) -> list[Path]:
     return [path for path in directory.rglob("*") if path.is_file()]
 
 
-async def test_a_file_arrives_whole_with_its_size_and_checksum(testbed: TransferTestbed) -> None:
+async def test_fetch_writes_file_and_returns_size_and_checksum(testbed: TransferTestbed) -> None:
     to = testbed.run / "in/deep/data.bin"
     there = await testbed.transfer.fetch(testbed.holds("data.bin", DATA), to, sha256=DIGEST)
     assert to.read_bytes() == DATA
@@ -147,20 +150,20 @@ async def test_a_file_arrives_whole_with_its_size_and_checksum(testbed: Transfer
     assert files_below(testbed.run) == [to]
 
 
-async def test_an_empty_file_arrives(testbed: TransferTestbed) -> None:
+async def test_empty_file_is_fetched(testbed: TransferTestbed) -> None:
     there = await testbed.transfer.fetch(testbed.holds("nil", b""), testbed.run / "nil", sha256=None)
     assert there.size_bytes == 0
     assert (testbed.run / "nil").read_bytes() == b""
 
 
-async def test_repeating_replaces_what_is_there(testbed: TransferTestbed) -> None:
+async def test_repeated_fetch_replaces_file(testbed: TransferTestbed) -> None:
     to = testbed.run / "data"
     await testbed.transfer.fetch(testbed.holds("data", b"old"), to, sha256=None)
     await testbed.transfer.fetch(testbed.holds("data", b"new"), to, sha256=None)
     assert to.read_bytes() == b"new"
 
 
-async def test_a_wrong_checksum_names_both_and_keeps_the_old_file(testbed: TransferTestbed) -> None:
+async def test_checksum_mismatch_names_both_digests_and_keeps_old_file(testbed: TransferTestbed) -> None:
     to = testbed.run / "data"
     to.parent.mkdir(parents=True)
     to.write_bytes(b"old")
@@ -173,7 +176,7 @@ async def test_a_wrong_checksum_names_both_and_keeps_the_old_file(testbed: Trans
     assert files_below(testbed.run) == [to]
 
 
-async def test_a_missing_source_is_named(testbed: TransferTestbed) -> None:
+async def test_error_names_missing_source(testbed: TransferTestbed) -> None:
     with pytest.raises(TaskFailedError, match="nowhere") as failed:
         await testbed.transfer.fetch(testbed.url("nowhere"), testbed.run / "x", sha256=None)
     assert failed.value.cause is FailureCause.STAGE
@@ -181,13 +184,13 @@ async def test_a_missing_source_is_named(testbed: TransferTestbed) -> None:
 
 
 @pytest.mark.parametrize("to", ["../x", "in/../../x", "../../../../x"])
-async def test_nothing_is_written_outside_the_run(testbed: TransferTestbed, to: str) -> None:
+async def test_destination_outside_run_directory_is_rejected(testbed: TransferTestbed, to: str) -> None:
     with pytest.raises(TaskFailedError) as failed:
         await testbed.transfer.fetch(testbed.holds("a", b"a"), testbed.run / to, sha256=None)
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_link_below_the_run_is_not_followed(testbed: TransferTestbed, tmp_path: Path) -> None:
+async def test_symlink_in_destination_path_is_not_followed(testbed: TransferTestbed, tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     testbed.run.mkdir(parents=True)
@@ -198,9 +201,7 @@ async def test_a_link_below_the_run_is_not_followed(testbed: TransferTestbed, tm
     assert list(outside.iterdir()) == []
 
 
-async def test_a_link_in_the_place_of_the_file_is_replaced_not_followed(
-    testbed: TransferTestbed, tmp_path: Path
-) -> None:
+async def test_symlink_at_destination_is_replaced_not_followed(testbed: TransferTestbed, tmp_path: Path) -> None:
     victim = tmp_path / "victim"
     victim.write_bytes(b"mine")
     testbed.run.mkdir(parents=True)
@@ -210,7 +211,7 @@ async def test_a_link_in_the_place_of_the_file_is_replaced_not_followed(
     assert not (testbed.run / "a").is_symlink()
 
 
-async def test_a_folder_in_the_place_of_the_file_fails_with_a_sentence(testbed: TransferTestbed) -> None:
+async def test_directory_at_destination_fails_with_clear_error(testbed: TransferTestbed) -> None:
     (testbed.run / "a").mkdir(parents=True)
     with pytest.raises(TaskFailedError, match="directory") as failed:
         await testbed.transfer.fetch(testbed.holds("a", b"a"), testbed.run / "a", sha256=None)
@@ -218,7 +219,7 @@ async def test_a_folder_in_the_place_of_the_file_fails_with_a_sentence(testbed: 
     assert files_below(testbed.run) == []
 
 
-async def test_a_full_disk_names_the_bytes_needed_and_leaves_no_rest(
+async def test_full_disk_reports_bytes_needed_and_leaves_no_partial_file(
     testbed: TransferTestbed, small_disk: Path
 ) -> None:
     site = SiteLayout("tiny", small_disk)
@@ -229,7 +230,7 @@ async def test_a_full_disk_names_the_bytes_needed_and_leaves_no_rest(
     assert files_below(small_disk) == []
 
 
-async def test_a_file_is_delivered_whole_or_refused_as_workflows_are_told(testbed: TransferTestbed) -> None:
+async def test_deliver_succeeds_only_for_writable_schemes(testbed: TransferTestbed) -> None:
     testbed.run.mkdir(parents=True)
     (testbed.run / "result").write_bytes(DATA)
     if not STAGE_SCHEMES[testbed.scheme]:
@@ -242,7 +243,7 @@ async def test_a_file_is_delivered_whole_or_refused_as_workflows_are_told(testbe
     await testbed.transfer.fetch(testbed.url("result"), testbed.run / "back", sha256=DIGEST)
 
 
-# ── sources and folders ─────────────────────────────────────────────────────────────────────────────────
+# ── source files and directories ────────────────────────────────────────────────────────────────────────
 
 
 async def read(transfer: Transfer | DirectoryStore, url: str, begin: int = 0) -> bytes:
@@ -252,7 +253,7 @@ async def read(transfer: Transfer | DirectoryStore, url: str, begin: int = 0) ->
 
 
 @pytest.mark.parametrize("begin", [0, 100_001])
-async def test_an_open_file_is_read_from_any_byte_on(testbed: TransferTestbed, begin: int) -> None:
+async def test_open_file_can_be_read_from_any_offset(testbed: TransferTestbed, begin: int) -> None:
     assert await read(testbed.transfer, testbed.holds("data", DATA), begin) == DATA[begin:]
 
 
@@ -263,7 +264,7 @@ Url = Callable[[str], str]
 async def directory_transfer(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> AsyncIterator[tuple[DirectoryStore, Url]]:
-    """An implementation of `Folders`, and the way from a name to its place there."""
+    """Provide a `DirectoryStore`, and a function that converts a name to its URL in that store."""
     if request.param not in STAGE_SCHEMES:
         (tmp_path / RUN).mkdir()
         yield RunFileStore(tmp_path, tmp_path / RUN), str
@@ -281,7 +282,7 @@ def source_of(data: bytes, sha256: str | None = None) -> SourceFile:
     return SourceFile("data", pieces, len(data), mtime_s=1_700_000_000, sha256=sha256)
 
 
-async def test_a_folder_lists_its_files_with_their_sizes_and_checksums(
+async def test_directory_lists_files_with_sizes_and_checksums(
     directory_transfer: tuple[DirectoryStore, Url],
 ) -> None:
     directories, url = directory_transfer
@@ -293,7 +294,7 @@ async def test_a_folder_lists_its_files_with_their_sizes_and_checksums(
     assert list(await directories.compute_checksums(listed.directory, ["missing", "a.bin"])) == [None, DIGEST]
 
 
-async def test_a_file_with_another_checksum_is_not_stored(directory_transfer: tuple[DirectoryStore, Url]) -> None:
+async def test_file_with_wrong_checksum_is_not_stored(directory_transfer: tuple[DirectoryStore, Url]) -> None:
     directories, url = directory_transfer
     await directories.store(source_of(b"old"), url("data"))
     with pytest.raises(TaskFailedError):
@@ -301,7 +302,7 @@ async def test_a_file_with_another_checksum_is_not_stored(directory_transfer: tu
     assert await read(directories, url("data")) == b"old"
 
 
-async def test_a_hidden_folder_takes_its_name_and_joins_the_files_there(
+async def test_commit_directory_renames_or_merges_staged_files(
     directory_transfer: tuple[DirectoryStore, Url],
 ) -> None:
     directories, url = directory_transfer
@@ -315,7 +316,7 @@ async def test_a_hidden_folder_takes_its_name_and_joins_the_files_there(
     assert sorted(file.path for file in (await directories.build_manifest(directory)).files) == ["first", "second"]
 
 
-async def test_a_folder_that_is_not_there_yet_has_the_room_of_its_disk(
+async def test_free_space_is_reported_for_directory_that_does_not_exist_yet(
     directory_transfer: tuple[DirectoryStore, Url],
 ) -> None:
     directories, url = directory_transfer

@@ -1,4 +1,4 @@
-"""The fleet of real programs that the tests of one file share."""
+"""A multi-process installation that is shared by the tests of one module."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.chaos.kill_loop.installations import MultiProcessInstallation
 
 @pytest.fixture(scope="module")
 def testbed(request: pytest.FixtureRequest) -> Iterator[MultiProcessInstallation]:
-    """Lend a fleet with the module's `SETTINGS`; its folder stays when a test has failed."""
+    """Provide an installation with the module's `SETTINGS`. Its directory is kept if a test fails."""
     failed_before = request.session.testsfailed
     directory = Path(tempfile.mkdtemp(prefix=f"warrener-{request.path.stem}-"))
     directory.chmod(0o755)

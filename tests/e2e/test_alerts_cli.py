@@ -1,4 +1,4 @@
-"""`warrener alerts` and the mails, on a real `warrener up` with a real mail server: from a failure to the mailbox."""
+"""End-to-end tests of `warrener alerts` and alert emails, with a real `warrener up` and a real SMTP server."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BAD = 'workflow: bad\ntasks:\n  boom:\n    job: {argv: [sh, -c, "echo dead >&2; 
 
 @dataclass
 class AlertsTestbed:
-    """A folder, and the environment of a `warrener up`."""
+    """The working directory and environment variables for `warrener up` and the CLI commands that use it."""
 
     directory: Path
     environment: dict[str, str] = field(default_factory=dict)
@@ -63,7 +63,8 @@ _COMMAND = str(Path(sys.executable).with_name("warrener"))
 
 @pytest.fixture
 def testbed() -> Iterator[AlertsTestbed]:
-    with tempfile.TemporaryDirectory(prefix="wa-") as directory:  # short: sockets have short names
+    # A short prefix, because socket paths have a length limit.
+    with tempfile.TemporaryDirectory(prefix="wa-") as directory:
         yield AlertsTestbed(Path(directory))
 
 
@@ -81,7 +82,7 @@ async def server(testbed: AlertsTestbed) -> AsyncIterator[MailServer]:
         yield server
 
 
-async def test_a_failure_is_mailed_listed_acknowledged_and_over_when_it_is_retried(
+async def test_failure_alert_is_emailed_listed_acknowledged_and_resolved_by_retry(
     testbed: AlertsTestbed, server: MailServer
 ) -> None:
     (testbed.directory / "bad.yaml").write_text(BAD)
@@ -112,7 +113,7 @@ async def test_a_failure_is_mailed_listed_acknowledged_and_over_when_it_is_retri
         assert (code, "there is no alert 999" in error) == (2, True)
 
 
-async def test_a_test_says_how_it_went(testbed: AlertsTestbed, server: MailServer) -> None:
+async def test_alerts_test_command_reports_delivery_result(testbed: AlertsTestbed, server: MailServer) -> None:
     async with testbed.up():
         code, text, _ = await testbed.types("alerts", "test")
         assert code == 0
@@ -129,20 +130,20 @@ async def test_a_test_says_how_it_went(testbed: AlertsTestbed, server: MailServe
         assert listed == "No alert is open.\n"
 
 
-async def test_a_test_says_that_nobody_is_told(testbed: AlertsTestbed) -> None:
+async def test_alerts_test_command_fails_without_recipients(testbed: AlertsTestbed) -> None:
     async with testbed.up():
         code, _, error = await testbed.types("alerts", "test")
         assert (code, "Alerts have no address: WARRENER_MAIL_TO is not set" in error) == (1, True)
 
 
-async def test_wrong_settings_of_mails_are_said_at_the_start(testbed: AlertsTestbed) -> None:
+async def test_invalid_email_settings_are_reported_at_startup(testbed: AlertsTestbed) -> None:
     testbed.environment["WARRENER_MAIL_SERVERS"] = "plain://mail.example.org:25"
     code, _, error = await testbed.types("up")
     assert code != 0
     assert "WARRENER_MAIL_SERVERS: mail.example.org: mails travel without TLS on this host only" in error
 
 
-async def test_an_owner_confirms_an_address_and_is_told_as_workflows_ask(
+async def test_owner_with_confirmed_address_receives_requested_notifications(
     testbed: AlertsTestbed, server: MailServer
 ) -> None:
     def flow(name: str, on: str, command: str, **more: str) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""Wrong input, as strangers give it: each mistake is named, with its place and a way out, and nothing is lost."""
+"""Mistakes that new users make. Each error message must say what is wrong, where, and how to fix it."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def double(x: int) -> int:
 
 
 class MistakeTerminal(Terminal):
-    """A person who makes mistakes."""
+    """A terminal with helpers for entering invalid input."""
 
     def writes(self, name: str, text: str | bytes) -> str:
         (self.directory / name).write_bytes(text if isinstance(text, bytes) else text.encode())
         return name
 
     def refused(self, *args: str, code: int = 2, **given: str) -> str:
-        """Type what must be refused, in words and without a traceback; return the words."""
+        """Run a command that must fail without a traceback, and return its output."""
         done = self.run(*args, **given)
         reported = done.stdout + done.stderr
         assert done.returncode == code, reported
@@ -42,7 +42,7 @@ class MistakeTerminal(Terminal):
         return reported
 
     def runs_to_its_end(self, tasks: str) -> str:
-        """Submit tasks, watch them, and return how their run stands then."""
+        """Submit a workflow with these tasks, wait for the run to finish, and return the output of `status`."""
         done = self.run("submit", self.writes("now.yaml", f"workflow: now\ntasks:\n{tasks}"), "--watch")
         assert done.returncode in (0, 1), done.stderr
         run = next(line.split()[0] for line in done.stdout.splitlines())
@@ -83,21 +83,21 @@ WRONG_FILES = {
 
 
 @pytest.mark.parametrize("name", WRONG_FILES)
-def test_a_wrong_workflow_is_refused_with_file_and_line(offline: MistakeTerminal, name: str) -> None:
+def test_invalid_workflow_is_rejected_with_file_and_line(offline: MistakeTerminal, name: str) -> None:
     text, *expected = WRONG_FILES[name]
     reported = offline.refused("validate", offline.writes(f"{name}.yaml", f"workflow: wrong\n{text}"))
     for args in expected:
         assert args in reported
 
 
-def test_what_is_no_workflow_file_is_said_so(offline: MistakeTerminal) -> None:
+def test_empty_binary_or_missing_workflow_file_is_reported(offline: MistakeTerminal) -> None:
     assert "is empty" in offline.refused("submit", offline.writes("empty.yaml", ""))
     assert "UTF-8" in offline.refused("submit", offline.writes("binary.yaml", b"workflow: \xff\xfe"))
     assert "is a folder" in offline.refused("submit", ".")
     assert "No such file" in offline.refused("submit", "nowhere.yaml")
 
 
-def test_wrong_parameters_are_named(terminal: MistakeTerminal) -> None:
+def test_invalid_parameters_are_reported(terminal: MistakeTerminal) -> None:
     text = "workflow: p\nparams: {n: {type: integer}}\ntasks: {a: {job: {argv: [echo, '{{ params.n }}']}}}\n"
     file = terminal.writes("p.yaml", text)
     assert "params.n: this parameter is required" in terminal.refused("submit", file)
@@ -107,7 +107,7 @@ def test_wrong_parameters_are_named(terminal: MistakeTerminal) -> None:
     assert "no YAML value" in terminal.refused("submit", file, "-p", "n=[1,")
 
 
-def test_runs_and_attempts_that_are_not_there_are_said_so(terminal: MistakeTerminal) -> None:
+def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> None:
     assert "there is no run" in terminal.refused("status", "zzzzzzzzzzzzzzzz")
     assert "too short" in terminal.refused("cancel", "z")
     run = terminal.run("submit", terminal.writes("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
@@ -120,7 +120,7 @@ def test_runs_and_attempts_that_are_not_there_are_said_so(terminal: MistakeTermi
 # ── jobs, staging, environments, calls ──────────────────────────────────────────────────────────────────────────
 
 
-def test_jobs_fail_with_a_reason_and_hurt_no_other(terminal: MistakeTerminal) -> None:
+def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTerminal) -> None:
     reported = terminal.runs_to_its_end(r"""
   nocommand: {job: {argv: [no-such-command]}}
   exits: {job: {shell: "for i in $(seq 40); do echo line $i >&2; done; exit 7"}}
@@ -157,7 +157,7 @@ def _is_running(command: list[str]) -> bool:
     return False
 
 
-def test_staging_and_environments_fail_with_a_reason(terminal: MistakeTerminal) -> None:
+def test_failing_staging_environment_and_call_tasks_report_reason(terminal: MistakeTerminal) -> None:
     terminal.writes("there.txt", "there")
     reported = terminal.runs_to_its_end(f"""
   missing: {{stage: [{{from: "file:nowhere.txt", to: a}}]}}
@@ -176,10 +176,10 @@ def test_staging_and_environments_fail_with_a_reason(terminal: MistakeTerminal) 
     assert "lies outside the folders that staging may read" in reported
 
 
-# ── programs and their settings ─────────────────────────────────────────────────────────────────────────────────
+# ── services and their settings ─────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_second_up_in_one_folder_is_refused(terminal: MistakeTerminal) -> None:
+def test_second_up_in_same_directory_is_rejected(terminal: MistakeTerminal) -> None:
     assert "another `warrener up`" in terminal.refused("up")
 
 
@@ -193,12 +193,14 @@ def test_a_second_up_in_one_folder_is_refused(terminal: MistakeTerminal) -> None
         ("leaves", "import sys\nsys.exit(3)\n", "SystemExit: 3 (leaves.py:2)"),
     ],
 )
-def test_an_app_that_cannot_serve_says_why(offline: MistakeTerminal, module: str, text: str, expected: str) -> None:
+def test_app_that_cannot_be_loaded_reports_reason(
+    offline: MistakeTerminal, module: str, text: str, expected: str
+) -> None:
     offline.writes(f"{module}.py", text)
     assert expected in offline.refused("up", "--app", module)
 
 
-def test_wrong_settings_are_named(offline: MistakeTerminal) -> None:
+def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
     assert "did you mean WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOT="3")
     assert "WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOTS="many")
     assert "is no address to listen on" in offline.refused("up", WARRENER_LISTEN="ftp://x")
@@ -210,12 +212,12 @@ def test_wrong_settings_are_named(offline: MistakeTerminal) -> None:
     assert "WARRENER_BROKER is not set" in offline.refused("serve", "scheduler")
 
 
-def test_a_taken_port_is_said_so(offline: MistakeTerminal) -> None:
+def test_port_in_use_is_reported(offline: MistakeTerminal) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
         reported = offline.refused("up", WARRENER_LISTEN=url, WARRENER_TOKEN="t" * 64)
     assert "another program listens there" in reported
 
 
-def test_a_gateway_that_is_not_there_is_said_so(offline: MistakeTerminal) -> None:
+def test_unreachable_gateway_is_reported(offline: MistakeTerminal) -> None:
     assert "is `warrener up` running?" in offline.refused("runs", code=1)

@@ -1,4 +1,4 @@
-"""The small forms of two campaigns, with the real command; `scripts/chaos` has the large ones."""
+"""Short versions of the chaos campaigns, run through their real command. `scripts/chaos` runs the full versions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ pytestmark = [
 
 @pytest.fixture
 def shared_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
-    """Lend a folder that PostgreSQL's own user can reach, which pytest's are not; it stays when the test has failed."""
+    """Provide a directory that, unlike pytest's, the PostgreSQL user can access. It is kept if the test fails."""
     failed_before = request.session.testsfailed
     directory = Path(tempfile.mkdtemp(prefix="warrener-chaos-"))
     directory.chmod(0o755)
@@ -54,7 +54,7 @@ def start(directory: Path, *args: str) -> subprocess.Popen[str]:
 
 
 def living(directory: Path) -> list[str]:
-    """Return the processes that a campaign in this folder has left."""
+    """Return the IDs of the processes that a campaign in this directory left running."""
     found = []
     for entry in Path("/proc").glob("[0-9]*"):
         try:
@@ -68,7 +68,7 @@ def living(directory: Path) -> list[str]:
 
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("campaign", sample(["kills", "mixed", "batch"], 1))
-def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaign: str, shared_dir: Path) -> None:
+def test_short_campaign_has_no_lost_duplicated_stuck_or_unexpected_runs(campaign: str, shared_dir: Path) -> None:
     process = start(shared_dir / "c", campaign, "--short", "--trials", "8", "--seed", str(SEED))
     out, err = process.communicate()
     about = f"TEST_SEED={SEED}\n{err}"
@@ -76,21 +76,21 @@ def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaig
     text = json.loads(out)
     wrong = {kind: text[kind] for kind in ("lost", "doubled", "stuck", "unexpected")}
     assert wrong == dict.fromkeys(wrong, 0), about
-    # `late` is not judged here: a machine that tests run on has other work to do.
+    # `late` is not checked, because a machine that runs tests may be busy with other work.
     assert text["trials"] >= 4, about
     assert living(shared_dir) == []
 
 
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_a_campaign_that_is_ended_leaves_no_process_and_no_host(how: signal.Signals, shared_dir: Path) -> None:
+def test_interrupted_campaign_leaves_no_processes(how: signal.Signals, shared_dir: Path) -> None:
     process = start(shared_dir / "c", "kills", "--short")
     agent = shared_dir / "c" / "serf-head-1"
     wait_until_sync(
         lambda: agent.exists() or process.poll() is not None, timeout_s=90
-    )  # until hosts and servers are there
+    )  # Wait until the hosts and servers have started.
     assert process.poll() is None, process.communicate()
     if how is signal.SIGINT:
-        os.killpg(process.pid, how)  # as a terminal does
+        os.killpg(process.pid, how)  # A terminal sends Ctrl-C to the whole process group.
     else:
         process.send_signal(how)
     process.communicate()

@@ -1,4 +1,4 @@
-"""The commands as people use them: real processes, seen from outside."""
+"""Black-box tests of the CLI commands, run as real processes."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ HEAVY = {
     "aio_pika", "alembic", "asyncpg", "cryptography", "fastapi", "pydantic_settings", "sqlalchemy",
     "uvicorn", "warrener.db", "warrener.worker",
 }  # fmt: skip
-"""What takes long to load, and what no command needs that asks a gateway on the same host."""
+"""Modules that are slow to import, and that commands do not need in order to query a local gateway."""
 
 
 def _terminal(directory: Path) -> Terminal:
@@ -108,7 +108,7 @@ def _terminal(directory: Path) -> Terminal:
 
 @pytest.fixture(scope="module")
 def terminal() -> Iterator[Terminal]:
-    """A terminal beside a running `warrener up`."""
+    """Provide a terminal with `warrener up` running."""
     with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
         terminal = _terminal(Path(directory))
         with terminal.run_up("--app", "my_numbers", "--app", "warrener.replay", "--slots", "2") as screen:
@@ -119,14 +119,14 @@ def terminal() -> Iterator[Terminal]:
 
 @pytest.fixture
 def offline(tmp_path: Path) -> Terminal:
-    """A terminal where nothing runs."""
+    """Provide a terminal with no services running."""
     return _terminal(tmp_path)
 
 
-# ── with `warrener up` beside it ────────────────────────────────────────────────────────────────────────────────
+# ── with `warrener up` running ──────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_watched_run_tells_its_tasks_and_its_outputs(terminal: Terminal) -> None:
+def test_submit_watch_prints_tasks_and_outputs(terminal: Terminal) -> None:
     done = terminal.run("submit", "hello.yaml", "-p", "who=5", "--watch")
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
@@ -136,7 +136,7 @@ def test_a_watched_run_tells_its_tasks_and_its_outputs(terminal: Terminal) -> No
     assert terminal.run("logs", run[0], "greet").stdout == "hello 5\n"
 
 
-def test_a_run_is_drawn_as_a_graph(terminal: Terminal) -> None:
+def test_status_graph_draws_run(terminal: Terminal) -> None:
     assert terminal.run("submit", "ways.yaml", "--key", "ways", "--watch").returncode == 0
     run = terminal.submit("ways.yaml", "--key", "ways").split()[0]
     drawn = terminal.run("status", run, "--graph").stdout.splitlines()[3:]
@@ -149,7 +149,7 @@ def test_a_run_is_drawn_as_a_graph(terminal: Terminal) -> None:
     ]
 
 
-def test_an_imported_execution_runs(terminal: Terminal) -> None:
+def test_imported_wfformat_execution_runs(terminal: Terminal) -> None:
     done = terminal.run("import", "executed.json", "--time-scale", "0.01", "--submit", "--watch", "--key", "replayed")
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
@@ -158,7 +158,7 @@ def test_an_imported_execution_runs(terminal: Terminal) -> None:
     assert terminal.run("import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(run[0])
 
 
-def test_a_dag_goes_on_after_its_rescue_file(terminal: Terminal) -> None:
+def test_imported_dag_resumes_from_rescue_file(terminal: Terminal) -> None:
     directory = terminal.directory / "dag"
     directory.mkdir()
     (directory / "x.dag").write_text("JOB A a.sub\nJOB B b.sub\nRETRY B 0\nPARENT A CHILD B\n")
@@ -177,7 +177,7 @@ def test_a_dag_goes_on_after_its_rescue_file(terminal: Terminal) -> None:
     assert ((directory / "a.out").read_text(), (directory / "b.out").read_text()) == ("once\n", "here")
 
 
-def test_a_run_that_fails_leaves_a_rescue_file_with_which_another_does_the_rest(terminal: Terminal) -> None:
+def test_failed_run_writes_rescue_file_from_which_new_run_resumes(terminal: Terminal) -> None:
     tasks = "  once: {job: {argv: [sh, -c, 'echo x >> counted']}}\n  then: {needs: [once], job: {argv: [cat, late]}}\n"
     (terminal.directory / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks}")
     failed = terminal.run("submit", "half.yaml", "--watch", "--rescue-to", "half.rescue")
@@ -190,7 +190,7 @@ def test_a_run_that_fails_leaves_a_rescue_file_with_which_another_does_the_rest(
     assert not (terminal.directory / "no.rescue").exists()
 
 
-def test_scripts_read_json_of_whole_lines(terminal: Terminal) -> None:
+def test_json_output_is_machine_readable(terminal: Terminal) -> None:
     done = terminal.run("submit", "bad.yaml", "--watch", "--json")
     run = json.loads(done.stdout)
     assert (done.returncode, run["state"], run["outputs"]) == (1, "failed", {})
@@ -203,21 +203,21 @@ def test_scripts_read_json_of_whole_lines(terminal: Terminal) -> None:
     assert (refused.returncode, json.loads(refused.stdout)) == (2, [])
 
 
-def test_several_runs_are_cancelled_and_their_ends_waited_for(terminal: Terminal) -> None:
+def test_cancel_wait_handles_several_runs(terminal: Terminal) -> None:
     runs = [terminal.submit("nobody.yaml"), terminal.submit("slow.yaml")]
     done = terminal.run("cancel", "--wait", runs[0], "zzzzzz", runs[1], runs[0])
     assert done.stdout.splitlines() == [f"{run} has ended: cancelled." for run in runs]
     assert (done.returncode, "there is no run zzzzzz" in done.stderr) == (2, True)
 
 
-def test_the_same_key_is_the_same_run(terminal: Terminal) -> None:
+def test_same_idempotency_key_returns_same_run(terminal: Terminal) -> None:
     first = terminal.submit("hello.yaml", "--key", "once")
     again = terminal.submit("hello.yaml", "--key", "once")
     assert again.startswith(first)
     assert "it is the same run" in again
 
 
-def test_a_failed_run_ends_a_watch_with_1_and_says_what_to_type(terminal: Terminal) -> None:
+def test_watch_of_failed_run_exits_with_1_and_suggests_command(terminal: Terminal) -> None:
     done = terminal.run("submit", "bad.yaml", "-w")
     assert done.returncode == 1
     run = RUN_ID.search(done.stdout)
@@ -231,7 +231,7 @@ def test_a_failed_run_ends_a_watch_with_1_and_says_what_to_type(terminal: Termin
     assert "upstream failed" in terminal.run("status", run[0]).stdout
 
 
-def test_a_long_log_has_its_end_at_once_and_all_of_it_at_its_site(terminal: Terminal) -> None:
+def test_long_log_is_truncated_in_middle_and_available_in_full(terminal: Terminal) -> None:
     run = RUN_ID.search(terminal.run("submit", "long.yaml", "-w").stdout)
     assert run
     logs = terminal.run("logs", run[0], "talk")
@@ -244,14 +244,14 @@ def test_a_long_log_has_its_end_at_once_and_all_of_it_at_its_site(terminal: Term
     assert whole.stderr == "THE-REASON\n"
 
 
-def test_a_failed_run_can_be_retried(terminal: Terminal) -> None:
+def test_failed_run_can_be_retried(terminal: Terminal) -> None:
     run = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert run
     assert "another go" in terminal.run("retry", run[0]).stdout
     assert terminal.run("status", run[0], "--watch").returncode == 1
 
 
-def test_a_site_is_cleaned_of_runs_that_are_over_alone(terminal: Terminal) -> None:
+def test_clean_removes_only_directories_of_finished_runs(terminal: Terminal) -> None:
     running = terminal.submit("slow.yaml")
     over = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert over
@@ -263,7 +263,7 @@ def test_a_site_is_cleaned_of_runs_that_are_over_alone(terminal: Terminal) -> No
     assert terminal.run("cancel", running).returncode == 0
 
 
-def test_a_running_run_is_followed_and_cancelled(terminal: Terminal) -> None:
+def test_running_run_can_be_followed_and_cancelled(terminal: Terminal) -> None:
     run = terminal.submit("slow.yaml")
     with terminal.start("logs", run, "nap", "--stdout", "--follow") as follow:
         assert follow.stdout is not None
@@ -277,7 +277,7 @@ def test_a_running_run_is_followed_and_cancelled(terminal: Terminal) -> None:
     assert (again.returncode, "nothing left to cancel" in again.stderr) == (2, True)
 
 
-def test_ctrl_c_stops_watching_and_the_run_goes_on(terminal: Terminal) -> None:
+def test_ctrl_c_stops_watch_but_not_run(terminal: Terminal) -> None:
     run = terminal.submit("nobody.yaml")
     with terminal.start("status", run, "--watch") as watch:
         assert watch.stdout is not None
@@ -292,13 +292,13 @@ def test_ctrl_c_stops_watching_and_the_run_goes_on(terminal: Terminal) -> None:
     terminal.run("cancel", run)
 
 
-def test_on_a_terminal_the_watch_draws_a_bar_and_ends_with_the_summary(terminal: Terminal) -> None:
+def test_watch_on_tty_draws_progress_bar_and_summary(terminal: Terminal) -> None:
     pid, screen = pty.fork()
     if pid == 0:
         os.chdir(terminal.directory)
         os.execve(WARRENER, [WARRENER, "submit", "hello.yaml", "-w"], terminal.environment)
     displayed = b""
-    with contextlib.suppress(OSError):  # the terminal is closed when the command ends
+    with contextlib.suppress(OSError):  # The pseudo-terminal is closed when the command exits.
         while piece := os.read(screen, 65_536):
             displayed += piece
     os.close(screen)
@@ -307,7 +307,7 @@ def test_on_a_terminal_the_watch_draws_a_bar_and_ends_with_the_summary(terminal:
     assert "double: 42" in displayed.decode()
 
 
-def test_lists_show_runs_workers_and_parked_messages(terminal: Terminal) -> None:
+def test_list_commands_show_runs_workers_and_dead_letters(terminal: Terminal) -> None:
     run = terminal.submit("hello.yaml", "--owner", "lists")
     assert run in terminal.run("runs", "--owner", "lists").stdout
     workers = terminal.run("workers").stdout
@@ -317,7 +317,7 @@ def test_lists_show_runs_workers_and_parked_messages(terminal: Terminal) -> None
     assert json.loads(terminal.run("runs", "--json", "--owner", "lists").stdout)["runs"][0]["id"] == run
 
 
-def test_commands_that_ask_the_gateway_load_no_part_of_a_program(terminal: Terminal) -> None:
+def test_client_commands_do_not_import_server_modules(terminal: Terminal) -> None:
     run = terminal.submit("hello.yaml")
     for args in (("runs",), ("status", run), ("submit", "hello.yaml")):
         done = terminal.run(*args, PYTHONPROFILEIMPORTTIME="1")
@@ -327,7 +327,7 @@ def test_commands_that_ask_the_gateway_load_no_part_of_a_program(terminal: Termi
         assert not loaded & HEAVY, args
 
 
-def test_a_second_up_in_the_same_folder_is_refused(terminal: Terminal) -> None:
+def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
     second = terminal.run("up")
     assert second.returncode == 2
     assert re.search(r"another `warrener up` \(process \d+\) already works in", second.stderr)
@@ -345,7 +345,9 @@ def test_a_second_up_in_the_same_folder_is_refused(terminal: Terminal) -> None:
         (("runs", "--state", "faild"), 2, "did you mean 'failed'?"),
     ],
 )
-def test_wrong_input_is_one_clear_line(terminal: Terminal, args: tuple[str, ...], code: int, sentence: str) -> None:
+def test_invalid_input_prints_one_line_error(
+    terminal: Terminal, args: tuple[str, ...], code: int, sentence: str
+) -> None:
     done = terminal.run(*args)
     assert done.returncode == code
     assert sentence in done.stderr
@@ -354,11 +356,11 @@ def test_wrong_input_is_one_clear_line(terminal: Terminal, args: tuple[str, ...]
     assert len(done.stderr.splitlines()) == 1
 
 
-# ── with nothing beside it ──────────────────────────────────────────────────────────────────────────────────────
+# ── with no services running ────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize("args", [("runs",), ("submit", "hello.yaml"), ("workers",), ("parked", "list")])
-def test_without_a_gateway_it_says_what_to_start(offline: Terminal, args: tuple[str, ...]) -> None:
+def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tuple[str, ...]) -> None:
     done = offline.run(*args)
     assert done.returncode == 1
     assert "is `warrener up` running?" in done.stderr
@@ -399,7 +401,7 @@ def test_without_a_gateway_it_says_what_to_start(offline: Terminal, args: tuple[
         (("nonsense",), "No such command"),
     ],
 )
-def test_wrong_input_ends_with_2_and_no_traceback(offline: Terminal, args: tuple[str, ...], sentence: str) -> None:
+def test_invalid_input_exits_with_2_without_traceback(offline: Terminal, args: tuple[str, ...], sentence: str) -> None:
     (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
     done = offline.run(*args)
     assert done.returncode == 2
@@ -407,12 +409,12 @@ def test_wrong_input_ends_with_2_and_no_traceback(offline: Terminal, args: tuple
     assert "Traceback" not in done.stderr
 
 
-def test_a_workflow_is_validated_without_a_gateway(offline: Terminal) -> None:
+def test_validate_works_without_gateway(offline: Terminal) -> None:
     assert offline.run("validate", "hello.yaml").stdout == "hello.yaml is right: workflow hello, 2 tasks.\n"
     assert json.loads(offline.run("validate", "--schema").stdout)["properties"]["tasks"]
 
 
-def test_problems_of_a_workflow_come_as_json_too(offline: Terminal) -> None:
+def test_validate_reports_problems_as_json(offline: Terminal) -> None:
     (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
     done = offline.run("validate", "wrong.yaml", "--json")
     assert done.returncode == 2
@@ -420,7 +422,7 @@ def test_problems_of_a_workflow_come_as_json_too(offline: Terminal) -> None:
     assert json.loads(offline.run("validate", "hello.yaml", "--json").stdout)["tasks"] == ["greet", "double"]
 
 
-def test_an_execution_is_imported_without_a_gateway(offline: Terminal) -> None:
+def test_import_works_without_gateway(offline: Terminal) -> None:
     written = offline.run("import", "executed.json", "--time-scale", "0.5", "--name", "half")
     assert written.returncode == 0, written.stderr
     (offline.directory / "half.yaml").write_text(written.stdout)
@@ -430,14 +432,14 @@ def test_an_execution_is_imported_without_a_gateway(offline: Terminal) -> None:
     assert "sleep" in (offline.directory / "real.yaml").read_text()
 
 
-def test_keys_are_made_once(offline: Terminal) -> None:
+def test_keys_command_keeps_existing_keys(offline: Terminal) -> None:
     assert offline.run("keys", "keys").returncode == 0
     before = (offline.directory / "keys/submit.key").read_text()
     assert offline.run("keys", "keys").returncode == 0
     assert (offline.directory / "keys/submit.key").read_text() == before
 
 
-def test_help_names_every_command_and_comes_without_loading_the_library(offline: Terminal) -> None:
+def test_help_lists_commands_without_importing_heavy_modules(offline: Terminal) -> None:
     text = offline.run("--help").stdout
     for command in ("up", "serve", "submit", "runs", "status", "logs", "cancel", "retry", "why", "workers", "validate"):
         assert re.search(rf"│ {command} ", text), command

@@ -1,6 +1,6 @@
-"""The stack in containers comes up by itself, and accounts for every run while containers are killed and cut off.
+"""The Docker Compose stack starts unattended, and loses no run while its containers are killed or disconnected.
 
-Skipped, with the reason, where no Docker engine answers or the images are not there.
+The test is skipped if no Docker engine is available or the images are missing.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ IMAGES = ("rabbitmq:4-management", "postgres:17", os.environ.get("STACK_BASE", "
 
 @pytest.fixture
 def stack(monkeypatch: pytest.MonkeyPatch, docker_host: str | None) -> Iterator[DockerCompose]:
-    """Lend a stack of its own name and port; nothing of it is left."""
+    """Provide a stack with a unique project name and port, and remove it completely afterwards."""
     if docker_host is not None:
         monkeypatch.setenv("DOCKER_HOST", docker_host)
     monkeypatch.setenv("COMPOSE_PROJECT_NAME", f"warrener-test-{SystemRandom().randrange(10**6)}")
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         monkeypatch.setenv("STACK_PORT", str(probe.getsockname()[1]))
-    monkeypatch.setenv("STACK_HONOUR_LOAD", "false")  # whatever else this machine does
+    monkeypatch.setenv("STACK_HONOUR_LOAD", "false")  # Ignore other load on this machine.
     for name in [name for name in os.environ if name.startswith("WARRENER_")]:
         monkeypatch.delenv(name)
     engine = _engine()
@@ -47,7 +47,10 @@ def stack(monkeypatch: pytest.MonkeyPatch, docker_host: str | None) -> Iterator[
 
 @pytest.fixture
 def docker_host() -> Iterator[str | None]:
-    """Start a daemon on the images that are on this machine, if none answers and this is root; else lend None."""
+    """Start a Docker daemon and provide its URL, or provide None to use the default daemon.
+
+    A daemon is started only if none is running, the tests run as root, and the images are already on this machine.
+    """
     answers = shutil.which("docker") and subprocess.run(["docker", "info"], capture_output=True, check=False)
     if not answers or answers.returncode == 0 or os.geteuid() != 0 or not shutil.which("dockerd") or not _has_images():
         yield None
@@ -75,7 +78,7 @@ def _has_images() -> bool:
 
 
 def _engine() -> DockerCompose:
-    """Return the engine that answers; skip when there is none, or when it would have to ask a registry."""
+    """Return the running Docker engine. Skip the test if there is none, or if an image would have to be pulled."""
     if shutil.which("docker") is None:
         pytest.skip("there is no program docker; on Debian: apt-get install docker.io docker-compose")
     try:
@@ -95,7 +98,7 @@ def _stack(*args: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(480)
-def test_the_stack_comes_up_and_loses_and_doubles_nothing_under_faults(stack: DockerCompose) -> None:
+def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: DockerCompose) -> None:
     up = _stack("up")
     assert up.returncode == 0, up.stdout + up.stderr
     assert "The stack is up" in up.stdout
@@ -111,7 +114,7 @@ def test_the_stack_comes_up_and_loses_and_doubles_nothing_under_faults(stack: Do
     assert "Subject: [warrener] Test" in _stack("mail").stdout
 
     trial = _stack("test", "--short", "--no-build", "--seed", str(SEED))
-    print(trial.stdout)  # noqa: T201 - worth having in the report
+    print(trial.stdout)  # noqa: T201 - Useful in the test report.
     assert trial.returncode == 0, f"--seed {SEED}\n{trial.stdout}{trial.stderr}"
     assert "every run is accounted for" in trial.stdout
 

@@ -1,4 +1,4 @@
-"""The course of real runs: branches, maps, and what people do to them, beside a real `warrener up`."""
+"""Control flow on a real `warrener up`: branches, maps, and operator commands such as pause, skip and rerun."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def client(terminal: Terminal) -> Iterator[Client]:
         yield client
 
 
-def test_a_run_takes_its_way_through_branches_and_items(terminal: Terminal, client: Client) -> None:
+def test_run_follows_branches_maps_and_failure_handlers(terminal: Terminal, client: Client) -> None:
     (terminal.directory / "course.yaml").write_text(CONTROL_FLOW_WORKFLOW)
     run = client.submit(terminal.directory / "course.yaml")
     assert run.wait(60).state == "succeeded"
@@ -63,7 +63,7 @@ def test_a_run_takes_its_way_through_branches_and_items(terminal: Terminal, clie
     assert "4/5 done, 1 failed" in terminal.check_output("status", f"{run.id}/each")
 
 
-def test_a_person_pauses_skips_and_runs_again(terminal: Terminal, client: Client) -> None:
+def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -> None:
     wf = Workflow("steered")
     first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done; echo 1 >> ran"})
     second = wf.task("second", needs=[first], job={"shell": "test -e fixed"})
@@ -95,7 +95,7 @@ def test_a_person_pauses_skips_and_runs_again(terminal: Terminal, client: Client
     assert "once more" in displayed
 
 
-def test_a_person_changes_a_run_while_it_goes_on(terminal: Terminal, client: Client) -> None:
+def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, client: Client) -> None:
     wf = Workflow("changing", params={"year": 2012})
     first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done"})
     wf.task("second", needs=[first], job={"shell": "echo $YEAR > year", "env": {"YEAR": wf.params["year"]}})
@@ -122,7 +122,7 @@ def test_a_person_changes_a_run_while_it_goes_on(terminal: Terminal, client: Cli
     assert (client.get_task(run.id, "first").attempt, client.get_task(run.id, "second").attempt) == (1, 1)
 
 
-def test_a_person_answers_and_a_clean_up_follows(terminal: Terminal, client: Client) -> None:
+def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
     wf = Workflow("asking")
     make_request = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
     use = wf.task("use", job={"shell": 'test "$N" = 3 && touch used', "env": {"N": make_request.output["limit"]}})
@@ -138,7 +138,7 @@ def test_a_person_answers_and_a_clean_up_follows(terminal: Terminal, client: Cli
     )
 
 
-def test_a_job_goes_on_from_the_state_that_it_has_saved(client: Client) -> None:
+def test_job_resumes_from_checkpoint(client: Client) -> None:
     solve = """
         trap 'exit 85' USR1
         echo try >> "$WARRENER_CHECKPOINT/tries"
@@ -155,7 +155,7 @@ def test_a_job_goes_on_from_the_state_that_it_has_saved(client: Client) -> None:
     assert (task.attempt, [one.ended for one in task.attempts]) == (3, ["repeat", "repeat"])
 
 
-def test_a_map_runs_over_the_file_of_a_job_and_again_with_fresh_items(terminal: Terminal, client: Client) -> None:
+def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
     wf = Workflow("listed")
     names = wf.task("list", job={"shell": "seq -f photo-%g.png 30000 > names"})
     each = {"lines": "names", "made_by": names, "batch": 15_000}
@@ -183,7 +183,7 @@ tasks:
 """
 
 
-def test_a_run_keeps_its_code_and_its_values_until_it_is_given_others(
+def test_rerun_keeps_code_package_and_values_unless_replaced(
     terminal: Terminal, client: Client, tmp_path: Path
 ) -> None:
     log, script = tmp_path / "log", tmp_path / "go"

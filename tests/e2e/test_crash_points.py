@@ -1,4 +1,4 @@
-"""Crash points on real processes: the program concerned dies exactly there under load, and nothing is lost."""
+"""Crash points in real processes: a service is killed at an exact point under load, and no work may be lost."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-import warrener.worker  # noqa: F401 - registers its points
-import warrener_services.gateway.run_commands  # registers its point
-import warrener_services.scheduler.loop.crash_points  # noqa: F401 - registers its points
+import warrener.worker  # noqa: F401 - Registers its crash points.
+import warrener_services.gateway.run_commands  # Registers its crash point.
+import warrener_services.scheduler.loop.crash_points  # noqa: F401 - Registers its crash points.
 from tests.chaos.kill_loop.campaign import observe_traffic
 from tests.chaos.kill_loop.installations import FAST_SETTINGS, MultiProcessInstallation
 from tests.simulation.attacker import MALFORMED_BODIES
@@ -53,7 +53,7 @@ def program_of(point: str) -> str:
 
 @dataclass(frozen=True)
 class CrashScenario:
-    """One run that is led to a crash point which a load does not pass, or only by chance."""
+    """Drives one run to a crash point that the generated load reaches rarely or never."""
 
     place: MultiProcessInstallation
     client: AsyncClient
@@ -62,7 +62,7 @@ class CrashScenario:
 
     @asynccontextmanager
     async def crashing(self, times: int = 1) -> AsyncIterator[None]:
-        """Let the program die of what is done within, and start it again."""
+        """Arm the crash point, run the block, wait for the service to crash, and restart it."""
         name, fleet = program_of(self.point), self.place.fleet
         await asyncio.to_thread(arm, self.place, name, f"{self.point}:{times}")
         await wait_until(self.client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
@@ -75,7 +75,7 @@ class CrashScenario:
         return RunId((await self.client.submit(getattr(workflows, workflow_kind)(""), {"code": code}, **more)).id)
 
     async def reaches(self, run: RunId, state: str) -> dict[str, tuple[str, int]]:
-        """Wait until a run is in this state; return the state and the attempt of each task."""
+        """Wait until the run is in this state, and return the state and attempt number of each task."""
         await wait_until(
             lambda: self.store.read(lambda tx: tx.runs.load([run])[run].state == state), timeout_s=END_WITHIN_S
         )
@@ -110,7 +110,7 @@ async def a_rescue(scene: CrashScenario) -> None:
 
 
 async def an_abort(scene: CrashScenario) -> None:
-    async with scene.crashing(1 + SEED % 2):  # the halt, or the cancel of the inner run
+    async with scene.crashing(1 + SEED % 2):  # Crash on the halt, or on the cancellation of the child run.
         run = await scene.submit("halts", code=3)
     tasks = await scene.reaches(run, "failed")
     assert tasks == {"first": ("failed", 1), "within": ("cancelled", 1), "t1": ("succeeded", 1)}
@@ -145,21 +145,19 @@ SCENES = [
     ("worker.performed", a_continued_job),
 ]
 _ONLY_IN_SCENES = {point for point, _ in SCENES if not point.startswith("worker.")}
-# Those of the alert desk are walked in tests/integration/test_alert_processor.py: runs do not pass them.
+# Runs do not reach the alert processor's crash points. tests/integration/test_alert_processor.py covers those.
 POINTS = sorted(name for name in CRASH_POINTS.keys() - _ONLY_IN_SCENES if not name.startswith("gossip."))
 
 
 @pytest.mark.parametrize(("point", "story"), sample(SCENES, 1))
-async def test_a_run_keeps_its_course_through_a_crash(
-    point: str, story: Any, testbed: MultiProcessInstallation
-) -> None:
+async def test_run_finishes_correctly_despite_crash(point: str, story: Any, testbed: MultiProcessInstallation) -> None:
     async with AsyncClient(testbed.settings.listen_url) as client, open_store(testbed.settings.store_url) as store:
         await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
         await story(CrashScenario(testbed, client, store, point))
 
 
 @pytest.mark.parametrize("point", sample(POINTS, 4))
-async def test_a_crash_there_loses_and_doubles_nothing(
+async def test_crash_under_load_loses_and_duplicates_nothing(
     point: str, testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
     rng = Random(f"{SEED} {point}")
@@ -170,8 +168,9 @@ async def test_a_crash_there_loses_and_doubles_nothing(
     async with observe_traffic(testbed, tmp_path, rng, owner=point.replace(".", "-")) as seen:
         load, traffic = LoadGenerator(seen.history.path, rng).generate_complex(), seen.traffic
         await publish_rubbish(testbed)
-        if point == "scheduler.leaving":  # a second scheduler gets its share, of one that has all by then
-            await traffic.submit(next(load), "broker")  # which a scheduler answers, the gateway would by itself
+        if point == "scheduler.leaving":  # Once the first scheduler leads all shards, start a second.
+            # Only a scheduler replies over the broker; the gateway would reply without one.
+            await traffic.submit(next(load), "broker")
             await asyncio.to_thread(fleet.start, "scheduler@2")
         async with asyncio.TaskGroup() as tasks:
             sent = 0
@@ -191,14 +190,14 @@ async def test_a_crash_there_loses_and_doubles_nothing(
 
 
 def arm(testbed: MultiProcessInstallation, name: str, where: str) -> None:
-    """Replace a program by one that dies at a point."""
+    """Restart a service with a crash point armed."""
     command = testbed.fleet.command(name)
     testbed.fleet.kill(name)
     testbed.fleet.run(name, command, WARRENER_CRASH_AT=where)
 
 
 async def publish_rubbish(testbed: MultiProcessInstallation) -> None:
-    """Say to workers and schedulers what no program of this deployment would, and nobody has signed."""
+    """Send malformed, unsigned messages to the workers and schedulers."""
     broker = open_broker(testbed.settings.broker, name="vandal")
     places = (
         (DISPATCH_EXCHANGE, "job", DispatchBatch.KIND),
@@ -208,21 +207,20 @@ async def publish_rubbish(testbed: MultiProcessInstallation) -> None:
     try:
         for number, body in enumerate(MALFORMED_BODIES):
             for exchange, key, kind in places:
-                text = Message(exchange, key, kind, body, f"rubbish-{key}-{number}", mandatory=False)  # if it is heard
+                # Not mandatory, because the queue may not exist.
+                text = Message(exchange, key, kind, body, f"rubbish-{key}-{number}", mandatory=False)
                 await broker.publish(text)
     finally:
         await broker.close()
 
 
-async def test_the_work_of_a_worker_that_stays_away_is_placed_anew_within_40_s(
-    testbed: MultiProcessInstallation, tmp_path: Path
-) -> None:
+async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
     fleet = testbed.fleet
     fleet.start("job_submission@2")
     history = HistoryLog(tmp_path / "history.jsonl")
     script = SHELL_PREAMBLE + (
         'if [ "$WARRENER_ATTEMPT" = 1 ]; then echo $$ >pid; sleep 300; fi; '
-        'if kill -0 "$(cat pid)"; then exit 9; fi'  # the first attempt must be gone by now
+        'if kill -0 "$(cat pid)"; then exit 9; fi'  # The first attempt must have been killed by now.
     )
     task = {"job": {"shell": script, "env": {"HISTORY": str(history.path)}}, "lease": "30s"}
     async with AsyncClient(testbed.settings.listen_url) as client:
@@ -237,12 +235,12 @@ async def test_the_work_of_a_worker_that_stays_away_is_placed_anew_within_40_s(
         await run.wait()
         ended = await client.get_task(run.id, "first")
     fleet.stop("job_submission@2")
-    print(f"placed anew after {took_s:.1f} s")  # noqa: T201 - a figure worth having in the report
+    print(f"placed anew after {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
     assert (ended.state, ended.attempt, ended.tries) == ("succeeded", 2, 0), ended.message
     assert 20 < took_s <= 40
 
 
 async def worker_of(client: AsyncClient, run: str) -> str | None:
-    """Wait until the store has the start of the task, and return who does it."""
+    """Wait until the task is recorded as running, and return the name of its worker."""
     task = await wait_until(lambda: client.get_task(run, "first"), lambda task: task.state == "running", timeout_s=60)
     return task.worker

@@ -1,4 +1,4 @@
-"""Data, events, sensors, answers, watchers and the cache, through real commands, jobs and HTTP."""
+"""End-to-end tests of data sets, events, sensors, callbacks, subscriptions and the result cache."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 
 class ScriptedHttpHandler(BaseHTTPRequestHandler):
-    """A server that answers each path with its next status, and then with 200."""
+    """Responds to each path with its scripted status codes in turn, and then with 200."""
 
     statuses: ClassVar = {"/ready": [404, 503], "/hook": [500]}
     events: ClassVar[list[Any]] = []
@@ -87,7 +87,7 @@ def ended(client: Client, **tasks: Any) -> dict[str, Any]:
     return {name: client.get_task(run, name) for name in tasks}
 
 
-def test_the_examples_of_the_pages(terminal: Terminal, client: Client) -> None:
+def test_data_and_events_documentation_examples_work(terminal: Terminal, client: Client) -> None:
     assert "Announcements of sst/* start it." in terminal.check_output("deploy", "data0.yaml", "data1.yaml")
     client.submit(terminal.directory / "data0.yaml")
     wait_until_sync(lambda: client.get_dataset("maps").versions)
@@ -99,7 +99,7 @@ def test_the_examples_of_the_pages(terminal: Terminal, client: Client) -> None:
     assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("retract", "sst/2026-03-01")
 
 
-def test_a_signed_webhook_comes_in_once_and_goes_out_in_order(client: Client, address: str, outside: str) -> None:
+def test_signed_webhook_is_ingested_once_and_delivered_in_order(client: Client, address: str, outside: str) -> None:
     rule = {"map": {"announce": "hooked/{{ event }}"}}
     client.apply_sources({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
     with pytest.raises(InvalidRequestError, match="not public"):
@@ -119,7 +119,9 @@ def test_a_signed_webhook_comes_in_once_and_goes_out_in_order(client: Client, ad
             assert next(stream.iter_lines()) == f"id: {ScriptedHttpHandler.events[1]['offset']}"
 
 
-def test_sensors_wait_and_are_guarded(terminal: Terminal, client: Client, outside: str, address: str) -> None:
+def test_sensors_wait_and_reject_forbidden_paths_and_urls(
+    terminal: Terminal, client: Client, outside: str, address: str
+) -> None:
     awaits = [
         {"file": f"{terminal.directory}/in", "done": "_SUCCESS", "every": 1},
         {"http": f"http://{outside}/ready", "every": 1},
@@ -135,7 +137,7 @@ def test_sensors_wait_and_are_guarded(terminal: Terminal, client: Client, outsid
     assert ScriptedHttpHandler.statuses["/ready"] == []
 
 
-def test_a_job_defers_and_a_stranger_with_its_token_ends_it(client: Client, address: str, tmp_path: Path) -> None:
+def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, address: str, tmp_path: Path) -> None:
     job = {"shell": f"{sys.executable} -m warrener defer > {tmp_path}/token"}
     run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, "job": job}}}).id
     wait_until_sync(lambda: client.get_task(run, "a").state == "deferred", ignore=InvalidRequestError)
@@ -143,7 +145,7 @@ def test_a_job_defers_and_a_stranger_with_its_token_ends_it(client: Client, addr
     wait_until_sync(lambda: client.get_task(run, "a").output == 7)
 
 
-def test_a_cached_job_goes_by_its_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
+def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
     for text, then in (("a", ""), ("a", ""), ("b", "&& echo spoilt > out"), ("b", "")):
         tasks = ended(
             client,

@@ -1,4 +1,4 @@
-"""Real workers of one name, for the jobs of an SSH host: what one of them leaves is taken over, and ends once."""
+"""Failover between real workers that share a name and an SSH host: the standby adopts the job, which runs once."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ SCRIPT = 'echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done
 async def failover_group() -> AsyncIterator[FailoverGroup]:
     if why := get_skip_reason():
         pytest.skip(why)
-    with tempfile.TemporaryDirectory(prefix="warrener-keepers-") as directory:  # PostgreSQL's user must reach it
+    with tempfile.TemporaryDirectory(prefix="warrener-keepers-") as directory:  # The PostgreSQL user needs access.
         async with FailoverGroup(Path(directory), size=2) as worker_group:
             yield worker_group
 
 
-async def test_a_job_outlives_a_killed_a_frozen_and_a_cut_off_worker_and_runs_once(
+async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected(
     failover_group: FailoverGroup,
 ) -> None:
     async def taken_over(from_: int, silence: Callable[[int], object]) -> int:
@@ -69,7 +69,7 @@ async def test_a_job_outlives_a_killed_a_frozen_and_a_cut_off_worker_and_runs_on
 
 
 async def submitted(client: AsyncClient, task: dict[str, object]) -> AsyncRun:
-    """Submit a run of one task, as soon as the gateway is there."""
+    """Submit a run with one task, retrying until the gateway is available."""
     return await wait_until(
         lambda: client.submit({"workflow": "once", "tasks": {"once": task}}), ignore=(UnavailableError,)
     )

@@ -1,4 +1,4 @@
-"""A whole fleet on RabbitMQ, PostgreSQL and Serf: the mock orchestrator submits runs, and a worker is killed."""
+"""A full installation on RabbitMQ, PostgreSQL and Serf: the mock orchestrator submits runs, and a worker is killed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VICTIM = "job-submission"
 
 
 @pytest.mark.serf
-async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
+async def test_killed_worker_loses_no_run_and_causes_alert_email(
     tmp_path: Path, amqp_url: str, postgresql_url: str
 ) -> None:
     authority = CertificateAuthority(tmp_path)
@@ -38,7 +38,7 @@ async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
             "WARRENER_MAIL_FROM": "warrener@lab.example",
             "WARRENER_MAIL_TO": "admin@lab.example",
         }
-        # "sqlite" only keeps the fleet from starting a private PostgreSQL; WARRENER_STORE names the database.
+        # "sqlite" only prevents the installation from starting its own PostgreSQL. WARRENER_STORE selects the database.
         with LocalInstallation(tmp_path / "fleet", database="sqlite", with_serf=True, settings=settings) as fleet:
             fleet.start()
             async with AsyncClient(settings["WARRENER_LISTEN"]) as client:

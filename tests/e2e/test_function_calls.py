@@ -1,4 +1,4 @@
-"""Functions of a user's own worker, called through `warrener up` as if they were here."""
+"""Remote calls to the functions of a user-defined worker, through `warrener up`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def breaks(how: str):
 
 
 class UpProcess:
-    """A `warrener up` that serves the app above and the README's, and can be killed and started again."""
+    """A restartable `warrener up` process that serves `APP` and the example app from the README."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -107,13 +107,13 @@ def client(up: UpProcess) -> Iterator[Client]:
         yield client
 
 
-def test_a_call_returns_what_the_function_returns(client: Client) -> None:
+def test_call_returns_function_result(client: Client) -> None:
     assert client.call("sums.add", a=1, b=2).result(60) == 3
     assert client.call("sums.add", a="{{ params.args }}", b="").result(60) == "{{ params.args }}"
     assert client.call("sums.add", a=1, once=True, task={"priority": 9}).result(60) == 1
 
 
-def test_a_failure_comes_back_with_its_cause_and_message(client: Client) -> None:
+def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None:
     with pytest.raises(TaskFailedError, match=r"sums\.breaks \(run \w{16}\): ValueError: no such plot: x") as raised:
         client.call("sums.breaks", how="x").result(60)
     assert raised.value.cause is FailureCause.ERROR
@@ -133,7 +133,7 @@ def test_a_failure_comes_back_with_its_cause_and_message(client: Client) -> None
         client.call("sums.add", a=object()).result(60)
 
 
-def test_a_cancelled_future_stops_its_function(client: Client, up: UpProcess) -> None:
+def test_cancelling_future_stops_function(client: Client, up: UpProcess) -> None:
     call = client.call("sums.wait_for", name="cancelled")
     wait_until_sync((up.directory / "cancelled.begun").exists)
     with pytest.raises(futures.TimeoutError):
@@ -143,7 +143,7 @@ def test_a_cancelled_future_stops_its_function(client: Client, up: UpProcess) ->
     wait_until_sync((up.directory / "cancelled.stopped").exists)
 
 
-def test_a_client_that_is_closed_cancels_what_was_cancelled_and_leaves_the_rest(up: UpProcess) -> None:
+def test_closing_client_sends_pending_cancellations_and_leaves_other_calls(up: UpProcess) -> None:
     with Client(up.gateway) as client:
         unwanted, wanted = (client.call("sums.wait_for", name=name) for name in ("unwanted", "wanted"))
         wait_until_sync((up.directory / "unwanted.begun").exists)
@@ -160,7 +160,7 @@ def test_a_client_that_is_closed_cancels_what_was_cancelled_and_leaves_the_rest(
         assert client.get_run(run).result(60) == {"wait_for": "wanted"}
 
 
-def test_a_map_keeps_order_and_holds_a_bounded_number_in_flight(client: Client) -> None:
+def test_map_preserves_order_and_limits_calls_in_flight(client: Client) -> None:
     taken = 0
 
     def numbers() -> Iterator[int]:
@@ -176,7 +176,7 @@ def test_a_map_keeps_order_and_holds_a_bounded_number_in_flight(client: Client) 
     results.close()
 
 
-def test_calls_come_back_as_they_end_whatever_the_others_do(client: Client, up: UpProcess) -> None:
+def test_slow_call_does_not_delay_other_results(client: Client, up: UpProcess) -> None:
     slow = client.call("sums.wait_for", name="slow")
     wait_until_sync((up.directory / "slow.begun").exists)
     quick = [client.call("sums.add", a=n) for n in range(20)]
@@ -186,7 +186,7 @@ def test_calls_come_back_as_they_end_whatever_the_others_do(client: Client, up: 
     assert next(ended) is slow
 
 
-def test_threads_share_a_client(client: Client) -> None:
+def test_threads_can_share_client(client: Client) -> None:
     totals: Counter[int] = Counter()
 
     def work(n: int) -> None:
@@ -200,7 +200,9 @@ def test_threads_share_a_client(client: Client) -> None:
     assert totals == {n: 1225 + 50 * n for n in range(8)}
 
 
-def test_an_executor_runs_functions_elsewhere(client: Client, up: UpProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remote_executor_supports_map_submit_and_shutdown(
+    client: Client, up: UpProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.syspath_prepend(up.directory)
     import sums  # type: ignore[import-not-found]
 
@@ -220,7 +222,7 @@ def test_an_executor_runs_functions_elsewhere(client: Client, up: UpProcess, mon
     wait_until_sync((up.directory / "stuck.stopped").exists)
 
 
-async def test_on_asyncio_a_call_is_awaited(up: UpProcess) -> None:
+async def test_async_client_calls_are_awaitable(up: UpProcess) -> None:
     async with AsyncClient(up.gateway) as client:
         assert await client.call("sums.add", a=1) == 1
         assert [n async for n in client.map("sums.add", a=range(300), in_flight=40)] == list(range(300))
@@ -231,12 +233,12 @@ async def test_on_asyncio_a_call_is_awaited(up: UpProcess) -> None:
         await wait_until((up.directory / "awaited.stopped").exists)
 
 
-async def test_a_waiting_client_works_within_a_running_loop_as_in_a_notebook(client: Client) -> None:
+async def test_sync_client_works_inside_running_event_loop(client: Client) -> None:
     assert client.call("sums.add", a=1).result(60) == 1
     assert await asyncio.wrap_future(client.call("sums.add", a=2)) == 2
 
 
-def test_calls_outlive_the_death_of_everything_and_none_is_lost_or_made_twice(client: Client, up: UpProcess) -> None:
+def test_calls_survive_crash_of_up_without_loss_or_duplication(client: Client, up: UpProcess) -> None:
     results = client.map("sums.note", name=repeat("notes"), n=range(1_000), in_flight=500)
     seen = [next(results) for _ in range(200)]
     up.kill()
@@ -254,7 +256,7 @@ def _runs(client: Client, workflow: str) -> int:
     return number
 
 
-def test_the_example_does_what_it_says(up: UpProcess) -> None:
+def test_calls_example_prints_expected_output(up: UpProcess) -> None:
     done = subprocess.run(
         [sys.executable, ROOT / "examples/calls.py"],
         env=os.environ | {"WARRENER_GATEWAY": up.gateway}, capture_output=True, text=True, timeout=240, check=True,

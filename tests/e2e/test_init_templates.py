@@ -1,4 +1,4 @@
-"""What `warrener init` writes runs as its first lines say, beside `warrener up`."""
+"""The templates that `warrener init` writes run on `warrener up` as their header comments describe."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def terminal() -> Iterator[Terminal]:
-    """Lend a terminal in a folder with the files of all templates, beside `warrener up`."""
+    """Provide a terminal in a directory that contains every template, with `warrener up` running."""
     with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
         terminal = Terminal.create(Path(directory))
         for template in ("pipeline", "sweep", "files", "calls"):
@@ -29,7 +29,7 @@ def terminal() -> Iterator[Terminal]:
 @pytest.mark.parametrize(
     ("template", "description"), [("pipeline", "The sum is 500500, the largest is 1000."), ("calls", "23.80 €")]
 )
-def test_a_workflow_runs(terminal: Terminal, template: str, description: str) -> None:
+def test_template_workflow_succeeds(terminal: Terminal, template: str, description: str) -> None:
     run = json.loads(terminal.check_output("submit", f"{template}.yaml", "--watch", "--json"))
     assert run["state"] == "succeeded"
     reported = (
@@ -40,9 +40,10 @@ def test_a_workflow_runs(terminal: Terminal, template: str, description: str) ->
     assert description in reported
 
 
-def test_a_pipeline_runs_anew_from_its_first_task(terminal: Terminal) -> None:
+def test_pipeline_can_be_rerun_from_first_task(terminal: Terminal) -> None:
     run = json.loads(terminal.check_output("submit", "pipeline.yaml", "--watch", "--json"))["id"]
-    terminal.check_output("rerun", run, "--from", "table")  # as its first lines say: the clean-up has removed the table
+    # The template's header recommends this command, because the cleanup task has removed the table.
+    terminal.check_output("rerun", run, "--from", "table")
     again = wait_until_sync(
         lambda: json.loads(terminal.check_output("status", run, "--json")),
         lambda seen: seen["state"] == "succeeded" and all(task["attempt"] == 2 for task in seen["tasks"]),
@@ -51,12 +52,12 @@ def test_a_pipeline_runs_anew_from_its_first_task(terminal: Terminal) -> None:
     assert len(again["tasks"]) == 5
 
 
-def test_a_task_runs_for_each_file(terminal: Terminal) -> None:
+def test_files_template_runs_task_per_file(terminal: Terminal) -> None:
     assert json.loads(terminal.check_output("submit", "files.yaml", "--watch", "--json"))["state"] == "succeeded"
     assert (terminal.directory / "counts.txt").read_text() == "6\n5\n"
 
 
-def test_each_row_runs_once(terminal: Terminal) -> None:
+def test_sweep_template_runs_each_row_once(terminal: Terminal) -> None:
     args = ("submit", "sweep.yaml", "--param-file", "rates.csv", "--tag", "sweep")
     assert terminal.check_output(*args) == "4 rows: 4 new runs.\n"
     assert terminal.check_output(*args).startswith("4 rows: 0 new runs and 4 known")

@@ -1,4 +1,4 @@
-"""Kills under load, on both ways to deploy: every accepted run ends as it should, once."""
+"""Services are killed under load, in fleet and embedded mode. Every accepted run must finish correctly, once."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ RATE_PER_S = 3.0
 @pytest.mark.rabbitmq
 @pytest.mark.postgresql
 @pytest.mark.parametrize("where", ["fleet", "embedded"])
-async def test_a_storm_of_kills_loses_and_doubles_nothing(where: str) -> None:
+async def test_repeated_kills_lose_and_duplicate_nothing(where: str) -> None:
     directory = Path(tempfile.mkdtemp(prefix=f"warrener-storm-{where}-"))
     directory.chmod(0o755)
     about = f"TEST_SEED={SEED}, logs in {directory}"
-    print(about)  # noqa: T201 - also when the test is ended from outside
+    print(about)  # noqa: T201 - Printed first, in case the test is killed.
     verdict = await run_kill_loop(where, directory, kills=KILLS, seed=SEED, rate=RATE_PER_S, within_s=330)
-    print(verdict.format_table())  # noqa: T201 - worth having in the report
+    print(verdict.format_table())  # noqa: T201 - Useful in the test report.
     assert not verdict.messages, "\n".join([about, *verdict.messages])
     assert verdict.trials == KILLS, about
     assert verdict.runs > KILLS, about

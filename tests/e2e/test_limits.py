@@ -1,4 +1,4 @@
-"""Limits over all runs, as a person sets and sees them."""
+"""Setting and inspecting global concurrency limits from the CLI."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ tasks:
 """
 
 
-def test_a_limit_holds_over_all_runs_and_says_who_has_it(tmp_path: Path) -> None:
+def test_limit_applies_across_runs_and_lists_its_holders(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
     log, go = tmp_path / "all", tmp_path / "go"
     (tmp_path / "work.yaml").write_text(WORK.replace("ALL", str(log)).replace("GO", str(go)))

@@ -1,4 +1,4 @@
-"""The mock orchestrator accounts for runs of every shape."""
+"""The mock orchestrator accounts for every run, for each workflow shape."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ON_A_CLUSTER = pytest.param(
 
 
 @pytest.mark.parametrize("shape", ["branches", "classes", "maps", ON_A_CLUSTER])
-def test_every_run_of_a_shape_is_accounted_for(shape: str) -> None:
+def test_every_run_is_accounted_for(shape: str) -> None:
     command = [
         sys.executable,
         "-m",
@@ -33,7 +33,7 @@ def test_every_run_of_a_shape_is_accounted_for(shape: str) -> None:
     assert sums["succeeded"] + sums["failed"] == 5
 
 
-def test_every_fire_announcement_and_run_is_accounted_for() -> None:
+def test_every_occurrence_announcement_and_run_is_accounted_for() -> None:
     command = [
         sys.executable,
         "-m",

@@ -1,4 +1,4 @@
-"""Several schedulers as real processes under load: they spread, one is killed, frozen, comes back; nothing is lost."""
+"""Several scheduler processes under load: shards are rebalanced and no work is lost when one is killed or frozen."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ from warrener.db.rows.runs import RunFilter
 
 SHARDS = 64
 MOVED_WITHIN_S, END_WITHIN_S = 10.0, 60.0
-JOINED_WITHIN_S = 60.0  # with the start of a process, on a machine that may be busy
+JOINED_WITHIN_S = 60.0  # Includes starting a process on a possibly busy machine.
 RATE_PER_S = 4.0
 IN_FLIGHT = 12
-"""How much work starts before the next step: some of it under every scheduler."""
+"""The number of task starts to wait for before the next step, enough that every scheduler has some."""
 SETTINGS = {
     **FAST_SETTINGS,
     "WARRENER_SHARD_LEASE": f"{Settings.model_fields['shard_lease'].default.total_seconds():g}s",
 }
-"""With the lease that people have."""
+"""The fast test settings, but with the default shard lease."""
 THREE = ("scheduler", "scheduler@2", "scheduler@3")
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
@@ -50,7 +50,7 @@ def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
 
 
 class ShardLeaderObserver:
-    """Who owns how many shards, as the store has it; and the history of the work that they order."""
+    """Reads from the database how many shards each scheduler leads, and holds the history of executed tasks."""
 
     def __init__(self, store: Store, history: HistoryLog) -> None:
         self.store, self.history = store, history
@@ -58,12 +58,12 @@ class ShardLeaderObserver:
     async def spread(self) -> Counter[str | None]:
         try:
             rows = await self.store.read(lambda tx: tx.shards.list_all())
-        except StoreUnavailableError:  # nobody has made the tables yet
+        except StoreUnavailableError:  # The tables have not been created yet.
             return Counter()
         return Counter(row.owner for row in rows)
 
     async def even_over(self, *programs: str, within_s: float) -> float:
-        """Wait until these own everything, each as much as the others; return how long that took."""
+        """Wait until the shards are spread evenly over these schedulers, and return the elapsed seconds."""
         names, started_s = {program.replace("@", "-") for program in programs}, now_s()
 
         def is_even(spread: Counter[str | None]) -> bool:
@@ -77,7 +77,7 @@ class ShardLeaderObserver:
 async def under_load(
     testbed: MultiProcessInstallation, directory: Path, owner: str
 ) -> AsyncIterator[ShardLeaderObserver]:
-    """Three schedulers with traffic; in the end everything that was accepted must have ended as it should, once."""
+    """Generate traffic for three schedulers, and check on exit that every accepted run finished correctly, once."""
     rng = Random(f"{SEED} {owner}")
     async with observe_traffic(testbed, directory, rng, owner=owner) as seen:
         owners = ShardLeaderObserver(seen.store, seen.history)
@@ -91,20 +91,18 @@ async def under_load(
         assert verdict.runs > RATE_PER_S
 
 
-async def test_the_shards_of_a_killed_scheduler_move_within_10_s(
-    testbed: MultiProcessInstallation, tmp_path: Path
-) -> None:
+async def test_shards_of_killed_scheduler_move_within_10_s(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
     async with under_load(testbed, tmp_path, "killed") as owners:
         await owners.history.wait_for_more_starts(IN_FLIGHT)
         await asyncio.to_thread(testbed.kill, "scheduler@2")
         took_s = await owners.even_over("scheduler", "scheduler@3", within_s=MOVED_WITHIN_S)
-        print(f"moved within {took_s:.1f} s")  # noqa: T201 - worth having in the report
+        print(f"moved within {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
         await owners.history.wait_for_more_starts(IN_FLIGHT)
         await asyncio.to_thread(testbed.restart, "scheduler@2")
         await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
 
 
-async def test_a_frozen_scheduler_is_fenced_and_joins_again(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
+async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
     async with under_load(testbed, tmp_path, "frozen") as owners:
         await owners.history.wait_for_more_starts(IN_FLIGHT)
         begins = len(testbed.fleet.read_log("scheduler@3"))
@@ -121,7 +119,7 @@ async def test_a_frozen_scheduler_is_fenced_and_joins_again(testbed: MultiProces
         print(f"back within {took_s:.1f} s: {reported}")  # noqa: T201
 
 
-async def test_a_fourth_scheduler_gets_its_share_and_gives_it_back(
+async def test_shards_are_rebalanced_when_fourth_scheduler_joins_and_leaves(
     testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
     async with under_load(testbed, tmp_path, "fourth") as owners:
@@ -135,7 +133,7 @@ async def test_a_fourth_scheduler_gets_its_share_and_gives_it_back(
         print(f"joined within {came_s:.1f} s, left within {left_s:.1f} s")  # noqa: T201
 
 
-async def test_each_second_has_one_run_while_two_schedulers_are_killed(
+async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
     testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
     tasks = {"choose": {"switch": {"cases": {"true": "yes"}}}}

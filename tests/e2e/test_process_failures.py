@@ -1,4 +1,4 @@
-"""Real programs, real kills: rolling restarts, `on_lost`, frozen workers, what a dead worker leaves, and drains."""
+"""Failures of real service processes: rolling restarts, `on_lost`, frozen and killed workers, and drains."""
 
 from __future__ import annotations
 
@@ -28,20 +28,23 @@ from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import NotFoundError, UnavailableError
 
 RATE_PER_S = 2.0
-WITHIN_S = 120.0  # on a machine that may be busy
+WITHIN_S = 120.0  # Generous, because the machine may be busy.
 SETTINGS = {"WARRENER_SLOTS": "8", "WARRENER_HONOUR_LOAD": "false", "WARRENER_HOST": "node7"}
 ROLLING = (
     "scheduler", "gateway", "scheduler@2", "gossip", "job_submission", "app", "data_staging", "env_setup",
 )  # fmt: skip
 WORKS = {"scheduler": '"scheduling"', "gateway": "", "gossip": ""}
-"""What a program says once it works, if it does; workers say `worker starts`."""
+"""The log text that shows that a service is ready, or "" if it logs none. Workers log `worker starts`."""
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.fixture(scope="module")
 def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
-    """Have everything run that is stopped here: a program that is stopped before it can say so ends by the signal."""
+    """Start every service that these tests stop, and wait until it is ready.
+
+    A service that is stopped before it is ready is killed by the signal instead of exiting cleanly.
+    """
     testbed.fleet.start("scheduler@2", "gossip")
     for name in ROLLING:
         if description := WORKS.get(name.partition("@")[0], "worker starts"):
@@ -57,7 +60,7 @@ async def client(testbed: MultiProcessInstallation) -> AsyncIterator[AsyncClient
 
 
 async def until(poll: Callable[[], Any], good: Callable[[Any], Any], within_s: float = WITHIN_S) -> Any:
-    """Look at what other processes do until it is good."""
+    """Call `poll` until its result satisfies `good`, ignoring unavailable and not-found errors."""
     return await waiting.wait_until(poll, good, ignore=(UnavailableError, NotFoundError), timeout_s=within_s)
 
 
@@ -71,7 +74,7 @@ async def worker(client: AsyncClient, name: str) -> WorkerView:
 
 
 def sleepers(mark: str) -> list[int]:
-    """Return the processes that a job started, by a word of their command line."""
+    """Return the IDs of the `sleep` processes that have `mark` as an argument."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -85,7 +88,7 @@ def sleepers(mark: str) -> list[int]:
 
 
 def wait_for_log(testbed: MultiProcessInstallation, name: str, description: str, since: int = 0) -> None:
-    """Block until a program has said something."""
+    """Block until the service's log contains the given text."""
     fleet = testbed.fleet
     wait_until_sync(
         lambda: fleet.read_log(name)[since:],
@@ -96,7 +99,7 @@ def wait_for_log(testbed: MultiProcessInstallation, name: str, description: str,
 
 
 async def restart(testbed: MultiProcessInstallation, name: str) -> None:
-    """Stop a program as its administrator would, start it again, and wait until it works."""
+    """Stop a service gracefully, start it again, and wait until it is ready."""
     before = len(testbed.fleet.read_log(name))
     await asyncio.to_thread(testbed.fleet.stop, name)
     assert testbed.fleet.returncode(name) == 0, testbed.fleet.read_log(name)[-2000:]
@@ -107,7 +110,7 @@ async def restart(testbed: MultiProcessInstallation, name: str) -> None:
     assert log_offset >= before
 
 
-async def test_a_rolling_restart_of_everything_loses_and_doubles_nothing(
+async def test_rolling_restart_of_all_services_loses_and_duplicates_nothing(
     testbed: MultiProcessInstallation, tmp_path: Path
 ) -> None:
     rng = Random(SEED)
@@ -126,7 +129,7 @@ async def test_a_rolling_restart_of_everything_loses_and_doubles_nothing(
         assert verdict.runs > RATE_PER_S * len(ROLLING)
 
 
-async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
+async def test_on_lost_decides_what_happens_to_tasks_of_killed_worker(
     testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     mark, go = f"11{os.getpid()}.5", tmp_path / "go"
@@ -149,7 +152,8 @@ async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
         fails = await state_of(client, run.id, "fails", "failed")
         assert fails.cause == "lost"
         again = await state_of(client, run.id, "again", "ready")
-        # The attempt that died with its worker; until its silence is noticed another may be ordered, and time out.
+        # The first attempt was lost with its worker. Until the worker's death is detected, another attempt may be
+        # dispatched to it and time out.
         assert {one.cause for one in again.attempts} == {"lost"}
         assert not sleepers(mark), "its runner ended it before it was placed anew"
         held = await state_of(client, run.id, "held", "unreachable")
@@ -164,7 +168,7 @@ async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
     await until(_sleeping(mark), lambda left: not left)
 
 
-async def test_a_job_that_died_with_its_host_is_begun_anew_and_costs_no_retry(
+async def test_job_lost_with_its_host_restarts_without_using_retry(
     testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
     mark = f"13{os.getpid()}.5"
@@ -188,7 +192,7 @@ def _sleeping(mark: str) -> Callable[[], Any]:
     return poll
 
 
-async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
+async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     mark, tries = f"12{os.getpid()}.5", tmp_path / "tries"
@@ -206,8 +210,9 @@ async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
     finally:
         os.kill(frozen, signal.SIGCONT)
         if testbed.fleet.was_started("job_submission@2"):
-            await asyncio.to_thread(testbed.fleet.stop, "job_submission@2")  # the next tests expect one worker
-    assert done.worker == "job-submission-2"  # if that starts slowly, one more order lapses at the frozen worker
+            await asyncio.to_thread(testbed.fleet.stop, "job_submission@2")  # Later tests expect one worker.
+    # If the second worker starts slowly, one more dispatch times out at the frozen worker.
+    assert done.worker == "job-submission-2"
     await until(
         client.list_workers, lambda found: all(one.state == "up" for one in found if one.name == "job-submission")
     )
@@ -216,7 +221,7 @@ async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
     assert tries.read_text().split() == ["1", str(done.attempt)]
 
 
-async def test_a_drained_worker_stays_drained_and_ends_what_it_has(
+async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_restart(
     testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     go = tmp_path / "go"
@@ -246,7 +251,7 @@ async def test_a_drained_worker_stays_drained_and_ends_what_it_has(
     await state_of(client, second.id, "job", "succeeded")
 
 
-async def test_a_call_that_kills_its_worker_is_given_up_after_three(
+async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
     testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
     call = {"call": {"function": "load.die", "once": True}, "retry": 5}
@@ -267,7 +272,7 @@ async def test_a_call_that_kills_its_worker_is_given_up_after_three(
     await state_of(client, fine.id, "f", "succeeded")
 
 
-async def test_a_worker_on_a_host_without_memory_takes_nothing_and_says_so(
+async def test_worker_on_host_without_free_memory_withholds_slots_and_reports_it(
     testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
     name, thirsty = "job_submission@3", {"WARRENER_MEMORY_FROM": "1", "WARRENER_MEMORY_FULL": "0.999"}

@@ -1,4 +1,4 @@
-"""A backup is brought back while jobs run: nothing that it knew is lost, and no two attempts of a task overlap."""
+"""A backup is restored while jobs run: no run in the backup is lost, and no two attempts of a task overlap."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def types(fleet: LocalInstallation, *args: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_what_a_backup_knew_is_done_and_never_twice_at_once(fleet: LocalInstallation) -> None:
+def test_runs_in_backup_finish_without_overlapping_attempts(fleet: LocalInstallation) -> None:
     ledger = fleet.directory / "ledger"
     ledger.touch()
     workflow = {"workflow": "w", "tasks": {"a": {"job": {"shell": JOB.format(ledger)}}}}
@@ -66,7 +66,10 @@ def test_what_a_backup_knew_is_done_and_never_twice_at_once(fleet: LocalInstalla
 
 
 def overlapping(ledger: Path) -> list[str]:
-    """Return what began while an attempt of the same run was at work; one that was stopped never says that it ends."""
+    """Return the log lines of attempts that finished twice, or after a later attempt of the same run.
+
+    An attempt that was stopped never logs its end.
+    """
     wrong: list[str] = []
     ended: dict[str, list[str]] = defaultdict(list)
     for line in ledger.read_text().splitlines():

@@ -1,4 +1,4 @@
-"""A schedule, from its file to its history."""
+"""The life cycle of a schedule through the CLI, from deployment to history."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ tasks:
 RANGE = ("beat", "--from", "2020-01-01", "--to", "2020-01-01T00:00:03")
 
 
-def test_a_deployed_workflow_fires_and_is_backfilled(tmp_path: Path) -> None:
+def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
     terminal, log, file = Terminal.create(tmp_path), tmp_path / "log", tmp_path / "beat.yaml"
     file.write_text(BEAT.replace("LOG", str(log)))
     with terminal.run_up():

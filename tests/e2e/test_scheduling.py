@@ -1,4 +1,4 @@
-"""Classes, pauses, holds, requirements and plans, as people use them."""
+"""Scheduling classes, pauses, limit holds, requirements and plans, used through the CLI."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def write(directory: Path, fields: str) -> str:
     return "one.yaml"
 
 
-def test_jobs_get_gpus_of_their_own_and_the_next_one_knows_its_bound(terminal: Terminal, directory: Path) -> None:
+def test_jobs_get_separate_gpus_and_waiting_job_shows_latest_start(terminal: Terminal, directory: Path) -> None:
     seen, go = directory / "seen", directory / "go"
     (directory / "train.yaml").write_text(TRAIN.replace("SEEN", str(seen)).replace("GO", str(go)))
     assert "It takes at least 10 min" in terminal.check_output("plan", "train.yaml")
@@ -55,7 +55,7 @@ def test_jobs_get_gpus_of_their_own_and_the_next_one_knows_its_bound(terminal: T
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
 
-def test_an_impossible_requirement_is_said_at_once(terminal: Terminal, directory: Path) -> None:
+def test_unsatisfiable_requirement_is_reported_at_submission(terminal: Terminal, directory: Path) -> None:
     description = "no worker has the attribute memroy; did you mean 'memory'?"
     refused, taken = (
         terminal.run("submit", write(directory, "requires: memroy > 1GiB"), *more) for more in (["--strict"], [])
@@ -70,7 +70,7 @@ def test_an_impossible_requirement_is_said_at_once(terminal: Terminal, directory
     assert "no known worker could ever do it" in terminal.check_output("why", taken.stdout.split()[0], "--json")
 
 
-def test_a_class_is_guarded_paused_and_resumed(terminal: Terminal, directory: Path) -> None:
+def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, directory: Path) -> None:
     (directory / "scheduling.yaml").write_text(
         "classes: {batch: {allow: {projects: [nisar]}}}\nshares: {by: project}\n"
     )
@@ -86,7 +86,7 @@ def test_a_class_is_guarded_paused_and_resumed(terminal: Terminal, directory: Pa
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
 
-def test_a_person_holds_a_limit_that_a_scheduler_had(terminal: Terminal, directory: Path) -> None:
+def test_operator_can_hold_limit_previously_allocated_to_scheduler(terminal: Terminal, directory: Path) -> None:
     terminal.check_output("limits", "set", "tape", "1", "--rate", "5/1s")
     terminal.check_output("submit", write(directory, "limits: tape"), "--watch")
     hold = terminal.check_output("limits", "hold", "tape", "--for", "2h").strip()
@@ -98,7 +98,7 @@ def test_a_person_holds_a_limit_that_a_scheduler_had(terminal: Terminal, directo
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
 
-def test_why_names_a_weight_a_rate_and_the_reason_of_a_cancel(terminal: Terminal, directory: Path) -> None:
+def test_why_explains_limit_weight_rate_limit_and_cancel_reason(terminal: Terminal, directory: Path) -> None:
     terminal.check_output("limits", "set", "disk", "2")
     terminal.check_output("limits", "hold", "disk", "--for", "2h")
     heavy = terminal.submit(write(directory, "limits: {name: disk, weight: 2}")).split()[0]
@@ -113,7 +113,7 @@ def test_why_names_a_weight_a_rate_and_the_reason_of_a_cancel(terminal: Terminal
     )
 
 
-def test_a_task_that_fits_only_into_a_strict_reserve_is_told_so(terminal: Terminal, directory: Path) -> None:
+def test_plan_and_why_explain_task_blocked_by_strict_reserve(terminal: Terminal, directory: Path) -> None:
     (directory / "strict.yaml").write_text("classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
     terminal.check_output("scheduling", "apply", "strict.yaml")
     description = "strict reserves leave 3 of the 4 slots of job, too few for a weight of 4"

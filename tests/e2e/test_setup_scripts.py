@@ -1,4 +1,4 @@
-"""Scripts take packages from where this system takes them, and name no server of their own."""
+"""The setup scripts install packages from the index that the system configures, and hard-code no package server."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ NEEDED = ("scripts/setup", "common/warrener/environments/pip_config.py")
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """Return a checkout whose one requirement is in its folder `simple/probe`, and on no public server."""
+    """Provide a checkout with one requirement, which exists only in its `simple/probe` directory."""
     directory = tmp_path / "checkout"
     for name in NEEDED:
         (directory / name).parent.mkdir(parents=True)
@@ -63,7 +63,7 @@ def checkout(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def index(checkout: Path) -> Iterator[str]:
-    """Lend a package server that has the requirement."""
+    """Provide the URL of a package index that serves the requirement."""
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=str(checkout))) as server:
         thread = Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
@@ -87,17 +87,17 @@ def by_find_links_only(_home: Path, _index: str, wheels: Path) -> dict[str, str]
 
 
 @pytest.mark.parametrize("reported", [by_variable, by_file, by_find_links_only])
-def test_what_is_installed_comes_from_where_pip_is_told(
+def test_setup_installs_from_index_configured_for_pip(
     checkout: Path, index: str, tmp_path: Path, reported: Callable[[Path, str, Path], dict[str, str]]
 ) -> None:
     environ = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), **reported(tmp_path, index, checkout / "simple/probe")}
     done = subprocess.run(
         [checkout / "scripts/setup", "run"], env=environ, capture_output=True, text=True, check=False, timeout=60
-    )  # fails in the end: this checkout has no Warrener to install
+    )  # The script fails at its last step, because this checkout has no Warrener to install.
     assert list(checkout.glob(".venv/lib/*/site-packages/probe.py")), done.stderr
 
 
-def test_an_earlier_commit_takes_its_packages_from_there_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exported_commit_uses_same_package_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     repository = tmp_path / "repository"
     (repository / "scripts").mkdir(parents=True)
     (repository / "scripts/setup").write_text('#!/bin/sh\necho "$UV_DEFAULT_INDEX" >"${0%/*}/index"\n')
@@ -112,15 +112,15 @@ def test_an_earlier_commit_takes_its_packages_from_there_too(tmp_path: Path, mon
     assert (laid_out / "scripts/index").read_text() == "http://mirror.example/simple\n"
 
 
-def test_no_script_image_or_page_names_a_package_server() -> None:
-    """What a person sets up once, for pip and for apt, is what every script takes."""
+def test_no_script_image_or_document_hard_codes_package_server() -> None:
+    """Every script must use the pip and apt configuration of the system."""
     server = re.compile(r"pypi\.org|pythonhosted\.org|\w\.(debian|ubuntu)\.(org|com|net)|//[^/\s]*/simple\b")
     files = [path for place in PLACES for path in [ROOT / place, *(ROOT / place).rglob("*")] if path.is_file()]
     assert [path for path in files if server.search(path.read_text(errors="replace"))] == []
 
 
 @pytest.mark.parametrize("lock", sorted(path.name for path in (ROOT / "requirements").glob("*.lock")))
-def test_no_lock_knows_only_the_wheel_of_one_machine(lock: str) -> None:
+def test_lock_files_are_not_limited_to_one_platform_wheel(lock: str) -> None:
     single = re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
     assert [
         one for one in single if "Tag: py3-none-any" not in distribution(one.partition("=")[0]).read_text("WHEEL")

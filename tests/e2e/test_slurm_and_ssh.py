@@ -1,4 +1,4 @@
-"""A workflow whose jobs run by a real Slurm, or on a host behind a real sshd, though their worker is killed."""
+"""Workflows whose jobs run on a real Slurm or over a real SSH server, including when their worker is killed."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ LEFT = {
 
 
 def files_of_run(directory: Path) -> dict[str, object]:
-    """Return what a run has left: the modes of folders, the modes and texts of files, and where links lead."""
+    """Return the contents of a run directory: directory modes, file modes and texts, and symlink targets."""
     found: dict[str, object] = {}
     for path in directory.rglob("*"):
         mode = path.lstat().st_mode & 0o7777
@@ -94,7 +94,8 @@ PLACES = {
 @pytest.fixture
 def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, slurm: SlurmServer) -> Terminal:
     terminal, cluster = Terminal.create(tmp_path), slurm.env if "slurm" in request.param else {}
-    python = tmp_path / "python"  # a login by SSH does not know the private Slurm
+    # An SSH login lacks the variables that point to the test's Slurm cluster, so this wrapper sets them.
+    python = tmp_path / "python"
     python.write_text("\n".join(["#!/bin/sh", *(f"export {name}='{value}'" for name, value in cluster.items())]))
     python.write_text(f'{python.read_text()}\nexec {sys.executable} "$@"\n')
     python.chmod(0o755)
@@ -105,7 +106,7 @@ def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, sl
 
 
 @pytest.mark.parametrize("terminal", ["slurm", "ssh"], indirect=True)
-def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: Terminal) -> None:
+def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
     up = terminal.start("up")
     try:
         wait_until_ready(up)
@@ -124,7 +125,7 @@ def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: T
 
 
 @pytest.mark.parametrize("terminal", PLACES, indirect=True)
-def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Terminal) -> None:
+def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal: Terminal) -> None:
     (terminal.directory / "files.yaml").write_text(FILES)
     (terminal.directory / "words").write_text("b\nc\na\n")
     (terminal.directory / "samples.txt").write_text("1\n2\n6\n")
@@ -139,7 +140,9 @@ def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Ter
 
 
 @pytest.mark.rabbitmq
-def test_it_gives_the_same_on_sites_that_share_no_folder(tmp_path: Path, slurm: SlurmServer, sshd: SshServer) -> None:
+def test_workflow_gives_same_result_across_sites_without_shared_directory(
+    tmp_path: Path, slurm: SlurmServer, sshd: SshServer
+) -> None:
     (tmp_path / "words").write_text("b\nc\na\n")
     text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
     text = text.replace("inputs: [data, done]", "inputs: [data, done]\n      target: hpc")
@@ -188,7 +191,7 @@ tasks:
 """
 
 
-def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path, slurm: SlurmServer) -> None:
+def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slurm: SlurmServer) -> None:
     terminal = Terminal.create(tmp_path)
     slurm.run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
     terminal.environment.update(slurm.env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
@@ -216,7 +219,7 @@ def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path, slur
         assert "these settings lead to the target hpc" in terminal.run("targets", "check", "other").stderr
 
 
-def test_the_worker_of_an_account_runs_the_jobs_of_its_owner_alone(tmp_path: Path) -> None:
+def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
     terminal.environment.update(WARRENER_TARGET="hpc", WARRENER_ACCOUNT="ada42")
     hpc = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob": "chem"}}

@@ -1,4 +1,4 @@
-"""A fleet whose parts come in the wrong order, and whose broker carries what no program wrote."""
+"""An installation whose services start before their servers, and whose broker carries malformed messages."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.rabbitmq, pytest.mark.postgresql]
 
 @pytest.fixture(scope="module")
 def fleet() -> Iterator[LocalInstallation]:
-    """Programs that were started before their broker and their database."""
-    # Not below pytest's own folder, which only this user may enter: PostgreSQL does not run as root.
+    """Provide an installation whose services were started before the broker and the database."""
+    # pytest's temporary directory is private to this user, and PostgreSQL runs as another user instead of root.
     with tempfile.TemporaryDirectory(prefix="warrener-fleet-") as directory:
         Path(directory).chmod(0o755)
         yield from _late_servers(Path(directory))
@@ -57,19 +57,19 @@ def types(fleet: LocalInstallation, *args: str, stdin: str = "") -> str:
     return done.stdout
 
 
-def test_programs_started_before_their_servers_work_when_these_come(fleet: LocalInstallation) -> None:
+def test_services_started_before_their_servers_recover(fleet: LocalInstallation) -> None:
     assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)
     for name in PROGRAMS:
         log = fleet.read_log(name)
-        assert log.count('"broker is away, retrying"') <= 4, log  # once for each outage and connection
+        assert log.count('"broker is away, retrying"') <= 4, log  # Logged once per outage and connection.
         assert "rabbits" not in log
         assert "burrows" not in log
 
 
-async def test_messages_that_make_no_sense_are_parked_and_hurt_nobody(
+async def test_malformed_messages_are_dead_lettered_without_side_effects(
     fleet: LocalInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)  # all queues are there
+    assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)  # After this run, all queues exist.
     monkeypatch.setitem(encode.METHODS, "shortstr", _wrongly(encode.METHODS["shortstr"]))
     async with await aio_pika.connect(fleet.rabbitmq.url) as connection:
         channel = await connection.channel()
@@ -88,5 +88,5 @@ async def test_messages_that_make_no_sense_are_parked_and_hurt_nobody(
 
 
 def _wrongly(right: Callable[[str], bytes]) -> Callable[[str], bytes]:
-    """Write one word as no library would."""
+    """Wrap the AMQP string encoder so that it encodes `NO_UTF8` as invalid UTF-8."""
     return lambda token: b"\x03\xff\xfe\xfd" if token == NO_UTF8 else right(token)

@@ -1,4 +1,4 @@
-"""What a function does to the process of `warrener up`, and how the next start deals with it."""
+"""A user function kills the `warrener up` process, and the next start recovers from the crash."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ WITHIN_S = 240.0
 
 @dataclass
 class UpTestbed:
-    """A folder with an app, where `up` is started again and again."""
+    """A directory with an app, in which `warrener up` is started repeatedly."""
 
     directory: Path
 
@@ -75,7 +75,7 @@ class UpTestbed:
         return (self.directory / "screen").read_text()
 
     def until(self, process: subprocess.Popen[bytes], seen: Callable[[], bool]) -> bool:
-        """Wait until something is seen; tell whether the process lived to see it."""
+        """Wait until `seen` returns true or the process exits. Return False if it exited."""
 
         def poll() -> str:
             if process.poll() is not None:
@@ -93,17 +93,17 @@ def testbed(tmp_path: Path) -> Iterator[UpTestbed]:
     place = UpTestbed(tmp_path)
     yield place
     place.client.close()
-    gc.collect()  # now, while this test may leave sockets open
+    gc.collect()  # Collect now, while this test's filters still ignore unclosed sockets.
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # sockets of connections refused
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Refused connections leak sockets.
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_a_function_that_ends_up_three_times_is_poison_and_its_neighbours_succeed(testbed: UpTestbed) -> None:
+def test_function_that_crashes_up_three_times_is_poison_and_other_tasks_succeed(testbed: UpTestbed) -> None:
     calls = {"dies": {"call": {"function": "deadly.dies"}}, "near": _sleeps(1.0), "next": _sleeps(0.0)}
     seen: list[RunDetailView] = []
 
     def is_over() -> bool:
-        run = testbed.client.submit({"workflow": "w", "tasks": calls}, key="k")  # the same one, however often
+        run = testbed.client.submit({"workflow": "w", "tasks": calls}, key="k")  # The key always yields the same run.
         seen[:] = [run.status()]
         return seen[0].finished_at is not None
 

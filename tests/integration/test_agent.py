@@ -1,4 +1,4 @@
-"""Serf agents that Warrener runs itself: they join, are started again, say what is wrong, and leave."""
+"""Serf agents that Warrener supervises: joining, restarting, error reporting and leaving."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def runs(pid: int) -> bool:
         return False
 
 
-async def test_two_agents_find_one_another_and_one_leaves_as_planned(tmp_path):
+async def test_two_agents_join_and_one_leaves_gracefully(tmp_path):
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(run_agent(plan(tmp_path / "1", "hare"), timeouts=QUICK))
         gossip = await stack.enter_async_context(gossip_at(first.url))
@@ -94,7 +94,7 @@ async def test_two_agents_find_one_another_and_one_leaves_as_planned(tmp_path):
         assert not runs(process_of(second))
 
 
-async def test_its_files_are_its_owners_only_and_hold_no_handler(tmp_path):
+async def test_agent_files_are_private_and_config_has_no_event_handlers(tmp_path):
     async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent:
         directory = agent.directory.path
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
@@ -111,7 +111,7 @@ async def test_its_files_are_its_owners_only_and_hold_no_handler(tmp_path):
         assert reported["encrypt_key"].encode() not in command
 
 
-async def test_an_agent_that_dies_is_started_again_as_the_same_member(tmp_path):
+async def test_dead_agent_is_restarted_with_same_member_name(tmp_path):
     async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent, gossip_at(agent.url) as gossip:
         before, name = process_of(agent), agent.name
         os.kill(before, signal.SIGKILL)
@@ -120,7 +120,7 @@ async def test_an_agent_that_dies_is_started_again_as_the_same_member(tmp_path):
         assert await gossip.get_local_name() == name
 
 
-async def test_an_agent_that_does_not_answer_three_times_is_started_again(tmp_path):
+async def test_unresponsive_agent_is_restarted(tmp_path):
     async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK) as agent, gossip_at(agent.url) as gossip:
         frozen = process_of(agent)
         os.kill(frozen, signal.SIGSTOP)
@@ -129,7 +129,7 @@ async def test_an_agent_that_does_not_answer_three_times_is_started_again(tmp_pa
         assert not runs(frozen)
 
 
-async def test_a_seed_that_is_down_is_named_and_joined_when_it_comes(tmp_path):
+async def test_unreachable_seed_is_logged_once_and_joined_later(tmp_path):
     seed = plan(tmp_path / "seed", "late")
     with capture_logs() as logs:
         async with run_agent(plan(tmp_path / "1", seeds=(str(seed.bind),)), timeouts=QUICK) as agent:
@@ -140,7 +140,7 @@ async def test_a_seed_that_is_down_is_named_and_joined_when_it_comes(tmp_path):
     assert len(text) == 1, "said once, not at every try"
 
 
-async def test_another_key_is_told_on_both_sides(tmp_path):
+async def test_key_mismatch_is_logged_on_both_sides(tmp_path):
     with capture_logs() as logs:
         async with (
             run_agent(plan(tmp_path / "1"), timeouts=QUICK) as agent,
@@ -152,7 +152,7 @@ async def test_another_key_is_told_on_both_sides(tmp_path):
     assert KEY.hex() not in str(logs)
 
 
-async def test_a_taken_port_is_named_and_taken_when_it_is_free(tmp_path):
+async def test_port_in_use_is_logged_and_bound_once_free(tmp_path):
     wanted = plan(tmp_path / "agent")
     with socket.socket() as holder, capture_logs() as logs:
         holder.bind((wanted.bind.host, wanted.bind.port))
@@ -170,7 +170,7 @@ async def run_until_ready(wanted: SerfAgentConfig) -> None:
         await agent.ready.wait()
 
 
-async def test_a_member_whose_name_is_taken_takes_another(tmp_path):
+async def test_name_conflict_makes_members_choose_new_names(tmp_path):
     first, second = plan(tmp_path / "1"), plan(tmp_path / "2")
     for one in (first, second):
         one.directory.mkdir()
@@ -181,12 +181,12 @@ async def test_a_member_whose_name_is_taken_takes_another(tmp_path):
             seeded = SerfAgentConfig(second.bind, "hare", second.directory, KEY, (where(one),), profile="local")
             two = await stack.enter_async_context(run_agent(seeded, timeouts=QUICK))
             gossip = await stack.enter_async_context(gossip_at(two.url))
-            # Both take new names, and not at the same moment.
+            # Both agents choose new names, but not at the same time.
             await wait_until(lambda: living(gossip), lambda names: len({one.name, two.name} & names) == 2, timeout_s=60)
     assert "has this one's name" in str(logs)
 
 
-async def test_an_agent_dies_with_its_program(tmp_path):
+async def test_agent_dies_with_its_parent_process(tmp_path):
     code = (
         "import asyncio, sys; from pathlib import Path\n"
         "from warrener.membership.serf.agent import *; from warrener.membership.serf.agent_config import *\n"
@@ -212,7 +212,7 @@ async def test_an_agent_dies_with_its_program(tmp_path):
     await wait_until(lambda: not runs(pid))
 
 
-async def test_what_a_killed_program_left_is_ended_by_the_next(tmp_path, monkeypatch):
+async def test_leftover_agent_is_killed_on_next_start(tmp_path, monkeypatch):
     monkeypatch.setattr("warrener.membership.serf.agent._build_pdeathsig_prefix", list)
     there = plan(tmp_path / "agent")
     there.directory.mkdir()
@@ -232,14 +232,14 @@ async def test_what_a_killed_program_left_is_ended_by_the_next(tmp_path, monkeyp
         left.wait()
 
 
-async def test_one_folder_has_one_agent(tmp_path):
+async def test_second_agent_in_same_directory_is_rejected(tmp_path):
     async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK):
         with pytest.raises(InvalidSettingsError, match="WARRENER_GOSSIP=agent://"):
             async with run_agent(plan(tmp_path / "agent"), timeouts=QUICK):
                 pass
 
 
-async def test_settings_make_an_agent_for_a_program(tmp_path):
+async def test_agent_is_started_from_settings(tmp_path):
     create_keys(tmp_path / "keys")
     reported = Settings(state=tmp_path, agent=f"localhost:{find_free_port()}", host="doe")
     async with run_configured_agent(reported) as settings:
@@ -265,27 +265,27 @@ async def test_settings_make_an_agent_for_a_program(tmp_path):
         ({"gossip_key": Path("/nowhere/gossip.key")}, "there is no /nowhere/gossip.key; make the keys"),
     ],
 )
-async def test_wrong_settings_are_named(tmp_path, wrong, part):
+async def test_invalid_settings_are_reported(tmp_path, wrong, part):
     create_keys(tmp_path / "keys")
     with pytest.raises(InvalidSettingsError, match=part):
         async with run_configured_agent(Settings(state=tmp_path, **{"agent": "127.0.0.1:7946", **wrong})):
             pass
 
 
-async def test_a_host_without_serf_is_told_so(tmp_path, monkeypatch):
+async def test_missing_serf_binary_is_reported(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(InvalidSettingsError, match="apt-get install serf"):
         async with run_agent(plan(tmp_path / "agent")):
             pass
 
 
-def test_seeds_are_read_with_and_without_ports():
+def test_seeds_are_parsed_with_and_without_ports():
     assert [parse_seed(text) for text in ("meadow", "meadow:1", "10.0.0.1", "[::1]:5", "[::1]", "::1")] == [
         "meadow:7946", "meadow:1", "10.0.0.1:7946", "[::1]:5", "[::1]:7946", "[::1]:7946",
     ]  # fmt: skip
 
 
-def test_a_name_stays_with_its_folder_and_host(tmp_path):
+def test_member_name_is_stable_per_directory_and_host(tmp_path):
     from warrener.membership.serf.agent_dir import AgentDirectory
 
     directory = AgentDirectory(tmp_path)
@@ -294,7 +294,7 @@ def test_a_name_stays_with_its_folder_and_host(tmp_path):
     assert directory.get_member_name("doe", Random(2)).startswith("doe-")
 
 
-async def test_the_doctor_looks_at_the_agent_of_a_program(tmp_path, monkeypatch):
+async def test_doctor_checks_supervised_agent(tmp_path, monkeypatch):
     from warrener_services.cli.doctor import membership as doctor
     from warrener_services.cli.doctor.findings import CheckStatus
 

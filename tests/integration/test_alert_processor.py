@@ -1,4 +1,4 @@
-"""Alert desks over real mail servers: what arrives, how often, and what happens when something is away."""
+"""`AlertProcessor` with real SMTP servers: which emails are sent, how often, and what happens during outages."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def failed(n: int, **more: Any) -> Alert:
 
 @dataclass
 class AlertingTestbed:
-    """Where desks of a test work."""
+    """The database, broker and settings that the alert processors of one test share."""
 
     url: str
     settings: Settings
@@ -85,7 +85,7 @@ class AlertingTestbed:
         return run_in_background(*(processor.run() for processor in processors))
 
     async def raised(self, *alerts: Alert) -> None:
-        """Write alerts as a scheduler does."""
+        """Write alerts to the database, as a scheduler does."""
         store = self.stores[0] if self.stores else self.store()
         await store.migrate(shards=4)
         await store.transact(lambda tx: tx.write(ChangeSet(alerts=[(alert, datetime.now(UTC)) for alert in alerts])))
@@ -131,10 +131,10 @@ async def testbed(
     await place.broker.close()
 
 
-# ── what arrives ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── delivery ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_hosts_death_is_in_a_mail_within_seconds(testbed: AlertingTestbed, server: MailServer) -> None:
+async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, server: MailServer) -> None:
     processor = testbed.make_processor()
     async with testbed.working(processor):
         begun = asyncio.get_running_loop().time()
@@ -157,13 +157,11 @@ async def test_a_hosts_death_is_in_a_mail_within_seconds(testbed: AlertingTestbe
             assert token in body
 
 
-async def test_what_a_scheduler_wrote_and_what_came_by_message_is_told(
-    testbed: AlertingTestbed, server: MailServer
-) -> None:
+async def test_alerts_from_database_and_broker_are_both_emailed(testbed: AlertingTestbed, server: MailServer) -> None:
     await testbed.raised(failed(1))
     async with testbed.working(testbed.make_processor()):
         await server.wait_for_mails(1)
-        for _ in range(2):  # a message that comes twice
+        for _ in range(2):  # Simulate a duplicate delivery.
             await testbed.broker.publish(build_alert_message(DEAD, NOW, message_id="m1"))
         first, second = await server.wait_for_mails(2)
 
@@ -173,7 +171,7 @@ async def test_what_a_scheduler_wrote_and_what_came_by_message_is_told(
     assert [row.repeats for row in rows] == [0, 0]
 
 
-async def test_an_alert_at_an_impossible_moment_is_dropped_and_the_next_is_told(
+async def test_alert_with_out_of_range_time_is_dropped_and_next_is_sent(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
     await testbed.broker.declare([ALERTS_QUEUE])
@@ -189,7 +187,7 @@ async def test_an_alert_at_an_impossible_moment_is_dropped_and_the_next_is_told(
     assert [row.alert.subject for row in await testbed.alerts()] == ["host-1"]
 
 
-async def test_ten_thousand_failures_are_few_mails(testbed: AlertingTestbed, server: MailServer) -> None:
+async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: AlertingTestbed, server: MailServer) -> None:
     def reported() -> int:
         subjects = [mail["Subject"].split() for mail in server.mails]
         return sum(int(args[1].replace(",", "")) for args in subjects if args[2:4] == ["tasks", "failed"])
@@ -198,7 +196,8 @@ async def test_ten_thousand_failures_are_few_mails(testbed: AlertingTestbed, ser
     async with testbed.working(testbed.make_processor()):
         await server.wait_until(lambda: reported() == 10_000)
 
-    assert len(server.mails) <= 3  # two, unless the machine is so slow that sorting outlasts the window of 2 s
+    # Normally two, but three if the machine is so slow that processing takes longer than the 2 s window.
+    assert len(server.mails) <= 3
     assert len({mail["Message-ID"] for mail in server.mails}) == len(server.mails)
     largest = max(server.mails, key=lambda mail: len(mail["Subject"]))
     body = largest.get_body(("plain",)).get_content()
@@ -207,7 +206,7 @@ async def test_ten_thousand_failures_are_few_mails(testbed: AlertingTestbed, ser
     assert len(bytes(largest)) < 64 * 1024
 
 
-async def test_a_recovery_within_the_window_is_told_together(testbed: AlertingTestbed, server: MailServer) -> None:
+async def test_resolutions_within_window_share_one_email(testbed: AlertingTestbed, server: MailServer) -> None:
     await testbed.raised(failed(1))
     async with testbed.working(testbed.make_processor()):
         await server.wait_for_mails(1)
@@ -219,7 +218,9 @@ async def test_a_recovery_within_the_window_is_told_together(testbed: AlertingTe
     assert body.count("OVER  task failed") == 2
 
 
-async def test_what_is_open_is_told_once_and_its_end_once(testbed: AlertingTestbed, server: MailServer) -> None:
+async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
+    testbed: AlertingTestbed, server: MailServer
+) -> None:
     await testbed.raised(DEAD, DEAD)
     async with testbed.working(testbed.make_processor()):
         await server.wait_for_mails(1)
@@ -235,7 +236,7 @@ async def test_what_is_open_is_told_once_and_its_end_once(testbed: AlertingTestb
     assert len(server.mails) == 2
 
 
-async def test_a_new_line_in_a_name_neither_forges_a_header_nor_loses_the_alert(
+async def test_newline_in_name_neither_injects_header_nor_loses_alert(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
     name = "plot\r\nBcc: eve@example.org\r\n\r\n<script>alert(1)</script>\x1b[31m"
@@ -254,10 +255,10 @@ async def test_a_new_line_in_a_name_neither_forges_a_header_nor_loses_the_alert(
     assert "\x1b" not in mail.get_body(("plain",)).get_content()
 
 
-# ── when something does not work ─────────────────────────────────────────────────────────────────────────────
+# ── failures ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_wrong_certificate_gets_nothing_and_another_server_gets_the_mail(
+async def test_server_with_wrong_certificate_is_skipped_for_next_server(
     testbed: AlertingTestbed, server: MailServer, authority: CertificateAuthority
 ) -> None:
     async with run_mail_server(tls=authority.make_server_context("elsewhere.example")) as wrong:
@@ -269,7 +270,7 @@ async def test_a_wrong_certificate_gets_nothing_and_another_server_gets_the_mail
     assert wrong.tries == 0
 
 
-async def test_alerts_wait_while_the_mail_server_is_away_and_then_come_once(
+async def test_alerts_are_held_during_mail_server_outage_and_sent_once(
     testbed: AlertingTestbed, authority: CertificateAuthority
 ) -> None:
     async with run_mail_server() as server:
@@ -287,7 +288,7 @@ async def test_alerts_wait_while_the_mail_server_is_away_and_then_come_once(
             assert mail["Subject"] == "[warrener] 2 hosts failed"
 
 
-async def test_a_refused_login_is_said_and_the_mail_waits(
+async def test_rejected_login_is_recorded_and_email_is_retried(
     testbed: AlertingTestbed, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     context = authority.make_server_context("127.0.0.1")
@@ -298,11 +299,11 @@ async def test_a_refused_login_is_said_and_the_mail_waits(
             async with testbed.working(testbed.make_processor(mail_servers=url, mail_secret=secret)):
                 notification = await testbed.wait_for_notification(lambda notification: bool(notification.outcome))
                 assert "refused the login of warrener: 535" in (notification.outcome or "")
-                secret.write_text(f"{PASSWORD}\n")  # read anew for each mail
+                secret.write_text(f"{PASSWORD}\n")  # The password file is read again for each email.
                 await server.wait_for_mails(1)
 
 
-async def test_greylisting_is_waited_out_and_a_refused_recipient_blocks_nobody(
+async def test_greylisted_email_is_retried_and_rejected_recipient_blocks_no_others(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
     server.answers = {"ada@example.org": "450 4.2.0 come again", "gone@example.org": "550 5.1.1 no such user"}
@@ -320,7 +321,7 @@ async def test_greylisting_is_waited_out_and_a_refused_recipient_blocks_nobody(
 
 
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgresql)])
-async def test_three_desks_send_every_letter_once(
+async def test_three_processors_send_each_notification_once(
     testbed: AlertingTestbed, server: MailServer, url: str, request: pytest.FixtureRequest
 ) -> None:
     if url == "postgresql":
@@ -329,7 +330,7 @@ async def test_three_desks_send_every_letter_once(
     processors = [testbed.make_processor(f"desk-{n}", mail_to=to) for n in range(3)]
     await testbed.raised(DEAD)
     async with testbed.working(*processors):
-        for processor in processors:  # each of them sees it
+        for processor in processors:  # Every processor receives the same alerts.
             processor.raise_alert(DEAD)
             processor.raise_alert(Alert(AlertKind.BACKLOG, "all", "too much"))
         await server.wait_for_mails(20)
@@ -340,7 +341,7 @@ async def test_three_desks_send_every_letter_once(
 
 
 class CutOff(SqlStore):
-    """A store that cannot be reached when a test wants."""
+    """A store that is unreachable while `is_unavailable` is set."""
 
     is_unavailable = False
 
@@ -355,7 +356,7 @@ class CutOff(SqlStore):
         return await super().read(work)
 
 
-async def test_a_database_that_is_away_is_told_without_it_and_its_return_as_well(
+async def test_database_outage_and_recovery_are_emailed_without_database(
     testbed: AlertingTestbed, server: MailServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.health_alerts.MIN_OUTAGE_DURATION", timedelta(seconds=1))
@@ -386,7 +387,7 @@ asyncio.run(run(Settings.read(broker="memory://", gossip="static://")))
 
 
 @pytest.mark.parametrize("point", ["gossip.taken", "gossip.handed-over", "gossip.sent"])
-async def test_a_crash_anywhere_loses_no_mail_and_repeats_only_the_same_one(
+async def test_crash_loses_no_email_and_resends_only_identical_copy(
     testbed: AlertingTestbed, server: MailServer, point: str, tmp_path: Path
 ) -> None:
     await testbed.raised(DEAD)
@@ -398,7 +399,7 @@ async def test_a_crash_anywhere_loses_no_mail_and_repeats_only_the_same_one(
     }  # fmt: skip
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", _PROCESSOR_SCRIPT, env=environment)
     try:
-        async with asyncio.timeout(150):  # a busy machine takes long to import everything
+        async with asyncio.timeout(150):  # Imports are slow on a busy machine.
             assert await process.wait() == 137
     finally:
         if process.returncode is None:

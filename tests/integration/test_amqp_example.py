@@ -1,4 +1,4 @@
-"""The client and the worker of docs/amqp.md, which use nothing of Warrener, against real programs and a real broker."""
+"""The example client and worker from docs/amqp.md, which do not import Warrener, against a real installation."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def fleet() -> Iterator[LocalInstallation]:
 
 
 @pytest.mark.rabbitmq
-def test_a_client_without_warrener_submits_a_run_and_hears_of_its_end(fleet: LocalInstallation) -> None:
+def test_plain_amqp_client_submits_run_and_receives_final_state(fleet: LocalInstallation) -> None:
     own = _own(fleet)
     reported = subprocess.run(
         [sys.executable, EXAMPLES / "submit_by_amqp.py"],
@@ -64,7 +64,7 @@ def test_a_client_without_warrener_submits_a_run_and_hears_of_its_end(fleet: Loc
 
 
 @pytest.mark.rabbitmq
-def test_a_worker_without_warrener_does_calls(fleet: LocalInstallation) -> None:
+def test_plain_amqp_worker_executes_calls(fleet: LocalInstallation) -> None:
     socket = fleet.state / "gateway.sock"
     fleet.wait_until("gateway", socket.exists)
     fleet.run("words", [sys.executable, "-u", str(EXAMPLES / "worker_by_amqp.py")], **_own(fleet))
@@ -76,7 +76,7 @@ def test_a_worker_without_warrener_does_calls(fleet: LocalInstallation) -> None:
     assert (bad.state, bad.message) == ("failed", "KeyError: 'words.none'")
 
 
-async def test_that_worker_takes_an_answer_that_is_quicker_than_the_confirm() -> None:
+async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm() -> None:
     program, _, _ = (EXAMPLES / "worker_by_amqp.py").read_text().partition("\npublic = ")
     names: dict[str, Any] = {}
     exec(program, names)

@@ -1,4 +1,4 @@
-"""The targets that the suite runs on; a new one has its entry in `TARGETS`, and nothing else to write."""
+"""Fixtures that run the target contract suite against every target. To cover a new target, add it to `TARGETS`."""
 
 from __future__ import annotations
 
@@ -24,12 +24,13 @@ from warrener.targets.local import LocalTarget
 
 @dataclass(frozen=True)
 class TargetTestbed:
-    """A target and what the suite does with it. It is asked itself whether it is `Leased`."""
+    """A target under test, with the operations that the suite needs. Tests detect lease support with `isinstance`."""
 
     make_target: Callable[[], Target]
-    """Make the target, each time as another life of its worker does; also in another process, so it is no lambda."""
+    """Creates the target, as each new worker instance does. It is also sent to a subprocess, so it cannot be a lambda.
+    """
     make_unresponsive: Callable[[], AbstractContextManager[None]]
-    """Let it not answer for a while."""
+    """Returns a context manager during which the target does not respond."""
 
 
 @asynccontextmanager
@@ -39,7 +40,7 @@ async def open_local(directory: Path) -> AsyncIterator[TargetTestbed]:
 
 @contextmanager
 def without_descriptors() -> Iterator[None]:
-    """Let this process open nothing more."""
+    """Temporarily prevent this process from opening any more file descriptors."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     lowest = os.dup(0)
     os.close(lowest)
@@ -59,7 +60,7 @@ async def open_slurm(directory: Path) -> AsyncIterator[TargetTestbed]:
 
 @contextmanager
 def hide_directory(directory: Path) -> Iterator[None]:
-    """Let a shared file system be gone for a while."""
+    """Temporarily hide a directory, to simulate an outage of a shared file system."""
     hidden = directory.rename(directory.with_name("away"))
     try:
         yield
@@ -69,7 +70,7 @@ def hide_directory(directory: Path) -> Iterator[None]:
 
 @asynccontextmanager
 async def open_ssh(directory: Path, **overrides: Any) -> AsyncIterator[TargetTestbed]:
-    """Lend the targets of an SSH host, which is this one."""
+    """Provide a testbed for an SSH target that connects to this host."""
     server = get_shared_sshd()
     settings = {"root": str(directory / "site"), "batch_system": "", **overrides}
 
@@ -94,17 +95,17 @@ async def open_slurm_over_ssh(directory: Path) -> AsyncIterator[TargetTestbed]:
 
 
 TARGETS = {"local": open_local, "slurm": open_slurm, "ssh": open_ssh, "slurm by ssh": open_slurm_over_ssh}
-"""What lends each target, given a folder of the test."""
+"""For each target, the context manager that provides its testbed in the test's temporary directory."""
 MARKS = {"slurm": [pytest.mark.slurm], "ssh": [pytest.mark.ssh], "slurm by ssh": [pytest.mark.slurm, pytest.mark.ssh]}
 """The servers that each target needs."""
 
 
 SAMPLE_SIZES = {"slurm": 25, "ssh": 15, "slurm by ssh": 8}
-"""How many tests run on the targets that take long."""
+"""The number of tests to run on each of the slow targets."""
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave some tests of the slow targets out."""
+    """Run only a sample of the tests on the slow targets, and deselect the rest."""
     left_out = set()
     for name, number in SAMPLE_SIZES.items():
         its = [

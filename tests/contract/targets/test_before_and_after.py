@@ -1,4 +1,4 @@
-"""What every target promises of jobs with a command before and after the main one."""
+"""Target contract: jobs that have a `before` or `after` command in addition to the main command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def exits(ended):
     return [(one.part, one.exit_code) for one in ended.parts]
 
 
-async def test_they_run_in_turn_in_one_folder_and_the_last_hears_of_the_main_one(target, job):
+async def test_commands_run_in_order_in_one_directory_and_after_gets_main_result(target, job):
     before, after = BeforeCommand(shell("echo before; echo here > x")), AfterCommand(shell(ECHO_MAIN_RESULT))
     started = await start(target, job(*shell("cat x; exit 3"), before=before, after=after))
     ended = await wait_for_end(target, started)
@@ -24,7 +24,7 @@ async def test_they_run_in_turn_in_one_folder_and_the_last_hears_of_the_main_one
 
 
 @pytest.mark.parametrize(("code", "always", "text"), [(4, False, ""), (4, True, "after skipped\n"), (5, True, "")])
-async def test_the_main_one_does_not_run_if_the_one_before_fails(target, job, code, always, text):
+async def test_main_command_does_not_run_if_before_command_fails(target, job, code, always, text):
     before, after = (
         BeforeCommand(shell(f"exit {code}"), skip_exit=5),
         AfterCommand(shell(ECHO_MAIN_RESULT), always=always),
@@ -35,7 +35,7 @@ async def test_the_main_one_does_not_run_if_the_one_before_fails(target, job, co
     assert (await read_output(target, started))["both"] == text
 
 
-async def test_the_last_runs_when_the_time_of_the_others_is_over(target, job):
+async def test_after_command_runs_when_main_command_times_out(target, job):
     fields = {"before": BeforeCommand(("true",)), "after": AfterCommand(shell(ECHO_MAIN_RESULT)), "timeout_s": 0.5}
     started = await start(target, job("sleep", "300", **fields))
     ended = await wait_for_end(target, started)
@@ -44,20 +44,20 @@ async def test_the_last_runs_when_the_time_of_the_others_is_over(target, job):
     assert (await read_output(target, started))["both"] == "after timeout 143\n"
 
 
-async def test_the_last_has_a_time_of_its_own(target, job):
+async def test_after_command_has_its_own_timeout(target, job):
     started = await start(target, job("true", after=AfterCommand(("sleep", "300"), timeout_s=0.2)))
     ended = await wait_for_end(target, started)
     assert (ended.exit_code, ended.stop_reason, ended.parts[-1].error) == (0, None, "timeout")
 
 
-async def test_each_ends_with_all_that_it_has_started(target, job):
+async def test_child_processes_are_killed_when_their_command_exits(target, job):
     daemon = "flock lock sleep 300 & while flock --nonblock lock true; do sleep 0.02; done"
     started = await start(target, job("flock", "--nonblock", "lock", "true", before=BeforeCommand(shell(daemon))))
     assert exits(await wait_for_end(target, started)) == [("before", 0), ("main", 0)]
 
 
 @pytest.mark.parametrize("part", ["before", "main", "after"])
-async def test_a_stop_ends_all_of_them(target, job, part):
+async def test_kill_stops_job_during_any_command(target, job, part):
     scripts = {name: shell("echo begun; sleep 300" if name == part else "true") for name in ("before", "main", "after")}
     parts = {"before": BeforeCommand(scripts["before"]), "after": AfterCommand(scripts["after"], always=True)}
     started = await start(target, job(*scripts["main"], **parts))
@@ -67,14 +67,14 @@ async def test_a_stop_ends_all_of_them(target, job, part):
     assert (ended.stop_reason, ended.parts[-1].part) == ("cancelled", part)
 
 
-async def test_the_end_of_the_lease_ends_all_of_them(target, job):
+async def test_lease_expiry_stops_after_command(target, job):
     if not isinstance(target, LeaseEnforcingTarget):
         pytest.skip("this target holds no leases")
     started = await start(target, job("true", after=AfterCommand(("sleep", "300"))), lease_s=1.0)
     assert (await wait_for_end(target, started)).stop_reason == "lease"
 
 
-async def test_a_later_life_of_the_worker_hears_of_all_of_them(testbed, job):
+async def test_restarted_worker_gets_results_of_all_commands(testbed, job):
     first = testbed.make_target()
     started = await start(
         first, job("true", before=BeforeCommand(("true",)), after=AfterCommand(shell("sleep 0.3; exit 7")))
@@ -85,7 +85,7 @@ async def test_a_later_life_of_the_worker_hears_of_all_of_them(testbed, job):
     assert exits(await wait_for_end(again, found)) == [("before", 0), ("main", 0), ("after", 7)]
 
 
-async def test_one_that_cannot_be_started_is_named(target, job):
+async def test_error_names_command_that_cannot_be_started(target, job):
     started = await start(target, job("true", before=BeforeCommand(("no-such-command",))))
     ended = await wait_for_end(target, started)
     assert "no-such-command cannot be started" in (ended.error or "")

@@ -1,4 +1,4 @@
-"""What every target promises of jobs that save their state."""
+"""Target contract: jobs that write checkpoints."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ CHECKPOINT_SIGNAL = signal.SIGUSR1.value
 WAITS = "while :; do sleep 0.02; done"
 
 
-async def test_a_job_may_save_its_state_once_its_time_is_over(target, job):
+async def test_job_can_write_checkpoint_on_timeout(target, job):
     saves = shell(f"trap 'echo saved; exit 85' USR1; {WAITS}")
     started = await start(target, job(*saves, checkpoint=CheckpointConfig(CHECKPOINT_SIGNAL, 60.0), timeout_s=0.4))
     ended = await wait_for_end(target, started)
@@ -19,7 +19,7 @@ async def test_a_job_may_save_its_state_once_its_time_is_over(target, job):
     assert (await read_output(target, started))["both"] == "saved\n"
 
 
-async def test_a_job_that_takes_too_long_to_save_is_ended(target, job):
+async def test_job_is_terminated_if_checkpoint_takes_too_long(target, job):
     started = await start(
         target,
         job(*shell(f"trap '' USR1; {WAITS}"), checkpoint=CheckpointConfig(CHECKPOINT_SIGNAL, 0.3), timeout_s=0.3),
@@ -28,7 +28,7 @@ async def test_a_job_that_takes_too_long_to_save_is_ended(target, job):
     assert (ended.exit_code, ended.stop_reason) == (-signal.SIGTERM, "timeout")
 
 
-async def test_a_job_is_asked_again_and_again(target, job):
+async def test_checkpoint_signal_is_sent_periodically(target, job):
     counts = shell("trap 'n=x$n; echo $n' USR1; while test \"$n\" != xxx; do sleep 0.02; done")
     started = await start(target, job(*counts, checkpoint=CheckpointConfig(CHECKPOINT_SIGNAL, 1.0, 0.2)))
     assert (await wait_for_end(target, started)).exit_code == 0

@@ -1,4 +1,4 @@
-"""A worker whose jobs are another's by now can change nothing at their place, and jobs that nobody keeps end."""
+"""Target contract: after a failover, the replaced worker is fenced. Jobs without an active worker are stopped."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from warrener.targets.failover import FailoverLeaseDirectory
 
 @dataclass(frozen=True)
 class WorkerView:
-    """A worker's view of the place."""
+    """One worker's handles to the target and to the failover store."""
 
     target: Target
     place: FailoverStore
@@ -42,14 +42,14 @@ def by_slurm(directory: Path) -> WorkerView:
 
 @pytest.fixture(params=[pytest.param(by_ssh, marks=pytest.mark.ssh), pytest.param(by_slurm, marks=pytest.mark.slurm)])
 async def workers(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[tuple[WorkerView, WorkerView]]:
-    """Lend two workers of one name."""
+    """Provide two workers that have the same name."""
     earlier, later = (request.param(tmp_path / "site") for _ in range(2))
     yield earlier, later
     await cancel_all(later.target)
     await close_hosts()
 
 
-async def test_a_worker_whose_name_was_taken_changes_nothing(
+async def test_replaced_worker_cannot_start_kill_or_clean_up_jobs(
     workers: tuple[WorkerView, WorkerView], tmp_path: Path
 ) -> None:
     earlier, later = workers
@@ -75,13 +75,14 @@ async def test_a_worker_whose_name_was_taken_changes_nothing(
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path) -> None:
+async def test_replaced_worker_cannot_upload_files(tmp_path: Path) -> None:
     earlier, later = by_ssh(tmp_path / "site").target, by_ssh(tmp_path / "site").target
     (tmp_path / "data").write_text("data")
     assert await earlier.acquire(1)
     assert await later.acquire(2)
     with (tmp_path / "data").open() as file, pytest.raises(TimeoutError):
-        async with asyncio.timeout(1):  # its end is near, and no failure of the job
+        # The upload hangs instead of failing the job, because this worker is about to exit.
+        async with asyncio.timeout(1):
             await earlier.upload(
                 tmp_path / "run/files", JobFile("data", "file", 0o600, 4, "0" * 64), file.fileno(), print
             )
@@ -90,7 +91,9 @@ async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
-async def test_a_job_ends_when_nobody_has_kept_it_for_long(tmp_path: Path, sshd: SshServer, *, is_kept: bool) -> None:
+async def test_job_is_stopped_as_orphaned_without_active_worker(
+    tmp_path: Path, sshd: SshServer, *, is_kept: bool
+) -> None:
     text = {"root": str(tmp_path / "site"), "batch_system": "", "orphan_after_s": 1.5}
     target = make_remote_target(sshd.client, sshd.port, text)
     assert await target.acquire(1)

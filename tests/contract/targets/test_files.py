@@ -1,4 +1,4 @@
-"""What a target promises whose jobs do not see the files of the worker's host; see `Elsewhere`."""
+"""Target contract: file transfers for targets that share no file system with the worker (`RemoteFileStore`)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def put(remote_store: RemoteFileStore, directory: Path, data: bytes) -> No
         await remote_store.upload(directory, FILE, file.fileno(), lambda _: None)
 
 
-async def test_a_file_travels_there_once_and_comes_back_the_same(remote_store: RemoteFileStore, tmp_path: Path) -> None:
+async def test_file_is_uploaded_once_and_downloaded_unchanged(remote_store: RemoteFileStore, tmp_path: Path) -> None:
     first, second = tmp_path / "first/files", tmp_path / "second/files"
     assert set(await remote_store.fill_from_cache(first, [FILE])) == {FILE.sha256}
     await put(remote_store, first, DATA)
@@ -38,7 +38,7 @@ async def test_a_file_travels_there_once_and_comes_back_the_same(remote_store: R
         assert b"".join([piece async for piece in remote_store.download(directory, FILE)]) == DATA
 
 
-async def test_a_file_that_has_changed_meanwhile_does_not_arrive(remote_store: RemoteFileStore, tmp_path: Path) -> None:
+async def test_upload_fails_if_file_changed_after_hashing(remote_store: RemoteFileStore, tmp_path: Path) -> None:
     directory = tmp_path / "first/files"
     with pytest.raises(OSError, match="has changed meanwhile"):
         await put(remote_store, directory, DATA.upper())

@@ -1,4 +1,4 @@
-"""What every target keeps of what its jobs print."""
+"""Target contract: capturing and truncating the stdout and stderr of jobs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import re
 from tests.support.attempts import read_output, shell, start, wait_for_end
 
 
-async def test_both_streams_in_the_order_in_which_they_came(target, job):
+async def test_stdout_and_stderr_are_interleaved_in_order(target, job):
     started = await start(target, job(*shell("for i in 1 2 3; do echo o$i; sleep 0.1; echo e$i >&2; sleep 0.1; done")))
     await wait_for_end(target, started)
     assert await read_output(target, started) == {
@@ -16,13 +16,13 @@ async def test_both_streams_in_the_order_in_which_they_came(target, job):
     }  # fmt: skip
 
 
-async def test_all_of_it_if_it_fits_and_bytes_that_are_no_text(target, job):
+async def test_output_within_limit_is_stored_completely_including_binary_data(target, job):
     started = await start(target, job(*shell(r"printf 'a\377\376b%04996d' 0"), max_log_bytes=5000))
     await wait_for_end(target, started)
     assert (await read_output(target, started))["stdout"] == "a\xff\xfeb" + "0" * 4996
 
 
-async def test_the_first_half_and_the_newest_half_and_how_much_is_missing(target, job):
+async def test_oversized_output_keeps_head_and_tail_and_counts_omitted_bytes(target, job):
     started = await start(target, job("seq", "-f", "%06g", "0", "99999", max_log_bytes=8000))
     await wait_for_end(target, started)
     stored = (await read_output(target, started))["stdout"]
@@ -34,7 +34,7 @@ async def test_the_first_half_and_the_newest_half_and_how_much_is_missing(target
     assert newest.endswith("099998\n099999\n")
 
 
-async def test_of_each_stream_how_much_is_missing(target, job):
+async def test_omitted_bytes_are_counted_per_stream(target, job):
     numbers = 'seq -f "%099g" 1000; seq -f "%049g" 1000 >&2'
     started = await start(target, job(*shell(f"{numbers}; {numbers}"), max_log_bytes=8000))
     await wait_for_end(target, started)
@@ -44,7 +44,7 @@ async def test_of_each_stream_how_much_is_missing(target, job):
         assert len(re.sub(r"\[\d+\]", "", stored)) + missing == size
 
 
-async def test_a_reader_that_skips_sees_the_newest_and_how_much_it_left_out(target, job):
+async def test_skip_to_tail_returns_newest_output_and_counts_skipped_bytes(target, job):
     started = await start(target, job("seq", "-f", "%06g", "0", "9999", max_log_bytes=80_000))
     await wait_for_end(target, started)
     record = target.open_output(started)

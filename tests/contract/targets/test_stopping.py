@@ -1,4 +1,4 @@
-"""What every target promises of jobs that are ended: why is told, and nothing is left of them."""
+"""Target contract: a stopped job reports why it was stopped, and leaves no processes behind."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ wait
 
 @pytest.fixture(params=["timeout", "lease"])
 def runs_out(request, target):
-    """Name what runs out, and give the job's fields and its lease."""
+    """Provide the expected stop reason (timeout or lease), and the job fields and lease duration that cause it."""
     if request.param == "timeout":
         return "timeout", {"timeout_s": SOON_S}, 60.0
     if not isinstance(target, LeaseEnforcingTarget):
@@ -32,7 +32,7 @@ def runs_out(request, target):
 
 
 @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
-async def test_on_request_with_its_whole_process_tree(target, job, reason):
+async def test_kill_stops_whole_process_tree(target, job, reason):
     started = await start(target, job(*shell(LEAVES_A_DAEMON)))
     await wait_for_output(target, started, "begun")
     await target.kill(started, reason)
@@ -41,7 +41,7 @@ async def test_on_request_with_its_whole_process_tree(target, job, reason):
     assert await is_unlocked(target, job)
 
 
-async def test_when_its_time_runs_out_with_its_whole_process_tree(target, job, runs_out):
+async def test_timeout_or_lease_expiry_stops_whole_process_tree(target, job, runs_out):
     what, fields, lease_s = runs_out
     started = await start(target, job(*shell(LEAVES_A_DAEMON), **fields), lease_s=lease_s)
     assert (await wait_for_end(target, started)).stop_reason == what
@@ -49,23 +49,23 @@ async def test_when_its_time_runs_out_with_its_whole_process_tree(target, job, r
 
 
 async def is_unlocked(target, job):
-    """Tell whether the daemon is gone, wherever it ran: it held a lock in the folder of the run."""
+    """Return whether the daemon has exited, by running a job that tries to take its lock in the run directory."""
     trying = await start(target, job("flock", "--nonblock", "lock", "true"), ref=NEXT)
     return (await wait_for_end(target, trying)).exit_code == 0
 
 
-async def test_when_its_time_runs_out_though_its_worker_is_frozen(target, job, runs_out):
+async def test_timeout_or_lease_expiry_stops_job_while_worker_is_frozen(target, job, runs_out):
     what, fields, lease_s = runs_out
     script = "trap 'exit 5' TERM; echo begun; while :; do sleep 0.02; done"
     started = await start(target, job(*shell(script), **fields), lease_s=lease_s)
     started_s = get_deadline_s(0)
     await wait_for_output(target, started, "begun")
-    wait_until_sync(lambda: get_deadline_s(0) > started_s + SOON_S + 2.0)  # the loop stands still meanwhile
+    wait_until_sync(lambda: get_deadline_s(0) > started_s + SOON_S + 2.0)  # This blocks the event loop.
     ended = await wait_for_end(target, started)
     assert (ended.stop_reason, ended.exit_code) == (what, 5)
 
 
-async def test_an_extended_lease_holds(target, job):
+async def test_extended_lease_keeps_job_running(target, job):
     if not isinstance(target, LeaseEnforcingTarget):
         pytest.skip("this target holds no leases")
     started = await start(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done")), lease_s=SOON_S)
@@ -76,7 +76,7 @@ async def test_an_extended_lease_holds(target, job):
     await target.extend_lease(started, get_deadline_s(60))
 
 
-async def test_one_that_ignores_sigterm_is_killed_after_its_grace(target, job):
+async def test_job_that_ignores_sigterm_is_killed_after_grace_period(target, job):
     started = await start(target, job(*shell("trap '' TERM; echo begun; while :; do sleep 1; done"), grace_s=0.3))
     await wait_for_output(target, started, "begun")
     await target.kill(started, "cancelled")
@@ -84,7 +84,7 @@ async def test_one_that_ignores_sigterm_is_killed_after_its_grace(target, job):
     assert (ended.stop_reason, ended.exit_code) == ("cancelled", -signal.SIGKILL)
 
 
-async def test_one_may_clean_up_within_its_grace(target, job):
+async def test_job_can_clean_up_during_grace_period(target, job):
     script = "trap 'sleep 0.2; echo cleaned; exit 5' TERM; echo begun; while :; do sleep 0.05; done"
     started = await start(target, job(*shell(script), grace_s=30))
     await wait_for_output(target, started, "begun")
@@ -94,7 +94,7 @@ async def test_one_may_clean_up_within_its_grace(target, job):
     assert await output_contains(target, started, "cleaned")
 
 
-async def test_one_that_has_ended_stays_as_it_is(target, job):
+async def test_killing_finished_job_does_not_change_its_result(target, job):
     started = await start(target, job("true"))
     first = await wait_for_end(target, started)
     await target.kill(started, "cancelled")

@@ -1,4 +1,4 @@
-"""What every target promises of jobs whose worker ends, begins again, or asks twice."""
+"""Target contract: jobs whose worker exits, restarts, or starts the same job twice."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)
 
 
 async def runs(target, job):
-    """Count how often the job ran that leaves a line in `count`: another one, in the same folder, reads it."""
+    """Return how often a job appended its line to `count`. A second job in the same directory reads the file."""
     started = await start(target, job("cat", "count"), ref=NEXT)
     await wait_for_end(target, started)
     return (await read_output(target, started))["stdout"].count("ran\n")
 
 
-async def test_starting_twice_runs_once(target, job):
+async def test_job_started_twice_runs_once(target, job):
     work = job(*shell("echo ran >> count"))
     first, second = await asyncio.gather(start(target, work), start(target, work))
     await asyncio.gather(wait_for_end(target, first), wait_for_end(target, second))
@@ -40,7 +40,7 @@ async def test_starting_twice_runs_once(target, job):
     assert await runs(target, job) == 1
 
 
-async def test_several_lives_that_start_it_at_the_same_time_run_it_once(testbed, job):
+async def test_job_started_concurrently_by_several_worker_instances_runs_once(testbed, job):
     work, others = job(*shell("echo ran >> count")), [testbed.make_target() for _ in range(4)]
     started = await asyncio.gather(*(start(other, work) for other in others))
     for other, one in zip(others, started, strict=True):
@@ -48,7 +48,7 @@ async def test_several_lives_that_start_it_at_the_same_time_run_it_once(testbed,
     assert await runs(testbed.make_target(), job) == 1
 
 
-async def test_another_life_finds_it_with_its_note_and_sees_it_run_and_end(testbed, job):
+async def test_restarted_worker_finds_job_with_metadata_and_can_poll_and_kill_it(testbed, job):
     note, work = '{"a": "ü"}', job(*shell("echo begun; sleep 60"))
     await wait_for_output(testbed.make_target(), await start(testbed.make_target(), work, note=note), "begun")
     later = testbed.make_target()
@@ -67,7 +67,7 @@ async def test_another_life_finds_it_with_its_note_and_sees_it_run_and_end(testb
     assert await wait_for_end(testbed.make_target(), ended_one) == ended
 
 
-async def test_it_outlives_the_process_of_its_worker(testbed, job):
+async def test_job_survives_its_worker_process(testbed, job):
     worker = get_context("spawn").Process(
         target=start_and_die, args=(testbed.make_target, job(*shell("echo begun; sleep 60")))
     )
@@ -80,7 +80,7 @@ async def test_it_outlives_the_process_of_its_worker(testbed, job):
     assert is_running((await target.poll([found], 0))[REF])
 
 
-async def test_to_wait_no_longer_leaves_it_alone(target, job):
+async def test_cancelling_wait_leaves_job_running(target, job):
     started = await start(target, job(*shell("echo begun; sleep 60")))
     waiting = asyncio.create_task(wait_for_end(target, started))
     await wait_for_output(target, started, "begun")
@@ -89,7 +89,7 @@ async def test_to_wait_no_longer_leaves_it_alone(target, job):
     assert is_running((await target.poll([started], 0))[REF])
 
 
-async def test_nothing_is_found_of_what_was_forgotten(testbed, target, job):
+async def test_cleaned_up_job_is_not_listed(testbed, target, job):
     stored, gone = [await start(target, job("true"), ref=ref) for ref in (REF, NEXT)]
     await wait_for_end(target, gone)
     await target.clean_up(gone)

@@ -1,4 +1,4 @@
-"""A gateway as it is: uvicorn on a socket, SQLite in a file, the in-process broker."""
+"""Fixtures for a real gateway: uvicorn on a Unix socket, a SQLite file, and the in-process broker."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def client(settings: Settings) -> AsyncIterator[AsyncClient]:
 
 @pytest.fixture
 async def store(settings: Settings) -> AsyncIterator[Store]:
-    """The gateway's own database, as a scheduler sees it."""
+    """Provide a separate connection to the gateway's database, like the one that a scheduler has."""
     store = open_store(settings.store_url)
     yield store
     await store.close()

@@ -1,4 +1,4 @@
-"""The commands that ask a gateway about programs, workers and messages, and what they print."""
+"""The output of the CLI commands that query a gateway for workers, settings, targets, limits and dead letters."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ BEAT = Heartbeat(
 
 @pytest.fixture
 def run_cli(client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch) -> Typed:
-    """Type a command beside the gateway."""
+    """Provide a function that runs a CLI command against the test's gateway."""
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
     monkeypatch.setenv("WARRENER_STATE", str(settings.state))
     return lambda *args: asyncio.to_thread(CliRunner().invoke, app, args)
 
 
 def parsed(done: Result) -> Any:
-    """Read the JSON that a command printed; the gateway of this test logs to the same output."""
+    """Parse the JSON in a command's output, skipping the log lines that the in-process gateway writes there."""
     found = re.search(r"^[\[{].*", done.stdout, re.MULTILINE | re.DOTALL)
     assert found is not None, done.stdout
     return json.loads(found[0])
@@ -59,7 +59,7 @@ async def publish_message(settings: Settings, key: str, body: MessageBody) -> No
     await broker.close()
 
 
-async def test_workers_are_listed_and_one_is_shown_in_full(
+async def test_workers_command_lists_workers_and_shows_details(
     run_cli: Typed, client: AsyncClient, settings: Settings
 ) -> None:
     assert "No worker was heard" in (await run_cli("workers")).stdout
@@ -80,7 +80,9 @@ async def test_workers_are_listed_and_one_is_shown_in_full(
     assert "give one of NAME" in str((await run_cli("workers", "job-a", "--watch")).exception)
 
 
-async def test_pools_are_listed_with_their_reasons(run_cli: Typed, client: AsyncClient, settings: Settings) -> None:
+async def test_autoscaler_pools_are_listed_with_reasons(
+    run_cli: Typed, client: AsyncClient, settings: Settings
+) -> None:
     assert "No pool was heard of" in (await run_cli("elastic")).stdout
     token = AutoscalerStatus(
         who="e", host="node1", pool="burst", turn="burst", acting=True, lanes=["job"], site="north", minimum=0,
@@ -97,7 +99,7 @@ async def test_pools_are_listed_with_their_reasons(run_cli: Typed, client: Async
     assert "name a FILE of rules" in str((await run_cli("elastic", "check")).exception)
 
 
-async def test_settings_are_configured_while_programs_run(run_cli: Typed) -> None:
+async def test_config_command_changes_live_settings(run_cli: Typed) -> None:
     assert "Nothing is configured" in (await run_cli("config", "list")).stdout
     assert "backlog is 5000" in (await run_cli("config", "set", "BACKLOG", "5000")).stdout
     assert parsed(await run_cli("config", "set", "keep_runs", "9d", "--json"))["version"] == 2
@@ -111,7 +113,7 @@ async def test_settings_are_configured_while_programs_run(run_cli: Typed) -> Non
     assert parsed(await run_cli("config", "list", "--json")) == []
 
 
-async def test_parked_messages_are_looked_after(run_cli: Typed, store: Store) -> None:
+async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: Typed, store: Store) -> None:
     dead_letters = [
         DeadLetterRow(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
         for n in range(2)
@@ -126,7 +128,9 @@ async def test_parked_messages_are_looked_after(run_cli: Typed, store: Store) ->
     assert "no parked message" in str((await run_cli("parked", "replay", number)).exception)
 
 
-async def test_settings_are_explained(run_cli: Typed, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_settings_command_shows_values_sources_and_presets(
+    run_cli: Typed, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("WARRENER_SLOTS", "7")
     everything = (await run_cli("settings")).stdout
     assert "the environment" in everything
@@ -148,7 +152,7 @@ programs:
 """
 
 
-async def test_targets_are_tried_applied_listed_and_shown(run_cli: Typed, tmp_path: Path) -> None:
+async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: Typed, tmp_path: Path) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
     assert not parsed(await run_cli("targets", "apply", str(file), "--dry-run", "--json"))["applied"]
     assert "No targets are described" in (await run_cli("targets", "list")).stdout
@@ -163,7 +167,7 @@ async def test_targets_are_tried_applied_listed_and_shown(run_cli: Typed, tmp_pa
 
 
 @pytest.mark.parametrize("how", [(), ("--json",)])
-async def test_a_target_is_paused_and_resumed(run_cli: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
+async def test_target_can_be_paused_and_resumed(run_cli: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
     await run_cli("targets", "apply", str(file))
     assert "hpc" in (await run_cli("targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
@@ -172,7 +176,7 @@ async def test_a_target_is_paused_and_resumed(run_cli: Typed, tmp_path: Path, ho
     assert "is paused" not in (await run_cli("targets", "list")).stdout
 
 
-async def test_a_limit_is_set_shown_and_removed(run_cli: Typed) -> None:
+async def test_limit_can_be_set_shown_and_removed(run_cli: Typed) -> None:
     assert parsed(await run_cli("limits", "set", "tape", "3", "--json"))["most"] == 3
     assert "tape 3 0 0" in " ".join((await run_cli("limits")).stdout.split())
     assert "tape: 0 of 3 taken, 0 waiting" in (await run_cli("limits", "show", "tape")).stdout
@@ -182,7 +186,7 @@ async def test_a_limit_is_set_shown_and_removed(run_cli: Typed) -> None:
 
 
 @pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
-async def test_a_drain_is_shown_until_it_is_ended(
+async def test_drain_is_shown_until_undrained(
     run_cli: Typed, client: AsyncClient, settings: Settings, named: tuple[str, ...]
 ) -> None:
     await publish_message(settings, "heartbeat", BEAT)
@@ -193,7 +197,7 @@ async def test_a_drain_is_shown_until_it_is_ended(
     assert "new disks" not in (await run_cli("workers")).stdout
 
 
-async def test_a_site_is_cleaned_only_when_somebody_says_yes(
+async def test_clean_requires_confirmation(
     run_cli: Typed, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
     run = await client.submit(WORKFLOW)

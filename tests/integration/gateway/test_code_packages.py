@@ -1,4 +1,4 @@
-"""Packs, from a client through gateways to the folders of jobs."""
+"""Code packages on their way from the client, through gateways, to the run directory."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def address_of(store: Store, digest: str, within_s: int = 600) -> CodePack
 
 
 @pytest.mark.parametrize("database", sample(["sqlite", POSTGRESQL], 1))
-async def test_a_named_pack_outlasts_cleaning_and_a_restore_and_comes_from_another_gateway(
+async def test_referenced_package_survives_cleanup_and_restore_and_any_gateway_serves_it(
     database: str, directory: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     url = f"sqlite:///{tmp_path}/db" if database == "sqlite" else request.getfixturevalue("postgresql_url")
@@ -58,7 +58,7 @@ async def test_a_named_pack_outlasts_cleaning_and_a_restore_and_comes_from_anoth
     assert (tmp_path / "run/lib/data").read_bytes() == DATA
 
 
-async def test_only_a_signed_address_stands_in_for_the_token(directory: Path, tmp_path: Path, store: Store) -> None:
+async def test_only_valid_signed_address_replaces_token(directory: Path, tmp_path: Path, store: Store) -> None:
     settings, packed, other = (
         make_settings(tmp_path, token=TOKEN),
         build_package(directory),
@@ -74,7 +74,7 @@ async def test_only_a_signed_address_stands_in_for_the_token(directory: Path, tm
             assert (await stranger.request(method, path + rest, params=good)).status_code == 401
 
 
-async def test_wrong_packs_are_refused_and_spoil_no_right_one(
+async def test_invalid_packages_are_rejected_and_do_not_block_valid_upload(
     client: AsyncClient, raw: httpx.AsyncClient, directory: Path
 ) -> None:
     packed, forged = build_package(directory), build_package(directory / "lib")
@@ -89,7 +89,7 @@ async def test_wrong_packs_are_refused_and_spoil_no_right_one(
     await client.submit(await client.prepare(WORKFLOW, code=directory))
 
 
-async def test_a_worker_trusts_neither_its_copy_nor_the_folder_of_a_run(
+async def test_worker_verifies_cached_package_and_rejects_symlinks_in_run_directory(
     client: AsyncClient, store: Store, settings: Settings, directory: Path, tmp_path: Path
 ) -> None:
     await client.upload_package(packed := build_package(directory))

@@ -1,4 +1,4 @@
-"""The REST API follows HTTP's conventions, and the clients explain mistakes of their callers."""
+"""The REST API follows HTTP conventions, and the clients raise clear errors when they are misused."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.gateway import WORKFLOW
 from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflowError
 
 
-async def test_allow_header_names_every_method_of_a_path(raw: httpx.AsyncClient) -> None:
+async def test_allow_header_lists_every_method_of_path(raw: httpx.AsyncClient) -> None:
     documented = defaultdict(set)
     for path, operations in (await raw.get("/openapi.json")).json()["paths"].items():
         documented[re.sub(r"\{[^}]*\}", "1", path)] |= {method.upper() for method in operations}
@@ -26,7 +26,7 @@ async def test_allow_header_names_every_method_of_a_path(raw: httpx.AsyncClient)
 
 
 @pytest.mark.parametrize("path", ["/health", "/runs", "/runs/0000000000000000"])
-async def test_head_is_get_without_the_body(raw: httpx.AsyncClient, path: str) -> None:
+async def test_head_is_get_without_body(raw: httpx.AsyncClient, path: str) -> None:
     head, get = await raw.head(path), await raw.get(path)
     assert (head.status_code, head.content) == (get.status_code, b"")
     assert head.headers["content-length"] == get.headers["content-length"]
@@ -40,14 +40,14 @@ async def test_malformed_page_cursor_is_rejected(raw: httpx.AsyncClient, cursor:
 
 
 @pytest.mark.parametrize("params", ["x", ["ab"], 0])
-async def test_parameters_that_are_not_a_mapping_are_rejected(client: AsyncClient, params: object) -> None:
+async def test_non_mapping_params_are_rejected(client: AsyncClient, params: object) -> None:
     with pytest.raises(InvalidWorkflowError, match="params: expected a dict"):
         await client.submit(WORKFLOW, params)
     with pytest.raises(InvalidWorkflowError, match="params: expected a dict"):
         await client.trigger("plots", params=params)
 
 
-async def test_closed_client_says_that_it_is_closed() -> None:
+async def test_closed_client_raises_client_closed_error() -> None:
     async with AsyncClient("unix:/nonexistent") as async_client:
         pass
     with pytest.raises(ClientClosedError):

@@ -1,4 +1,4 @@
-"""The addresses of owners, and their codes."""
+"""Owners' email addresses and their confirmation codes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener import AsyncClient, InvalidRequestError, NotFoundError
 from warrener.db.base import Store
 
 
-async def test_an_address_changes_only_by_an_admin_and_its_latest_code(client: AsyncClient, store: Store) -> None:
+async def test_address_change_requires_admin_and_latest_confirmation_code(client: AsyncClient, store: Store) -> None:
     async def code_for(address: str) -> str:
         await client.set_mailbox(address, owner="ada")
         return json.loads((await store.read(lambda tx: tx.notifications.list_by_group("code:ada")))[-1].content)["code"]

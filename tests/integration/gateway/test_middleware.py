@@ -1,4 +1,4 @@
-"""The sockets of a gateway, its token, and what it refuses at the door."""
+"""The gateway's listening sockets, token authentication, and the requests that its middleware rejects."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ from warrener.core.errors import InvalidRequestError, InvalidSettingsError
 from warrener_services.gateway.__main__ import run
 
 
-async def test_the_socket_is_its_owners_alone_and_goes_with_the_gateway(settings: Settings) -> None:
+async def test_socket_is_private_and_removed_on_shutdown(settings: Settings) -> None:
     path = settings.state / "gateway.sock"
     async with run_gateway(settings):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert not path.exists()
 
 
-async def test_a_second_gateway_on_the_socket_is_refused(settings: Settings, client: AsyncClient) -> None:
+async def test_second_gateway_on_same_socket_is_rejected(settings: Settings, client: AsyncClient) -> None:
     with pytest.raises(InvalidSettingsError, match="another gateway already listens"):
         await run(settings)
     assert (await client.get_health()).store
 
 
-async def test_the_socket_of_a_dead_gateway_is_replaced(settings: Settings) -> None:
+async def test_stale_socket_is_replaced(settings: Settings) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(settings.state / "gateway.sock"))
     async with run_gateway(settings) as client:
         assert (await client.get_health()).store
 
 
-async def test_a_file_in_the_sockets_place_is_left_alone(settings: Settings) -> None:
+async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings) -> None:
     (settings.state / "gateway.sock").write_text("precious")
     with pytest.raises(InvalidSettingsError, match="is no socket"):
         await run(settings)
@@ -56,7 +56,7 @@ async def test_a_file_in_the_sockets_place_is_left_alone(settings: Settings) -> 
         (f"unix:/tmp/{'x' * 120}", "", "longer than 107 bytes"),
     ],
 )
-async def test_an_unsafe_address_is_refused(tmp_path: Path, listen: str, token: str, sentence: str) -> None:
+async def test_unsafe_listen_address_is_rejected(tmp_path: Path, listen: str, token: str, sentence: str) -> None:
     with pytest.raises(InvalidSettingsError, match=sentence):
         await run(make_settings(tmp_path, listen=listen, token=token))
 
@@ -69,7 +69,7 @@ def port() -> int:
         return free
 
 
-async def test_on_tcp_everything_but_health_wants_the_token(tmp_path: Path, port: int) -> None:
+async def test_tcp_requires_token_except_for_health(tmp_path: Path, port: int) -> None:
     url = f"http://127.0.0.1:{port}"
     async with run_gateway(make_settings(tmp_path, listen=url, token=TOKEN)) as client:
         assert (await client.list_runs()).runs == []
@@ -84,7 +84,7 @@ async def test_on_tcp_everything_but_health_wants_the_token(tmp_path: Path, port
                 assert (await raw.get("/runs", headers={"Authorization": wrong})).status_code == 401, wrong
 
 
-async def test_other_addresses_are_for_trusted_networks_only(tmp_path: Path, port: int) -> None:
+async def test_trust_network_allows_non_loopback_address(tmp_path: Path, port: int) -> None:
     settings = make_settings(
         tmp_path, listen=f"http://0.0.0.0:{port}", gateway=f"http://127.0.0.1:{port}", token=TOKEN, trust_network=True
     )
@@ -93,7 +93,7 @@ async def test_other_addresses_are_for_trusted_networks_only(tmp_path: Path, por
         assert (await raw.get("/runs")).status_code == 401
 
 
-async def test_a_large_body_is_refused_however_it_is_sent(raw: httpx.AsyncClient) -> None:
+async def test_oversized_body_is_rejected_with_or_without_chunking(raw: httpx.AsyncClient) -> None:
     large = b" " * (1024 * 1024 + 1)
 
     async def chunks() -> AsyncIterator[bytes]:
@@ -106,13 +106,13 @@ async def test_a_large_body_is_refused_however_it_is_sent(raw: httpx.AsyncClient
         assert "larger than 1024 KiB" in answer.json()["problems"][0]
 
 
-async def test_a_definition_that_is_too_large_for_a_run_that_goes_on_is_named(client: AsyncClient) -> None:
+async def test_oversized_rerun_definition_has_specific_error(client: AsyncClient) -> None:
     tasks = {"a": {"job": {"argv": ["echo", "x" * 1024 * 1024]}}}
     with pytest.raises(InvalidRequestError, match=r"the definition .* is larger than 1024 KiB; .* --rescue"):
         await client.rerun("d1zpmjh0g7qbnmez", workflow={"workflow": "w", "tasks": tasks})
 
 
-async def test_browsers_are_told_to_take_nothing_for_a_page(raw: httpx.AsyncClient) -> None:
+async def test_responses_have_browser_security_headers(raw: httpx.AsyncClient) -> None:
     for path in ("/runs", "/nothing", "/health"):
         headers = (await raw.get(path)).headers
         assert headers["X-Content-Type-Options"] == "nosniff"

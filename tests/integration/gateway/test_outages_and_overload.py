@@ -1,4 +1,4 @@
-"""A gateway without its broker or store, and with more submissions than it takes."""
+"""Gateway behavior when the broker or the database is unavailable, and under overload."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener.core.errors import OverloadedError
 from warrener.db.base import ChangeSet, Store, Transaction
 
 
-async def test_submitting_and_looking_work_without_the_broker(tmp_path: Path) -> None:
+async def test_submit_and_status_work_without_broker(tmp_path: Path) -> None:
     settings = Settings.read(state=tmp_path, broker="amqp://nobody@127.0.0.1:1/")
     async with run_gateway(settings) as client:
         submitted = await client.submit(WORKFLOW, owner="ada")
@@ -28,7 +28,7 @@ async def test_submitting_and_looking_work_without_the_broker(tmp_path: Path) ->
         assert "no connection to the broker at 127.0.0.1:1" in health.broker_trouble
 
 
-async def test_without_the_store_it_answers_that_it_waits(tmp_path: Path) -> None:
+async def test_gateway_returns_503_without_database(tmp_path: Path) -> None:
     settings = make_settings(tmp_path, store="postgresql://nobody@127.0.0.1:1/none")
     async with run_gateway(settings, healthy=False), make_http_client(settings) as raw:
         answer = await raw.post("/runs", json={"workflow": WORKFLOW})
@@ -39,7 +39,7 @@ async def test_without_the_store_it_answers_that_it_waits(tmp_path: Path) -> Non
 
 
 async def take_up(store: Store) -> int:
-    """Do what a scheduler does with accepted runs."""
+    """Mark the accepted runs as running, as a scheduler would, and return their number."""
 
     def write(tx: Transaction) -> int:
         rows = [run for run, _ in tx.runs.list_accepted(range(16), 100)]
@@ -51,7 +51,7 @@ async def take_up(store: Store) -> int:
     return await store.transact(write)
 
 
-async def test_beyond_the_backlog_submissions_are_refused_with_when_to_come_again(tmp_path: Path) -> None:
+async def test_submissions_beyond_backlog_are_rejected_with_retry_after(tmp_path: Path) -> None:
     settings = make_settings(tmp_path, backlog=3)
     async with run_gateway(settings) as client, make_http_client(settings) as raw:
         for number in range(3):
@@ -65,7 +65,7 @@ async def test_beyond_the_backlog_submissions_are_refused_with_when_to_come_agai
         assert len((await client.list_runs()).runs) == 3
 
 
-async def test_a_script_that_submits_in_a_loop_slows_down_to_what_is_taken_up(tmp_path: Path, store: Store) -> None:
+async def test_client_submitting_in_loop_backs_off_until_backlog_drains(tmp_path: Path, store: Store) -> None:
     settings = make_settings(tmp_path, backlog=5)
     reported: list[float] = []
     async with (
@@ -87,7 +87,7 @@ async def test_a_script_that_submits_in_a_loop_slows_down_to_what_is_taken_up(tm
 
 
 @pytest.mark.usefixtures("client")
-async def test_what_is_one_too_many_at_a_time_is_refused_and_all_are_accepted_in_the_end(settings: Settings) -> None:
+async def test_excess_concurrent_submissions_are_rejected_and_succeed_on_retry(settings: Settings) -> None:
     busy = 0
 
     def count(_error: OverloadedError, _pause_s: float) -> None:
@@ -95,7 +95,8 @@ async def test_what_is_one_too_many_at_a_time_is_refused_and_all_are_accepted_in
         busy += 1
 
     async with AsyncExitStack() as clients:
-        # A client has 100 connections; the gateway takes 64 submissions at a time. Runs of one workflow share requests.
+        # A client has 100 connections, and the gateway accepts 64 concurrent submissions. The workflows differ because
+        # the client batches runs of the same workflow into one request.
         two = [await clients.enter_async_context(AsyncClient(settings.listen_url, on_busy=count)) for _ in range(2)]
         async with asyncio.timeout(90):
             runs = await asyncio.gather(
@@ -106,7 +107,7 @@ async def test_what_is_one_too_many_at_a_time_is_refused_and_all_are_accepted_in
 
 
 @pytest.mark.usefixtures("client")
-async def test_a_body_that_does_not_arrive_is_given_up(settings: Settings) -> None:
+async def test_incomplete_body_times_out(settings: Settings) -> None:
     with mock.patch("warrener_services.gateway.middleware.request_guard.BODY_TIMEOUT_S", 0.2):
         reader, writer = await asyncio.open_unix_connection(settings.listen_url.removeprefix("unix:"))
         head_of = b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"

@@ -1,4 +1,4 @@
-"""What a gateway shows: runs, why they wait, workers, and what is configured."""
+"""The gateway's read API: runs, wait explanations, workers, live configuration and the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from warrener.messages.events import EventBatch, StateChangeEvent
 from warrener.messages.heartbeats import Heartbeat
 
 
-async def test_a_run_is_found_by_the_beginning_of_its_id(client: AsyncClient) -> None:
+async def test_run_is_found_by_id_prefix(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
     found = await client.get_status(submitted.id[:15].upper())
     assert (found.id, found.state, found.params, found.tasks) == (submitted.id, "accepted", {"day": "d"}, [])
 
 
-async def test_a_beginning_that_several_runs_share_is_refused(client: AsyncClient) -> None:
+async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
     one, two = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
     with pytest.raises(ConflictError, match=f"several runs begin with {one.id[:4]}: .*{two.id}"):
         await client.get_status(one.id[:4])
@@ -50,7 +50,7 @@ async def test_a_beginning_that_several_runs_share_is_refused(client: AsyncClien
         ("x" * 100, NotFoundError, "no id of a run"),
     ],
 )
-async def test_what_is_no_run_is_told(
+async def test_unknown_or_invalid_run_id_is_reported(
     client: AsyncClient, name: str, error: type[WarrenerError], sentence: str
 ) -> None:
     with pytest.raises(error, match=sentence):
@@ -67,20 +67,20 @@ async def test_runs_are_listed_newest_first_in_pages(client: AsyncClient) -> Non
     assert (await client.list_runs(owner="grace")).runs == []
 
 
-async def test_an_unknown_filter_is_refused(raw: httpx.AsyncClient) -> None:
+async def test_unknown_filter_is_rejected(raw: httpx.AsyncClient) -> None:
     answer = await raw.get("/runs", params={"stat": "failed"})
     assert answer.status_code == 422
     assert answer.json()["problems"] == ["stat: there is no such field; did you mean 'state'?"]
 
 
-async def test_a_number_that_no_column_takes_is_refused(raw: httpx.AsyncClient) -> None:
+async def test_number_too_large_for_column_is_rejected(raw: httpx.AsyncClient) -> None:
     assert (await raw.get("/alerts", params={"before": f"{2**62}"})).status_code == 200
     answer = await raw.get("/alerts", params={"before": f"{10**30}"})
     assert answer.status_code == 422
     assert answer.json()["problems"][0].startswith("before: ")
 
 
-async def test_a_long_poll_ends_when_the_run_changes(client: AsyncClient, settings: Settings, store: Store) -> None:
+async def test_long_poll_returns_when_run_changes(client: AsyncClient, settings: Settings, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     seen = (await client.get_status(submitted.id)).seen
     waiting = asyncio.create_task(client.get_status(submitted.id, wait_s=30, etag=seen))
@@ -100,7 +100,7 @@ async def _publish_event(settings: Settings, run_id: str) -> None:
     await broker.close()
 
 
-async def test_a_long_poll_ends_without_news_when_its_time_is_over(client: AsyncClient) -> None:
+async def test_long_poll_returns_unchanged_status_on_timeout(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     seen = (await client.get_status(submitted.id)).seen
     assert (await client.get_status(submitted.id, wait_s=0.1, etag=seen)).seen == seen
@@ -108,7 +108,7 @@ async def test_a_long_poll_ends_without_news_when_its_time_is_over(client: Async
         assert (await client.get_status(submitted.id, wait_s=30, etag="something older")).seen == seen
 
 
-async def test_waiting_for_a_run_ends_with_it_or_with_the_time(client: AsyncClient, store: Store) -> None:
+async def test_wait_returns_when_run_finishes_or_raises_on_timeout(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     with pytest.raises(TimeoutError, match="still accepted; it goes on"):
         await submitted.wait(0.1)
@@ -120,7 +120,7 @@ async def test_waiting_for_a_run_ends_with_it_or_with_the_time(client: AsyncClie
     assert await submitted.result(timedelta(seconds=5)) == {}
 
 
-async def test_a_stop_ends_long_polls(settings: Settings) -> None:
+async def test_shutdown_ends_long_polls(settings: Settings) -> None:
     async with AsyncClient(settings.listen_url) as patient:
         async with run_gateway(settings) as client:
             submitted = await client.submit(WORKFLOW, owner="ada")
@@ -132,14 +132,14 @@ async def test_a_stop_ends_long_polls(settings: Settings) -> None:
     assert isinstance(result, GatewayUnavailableError) or result.seen == seen
 
 
-async def test_why_says_what_a_run_waits_for(client: AsyncClient) -> None:
+async def test_why_explains_what_run_waits_for(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     assert "no scheduler has taken it up" in (await client.explain_run(submitted.id)).why
     with pytest.raises(NotFoundError, match="no tasks yet"):
         await client.explain_task(submitted.id, "plot")
 
 
-async def test_workers_are_known_by_their_heartbeats(client: AsyncClient, settings: Settings) -> None:
+async def test_workers_are_listed_from_heartbeats(client: AsyncClient, settings: Settings) -> None:
     from warrener.broker.base import Message
     from warrener.broker.topology import CONTROL_EXCHANGE
 
@@ -155,7 +155,7 @@ async def test_workers_are_known_by_their_heartbeats(client: AsyncClient, settin
     assert [(worker.name, worker.kind, worker.free, worker.state) for worker in found] == [("job-a", "job", 3, "up")]
 
 
-async def test_the_contract_is_described(raw: httpx.AsyncClient) -> None:
+async def test_openapi_document_and_workflow_schema_are_served(raw: httpx.AsyncClient) -> None:
     described = (await raw.get("/openapi.json")).json()
     assert described["info"]["title"] == "Warrener"
     assert {"/runs", "/runs/{run}", "/runs/{run}/tasks/{name}/logs", "/parked/{number}/replay"} <= set(
@@ -164,7 +164,7 @@ async def test_the_contract_is_described(raw: httpx.AsyncClient) -> None:
     assert (await raw.get("/schema")).json()["properties"]["tasks"]
 
 
-async def test_generated_clients_know_the_token_every_refusal_and_names_for_their_functions(
+async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     raw: httpx.AsyncClient,
 ) -> None:
     described = (await raw.get("/openapi.json")).json()
@@ -179,7 +179,7 @@ async def test_generated_clients_know_the_token_every_refusal_and_names_for_thei
     assert all(statuses <= set(one["responses"]) for one in operations)
 
 
-async def test_what_can_change_while_programs_run_is_configured(client: AsyncClient) -> None:
+async def test_only_live_settings_can_be_configured(client: AsyncClient) -> None:
     assert await client.list_config() == []
     assert (await client.set_config("log", "debug")).version == 1
     (set_,) = await client.list_config()
@@ -195,5 +195,5 @@ async def test_what_can_change_while_programs_run_is_configured(client: AsyncCli
             await client.set_config(name, value)
 
 
-async def test_members_are_none_without_gossip(client: AsyncClient) -> None:
+async def test_member_list_is_empty_without_gossip(client: AsyncClient) -> None:
     assert await client.list_members() == []

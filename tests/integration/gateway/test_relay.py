@@ -1,4 +1,4 @@
-"""Submissions within the transactions of a shop's own database."""
+"""The transactional relay: runs are submitted inside transactions of an application's own database."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def keys_of(client: AsyncClient) -> list[str]:
     return sorted(run.key for run in (await client.list_runs()).runs)
 
 
-async def test_a_commit_gives_one_run_although_its_relay_fails_halfway(
+async def test_committed_submission_creates_one_run_despite_relay_failure(
     client: AsyncClient, submissions: TransactionalSubmitter, shop: sqlite3.Connection, tmp_path: Path
 ) -> None:
     submissions.submit(shop, WORKFLOW, key="undone")
@@ -58,7 +58,7 @@ async def test_a_commit_gives_one_run_although_its_relay_fails_halfway(
     assert await keys_of(client) == ["done"]
 
 
-async def test_forged_and_refused_rows_are_set_aside_and_delay_no_other(
+async def test_forged_and_rejected_rows_are_marked_failed_and_block_no_others(
     client: AsyncClient, submissions: TransactionalSubmitter, shop: sqlite3.Connection, tmp_path: Path
 ) -> None:
     with shop:
@@ -78,7 +78,7 @@ async def test_forged_and_refused_rows_are_set_aside_and_delay_no_other(
 
 
 @pytest.mark.postgresql
-async def test_a_late_commit_is_found_and_two_relays_double_nothing(
+async def test_late_commit_is_relayed_and_two_relays_create_no_duplicates(
     client: AsyncClient, submissions: TransactionalSubmitter, postgresql_url: str, tmp_path: Path
 ) -> None:
     async with SubmissionTable(postgresql_url) as table:

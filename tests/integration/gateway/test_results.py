@@ -1,4 +1,4 @@
-"""The results of many runs, as a gateway gives them to one request."""
+"""Fetching the results of many runs in one request."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import ChangeSet, Store
 
 
-async def test_a_wait_for_results_ends_with_the_first_of_many_runs(
+async def test_wait_for_results_returns_when_first_run_finishes(
     client: AsyncClient, raw: httpx.AsyncClient, store: Store
 ) -> None:
     runs = [run.id for run in await client.submit_many(WORKFLOW, [{"key": str(n)} for n in range(50)])]
@@ -25,7 +25,7 @@ async def test_a_wait_for_results_ends_with_the_first_of_many_runs(
     assert (result["run"], result["state"], result["output"]) == (runs[7], "cancelled", None)
 
 
-async def test_results_that_do_not_fit_into_one_answer_come_with_the_next(raw: httpx.AsyncClient, store: Store) -> None:
+async def test_results_that_exceed_response_size_come_in_next_response(raw: httpx.AsyncClient, store: Store) -> None:
     runs = [make_run_row(str(n), state="succeeded", finished_at=NOW) for n in range(100)]
     output = json.dumps("x" * 60_000)
     tasks = [make_task_row(run.id, state=TaskState.SUCCEEDED, finished_at=NOW, output=output) for run in runs]
@@ -41,19 +41,17 @@ async def test_results_that_do_not_fit_into_one_answer_come_with_the_next(raw: h
     assert answers == 2
 
 
-async def test_a_run_that_the_store_does_not_have_is_no_reason_to_wait(raw: httpx.AsyncClient) -> None:
+async def test_unknown_run_is_returned_without_waiting(raw: httpx.AsyncClient) -> None:
     answer = await raw.post("/runs/results", json={"runs": ["0" * 16], "wait": 60})
     assert [(result["run"], result["state"]) for result in answer.json()] == [("0" * 16, None)]
 
 
-async def test_without_results_the_answer_is_empty_when_the_time_is_over(
-    client: AsyncClient, raw: httpx.AsyncClient
-) -> None:
+async def test_response_is_empty_if_no_run_finishes_in_time(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     run = await client.submit(WORKFLOW)
     for wait in (0, 0.05):
         assert (await raw.post("/runs/results", json={"runs": [run.id, run.id], "wait": wait})).json() == []
 
 
 @pytest.mark.parametrize("body", [{"runs": []}, {"runs": ["../x"]}, {"runs": ["0" * 16], "wait": 61}, {"run": "x"}])
-async def test_a_strange_wish_for_results_is_refused(raw: httpx.AsyncClient, body: dict[str, object]) -> None:
+async def test_invalid_results_request_is_rejected(raw: httpx.AsyncClient, body: dict[str, object]) -> None:
     assert (await raw.post("/runs/results", json=body)).status_code == 422

@@ -1,4 +1,4 @@
-"""Runs that are cancelled and retried through a gateway, and parked messages that are sent again."""
+"""Run commands (cancel, retry, rerun, change) and dead letter replay through the gateway."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from warrener_services.cli.__main__ import app
 from warrener_services.gateway.rescue_files import compute_task_digests
 
 
-async def test_thousands_of_runs_are_cancelled_in_one_request(client: AsyncClient, store: Store) -> None:
+async def test_thousand_runs_are_cancelled_in_one_request(client: AsyncClient, store: Store) -> None:
     request = [RunRequest(key=str(n)) for n in range(1_000)]
     runs = [run.id for run in await client.submit_many(WORKFLOW, request, owner="ada")]
     await set_run_state(store, runs[0], "succeeded")
@@ -39,7 +39,7 @@ async def test_thousands_of_runs_are_cancelled_in_one_request(client: AsyncClien
     assert {bool(one.problem) for one in await client.retry_many(runs)} == {True}
 
 
-async def test_a_command_cancels_many_runs_in_one_request(
+async def test_cli_cancels_many_runs_in_one_request(
     client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request: list[str] = []
@@ -56,7 +56,7 @@ async def test_a_command_cancels_many_runs_in_one_request(
     assert [RunView.model_validate(run).id for run in json.loads(done.stdout)] == [first]
 
 
-async def test_a_cancel_can_wait_for_the_end(client: AsyncClient, raw: httpx.AsyncClient, store: Store) -> None:
+async def test_cancel_can_wait_for_run_to_finish(client: AsyncClient, raw: httpx.AsyncClient, store: Store) -> None:
     run = await client.submit(WORKFLOW)
     waiting = asyncio.create_task(raw.post(f"/runs/{run.id}/cancel?wait=30", timeout=60))
     await wait_until(lambda: store.read(lambda tx: tx.commands.list_pending(range(16), 10)))
@@ -64,14 +64,14 @@ async def test_a_cancel_can_wait_for_the_end(client: AsyncClient, raw: httpx.Asy
     assert (await waiting).json()["state"] == "cancelled"
 
 
-async def test_a_cancel_becomes_an_intent(client: AsyncClient, store: Store) -> None:
+async def test_cancel_is_stored_as_run_command(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
     await submitted.cancel()
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
     assert [(command.run, command.what) for command in commands] == [(submitted.id, "cancel")]
 
 
-async def test_no_zero_byte_of_a_client_reaches_the_database(
+async def test_null_bytes_from_client_do_not_reach_database(
     client: AsyncClient, raw: httpx.AsyncClient, store: Store
 ) -> None:
     one, other = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
@@ -92,7 +92,7 @@ async def test_no_zero_byte_of_a_client_reaches_the_database(
         ("running", "retry", "only a failed or cancelled run"),
     ],
 )
-async def test_what_a_runs_state_does_not_allow_is_refused(
+async def test_command_is_rejected_if_run_state_forbids_it(
     client: AsyncClient, store: Store, state: str, what: str, sentence: str
 ) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
@@ -102,7 +102,7 @@ async def test_what_a_runs_state_does_not_allow_is_refused(
     assert not await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
 
 
-async def test_a_parked_message_can_be_replayed_once(client: AsyncClient, settings: Settings, store: Store) -> None:
+async def test_dead_letter_can_be_replayed_once(client: AsyncClient, settings: Settings, store: Store) -> None:
     broker = open_broker(settings.broker, name="scheduler")
     subscription = await broker.subscribe([get_control_queue("scheduler", "wake")], prefetch=10)
     message = DeadLetterRow(
@@ -130,7 +130,7 @@ async def test_a_parked_message_can_be_replayed_once(client: AsyncClient, settin
     ("exchange", "key", "kind"),
     [("warrener.parked", "", "submit/1"), ("", "orders.job", "orders/1"), ("warrener.reports", "answers.w", "logs/1")],
 )
-async def test_what_no_scheduler_parked_from_its_own_queues_is_not_published_again(
+async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
     client: AsyncClient, store: Store, exchange: str, key: str, kind: str
 ) -> None:
     message = DeadLetterRow(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
@@ -141,7 +141,7 @@ async def test_what_no_scheduler_parked_from_its_own_queues_is_not_published_aga
     assert await client.list_dead_letters() == [dead_letters]
 
 
-async def test_a_parked_message_that_nobody_takes_stays(client: AsyncClient, store: Store) -> None:
+async def test_unroutable_dead_letter_is_kept_after_failed_replay(client: AsyncClient, store: Store) -> None:
     message = DeadLetterRow(0, "m1", "why", "warrener.reports", "99", "logs/1", b"{}", {}, NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
     (dead_letters,) = await client.list_dead_letters()
@@ -151,9 +151,7 @@ async def test_a_parked_message_that_nobody_takes_stays(client: AsyncClient, sto
     assert await client.list_dead_letters() == []
 
 
-async def test_what_a_person_wants_of_a_course_is_checked_and_kept_with_who_and_why(
-    client: AsyncClient, store: Store
-) -> None:
+async def test_run_command_is_validated_and_stored_with_actor_and_reason(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
     with pytest.raises(ConflictError, match="is accepted; wait until it runs"):
         await client.rerun(run)
@@ -187,14 +185,14 @@ async def test_revisions_in_quick_succession_build_on_each_other(client: AsyncCl
     assert json.loads(changed[1].detail or "")["params"] == {"a": 2, "b": 3}
 
 
-async def test_a_rerun_with_a_mended_workflow_names_tasks_that_are_there(client: AsyncClient, store: Store) -> None:
+async def test_rerun_with_revised_workflow_rejects_unknown_task(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
     await set_run_state(store, run, "failed")
     with pytest.raises(NotFoundError, match="has no task 'plto'"):
         await client.rerun(run, tasks=["plto"], workflow=WORKFLOW)
 
 
-async def test_a_rescue_and_a_rerun_with_the_file_keep_added_tasks(client: AsyncClient, store: Store) -> None:
+async def test_rescue_and_rerun_with_workflow_keep_generated_tasks(client: AsyncClient, store: Store) -> None:
     task = {"call": {"function": "demo.f"}}
     workflow = {"workflow": "w", "tasks": {"a": {**task, "adds": True}}}
     digest = compute_task_digests(WorkflowDefinition.parse(workflow).plan({}, run=RunContext("r", "me")))["a"]
@@ -210,7 +208,7 @@ async def test_a_rescue_and_a_rerun_with_the_file_keep_added_tasks(client: Async
     assert ([*alone["done"]], [*among_others["done"]]) == (["a"], [])
 
 
-async def test_a_run_with_a_very_long_definition_is_not_changed(client: AsyncClient, store: Store) -> None:
+async def test_run_with_oversized_definition_cannot_be_changed(client: AsyncClient, store: Store) -> None:
     args = {f"w{n}": "x" * 100_000 for n in range(11)}
     run = (await client.submit({**WORKFLOW, "params": {**WORKFLOW["params"], **args}})).id  # type: ignore[dict-item]
     await set_run_state(store, run, "running")
@@ -218,14 +216,14 @@ async def test_a_run_with_a_very_long_definition_is_not_changed(client: AsyncCli
         await client.change(run, priority=3)
 
 
-async def test_a_person_gives_no_longer_output_than_a_worker(client: AsyncClient, store: Store) -> None:
+async def test_skip_output_has_same_size_limit_as_worker_output(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
     await set_run_state(store, run, "running")
     with pytest.raises(InvalidWorkflowError, match="output: it has 70,002 bytes"):
         await client.skip(run, "plot", succeeded=True, output="x" * 70_000)
 
 
-async def test_a_rejection_takes_no_answer(client: AsyncClient, store: Store) -> None:
+async def test_rejected_approval_cannot_have_answer(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
     with pytest.raises(ConflictError, match="a task that is rejected has none"):
         await client.approve(run, "plot", {"limit": 3}, rejected=True)

@@ -1,4 +1,4 @@
-"""What a gateway accepts is committed, once for each key; the rest is refused in words."""
+"""Accepted submissions are committed once per idempotency key, and invalid ones are rejected with a clear error."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from warrener.messages.base import decode
 from warrener.messages.control import WakeupMessage
 
 
-async def test_an_accepted_run_is_committed_when_the_answer_comes(client: AsyncClient, store: Store) -> None:
+async def test_accepted_run_is_committed_before_response(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada", priority=7)
     row = await load_run(store, submitted.id)
     assert (row.owner, row.key, row.state, row.priority) == ("ada", "k", "accepted", 7)
@@ -33,7 +33,7 @@ async def test_an_accepted_run_is_committed_when_the_answer_comes(client: AsyncC
     assert [run.id for run, _ in accepted] == [submitted.id]
 
 
-async def test_the_same_key_gives_the_same_run(client: AsyncClient) -> None:
+async def test_same_key_returns_same_run(client: AsyncClient) -> None:
     first = await client.submit(WORKFLOW, key="k", owner="ada")
     again = await client.submit(WORKFLOW, key="k", owner="ada")
     other = await client.submit(WORKFLOW, key="k", owner="grace")
@@ -41,14 +41,14 @@ async def test_the_same_key_gives_the_same_run(client: AsyncClient) -> None:
     assert first.id == again.id != other.id
 
 
-async def test_the_same_key_at_the_same_time_gives_one_run(client: AsyncClient, store: Store) -> None:
+async def test_concurrent_submissions_with_same_key_create_one_run(client: AsyncClient, store: Store) -> None:
     runs = await asyncio.gather(*(client.submit(WORKFLOW, key="k", owner="ada") for _ in range(20)))
     assert len({run.id for run in runs}) == 1
     assert sum(run.new for run in runs) == 1
     assert len(await store.read(lambda tx: tx.runs.list_accepted(range(16), 10))) == 1
 
 
-async def test_a_known_key_says_how_its_run_differs_from_what_was_asked(client: AsyncClient) -> None:
+async def test_reused_key_reports_how_existing_run_differs(client: AsyncClient) -> None:
     first = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada")
     same = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada")
     other_day = await client.submit(WORKFLOW, {"day": "monday"}, key="k", owner="ada")
@@ -59,9 +59,7 @@ async def test_a_known_key_says_how_its_run_differs_from_what_was_asked(client: 
     assert "another workflow" in other.note
 
 
-async def test_submissions_that_come_together_are_committed_together(
-    raw: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_submissions_share_commits(raw: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     commits = 0
     apply = SqlStore.apply
 
@@ -79,7 +77,7 @@ async def test_submissions_that_come_together_are_committed_together(
     assert commits < 20
 
 
-async def test_a_submission_that_cannot_be_written_fails_alone(raw: httpx.AsyncClient, store: Store) -> None:
+async def test_failed_write_affects_only_its_own_submission(raw: httpx.AsyncClient, store: Store) -> None:
     bodies = [{"workflow": WORKFLOW, "key": f"k{n}", "owner": "ada"} for n in range(12)]
     assert (await raw.post("/runs", json=bodies[6])).status_code == 202
     damage = "UPDATE runs SET params = '{' WHERE key = 'k6'"
@@ -89,7 +87,7 @@ async def test_a_submission_that_cannot_be_written_fails_alone(raw: httpx.AsyncC
     assert [answer.status_code for answer in answers] == [202] * 6 + [500] + [202] * 5
 
 
-async def test_a_workflow_of_several_mebibytes_is_taken_while_others_are_served(client: AsyncClient) -> None:
+async def test_large_workflow_is_accepted_without_blocking_other_requests(client: AsyncClient) -> None:
     tasks = {f"t{n}": {"call": {"function": "app.noop", "args": {"x": "x" * 200}}} for n in range(5_000)}
     submitting = asyncio.create_task(client.submit({"workflow": "large", "tasks": tasks}))
     waits_s = [0.0]
@@ -105,7 +103,9 @@ async def test_a_workflow_of_several_mebibytes_is_taken_while_others_are_served(
         await client.submit({"workflow": "large", "tasks": tasks})
 
 
-async def test_two_gateways_agree_on_a_key(client: AsyncClient, settings: Settings, tmp_path: Path) -> None:
+async def test_two_gateways_create_one_run_for_same_key(
+    client: AsyncClient, settings: Settings, tmp_path: Path
+) -> None:
     other = make_settings(tmp_path, listen=f"unix:{tmp_path / 'other.sock'}")
     async with run_gateway(other) as second:
         both = [client, second] * 10
@@ -113,7 +113,7 @@ async def test_two_gateways_agree_on_a_key(client: AsyncClient, settings: Settin
     assert len({run.id for run in runs}) == 1
 
 
-async def test_a_batch_is_accepted_whole_or_not_at_all(client: AsyncClient) -> None:
+async def test_batch_is_accepted_atomically(client: AsyncClient) -> None:
     request = [RunRequest(key=f"k{n}", params={"day": f"{n}"}) for n in range(5)]
     runs = await client.submit_many(WORKFLOW, [*request, request[0]], owner="ada")
     assert [run.new for run in runs] == [True] * 5 + [False]
@@ -123,7 +123,7 @@ async def test_a_batch_is_accepted_whole_or_not_at_all(client: AsyncClient) -> N
     assert len((await client.list_runs()).runs) == 5
 
 
-async def test_every_problem_of_a_workflow_is_named(client: AsyncClient) -> None:
+async def test_all_workflow_problems_are_reported(client: AsyncClient) -> None:
     wrong = {"workflow": "plots", "tasks": {"a": {"need": []}, "b": {"job": {"argv": "x"}}}}
     with pytest.raises(InvalidWorkflowError) as caught:
         await client.submit(wrong, owner="ada")
@@ -131,7 +131,7 @@ async def test_every_problem_of_a_workflow_is_named(client: AsyncClient) -> None
     assert any("tasks.b.job.argv" in problem for problem in caught.value.problems)
 
 
-async def test_yaml_text_is_taken_and_its_problems_have_lines(raw: httpx.AsyncClient) -> None:
+async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.AsyncClient) -> None:
     text = "workflow: hello\ntasks:\n  a:\n    job: {argv: [echo]}\n"
     assert (await raw.post("/runs", json={"workflow": text})).status_code == 202
     answer = await raw.post("/runs", json={"workflow": text.replace("argv", "arg")})
@@ -151,7 +151,7 @@ async def test_yaml_text_is_taken_and_its_problems_have_lines(raw: httpx.AsyncCl
         (b'{"workflow": {}, "owner": "Ada Lovelace"}', 422, "owner: "),
     ],
 )
-async def test_a_body_that_cannot_be_read_is_refused_in_words(
+async def test_unreadable_body_is_rejected_with_clear_error(
     raw: httpx.AsyncClient, body: bytes, status: int, sentence: str
 ) -> None:
     answer = await raw.post("/runs", content=body, headers={"Content-Type": "application/json"})
@@ -160,7 +160,7 @@ async def test_a_body_that_cannot_be_read_is_refused_in_words(
 
 
 @pytest.mark.parametrize("path", ["/runs", "/alerts/1/ack"])
-async def test_every_way_in_tells_broken_json_from_what_is_not_sent_as_json(raw: httpx.AsyncClient, path: str) -> None:
+async def test_malformed_json_and_wrong_content_type_have_different_statuses(raw: httpx.AsyncClient, path: str) -> None:
     for content, content_type, status in (
         (b"{", "application/json", 400),
         (b'{"by": "\xff"}', "application/json", 400),
@@ -174,9 +174,7 @@ async def test_every_way_in_tells_broken_json_from_what_is_not_sent_as_json(raw:
 
 
 @pytest.mark.parametrize("moment", ["9999-12-31T23:59:59-14:00", "0001-01-01T00:00:00+23:59"])
-async def test_a_moment_at_the_edge_of_the_calendar_is_refused(
-    client: AsyncClient, raw: httpx.AsyncClient, moment: str
-) -> None:
+async def test_out_of_range_logical_time_is_rejected(client: AsyncClient, raw: httpx.AsyncClient, moment: str) -> None:
     answer = await raw.post("/runs", json={"workflow": WORKFLOW, "params": {"day": "d"}, "logical_time": moment})
     assert answer.status_code == 422
     assert "a moment lies between 0002-01-01 and 9998-12-31" in answer.json()["problems"][0]
@@ -184,7 +182,7 @@ async def test_a_moment_at_the_edge_of_the_calendar_is_refused(
     assert [run.id for run in (await client.list_runs()).runs] == [submitted.id]
 
 
-async def test_owners_of_shards_are_woken(client: AsyncClient, settings: Settings) -> None:
+async def test_submit_and_cancel_wake_shard_leader(client: AsyncClient, settings: Settings) -> None:
     broker = open_broker(settings.broker, name="scheduler")
     try:
         subscription = await broker.subscribe([get_control_queue("scheduler", "wake")], prefetch=10)
@@ -201,7 +199,7 @@ async def _woken(deliveries: Any) -> list[int]:
     return decode(delivery.kind, delivery.body, WakeupMessage).shards
 
 
-async def test_a_run_keeps_the_tags_and_the_note_that_it_came_with(client: AsyncClient) -> None:
+async def test_run_keeps_tags_and_note_from_first_submission(client: AsyncClient) -> None:
     first = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", tags=["nightly", "north"], note="new masks")
     await client.submit(WORKFLOW, {"day": "sunday"}, key="k", tags=["other"])
     await client.submit_many(WORKFLOW, [RunRequest(key="plain"), RunRequest(key="many", tags=["nightly"])])
@@ -213,7 +211,7 @@ async def test_a_run_keeps_the_tags_and_the_note_that_it_came_with(client: Async
     assert not (await client.list_runs(outputs={"day": "sunday"})).runs
 
 
-async def test_tags_and_notes_are_bounded(client: AsyncClient, raw: httpx.AsyncClient) -> None:
+async def test_tags_and_notes_have_size_limits(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     for wrong in ("two words", "a,b", "", "a" * 65):
         with pytest.raises(InvalidWorkflowError, match=r"tags\.0: .*a tag is one word of up to 64 characters"):
             await client.submit(WORKFLOW, tags=[wrong])

@@ -1,4 +1,4 @@
-"""A run for each row of a file: all rows are checked first, and a repeated command doubles nothing."""
+"""Parameter sweeps: one run per row of a file. All rows are validated first, and repeating creates no duplicates."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _address(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_GATEWAY", settings.listen_url)
 
 
-async def test_each_row_is_a_run_once(
+async def test_each_row_creates_one_run(
     client: AsyncClient, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sweep, "MAX_PAGE_SIZE", 3)
@@ -43,7 +43,7 @@ async def test_each_row_is_a_run_once(
     assert (await client.get_status(runs[0].id)).params == {"day": "sunday", "n": 8}
 
 
-async def test_every_faulty_row_is_named_before_anything_is_submitted(
+async def test_all_invalid_rows_are_reported_before_anything_is_submitted(
     client: AsyncClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "rows.jsonl"

@@ -1,4 +1,4 @@
-"""The targets file at the gateway: applied in versions, and heeded by the next submission."""
+"""The gateway stores versions of the targets file, and validates submissions against the latest one."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def workflow(**job: Any) -> dict[str, Any]:
     return {"workflow": "w", "tasks": {"t": {"job": job}}}
 
 
-async def test_a_file_is_applied_in_versions(client: AsyncClient) -> None:
+async def test_targets_file_is_versioned(client: AsyncClient) -> None:
     assert (await client.get_targets()).version == 0
     applied = await client.apply_targets(FILE, after=0)
     assert (applied.version, applied.file) == (1, FILE)
@@ -31,7 +31,7 @@ async def test_a_file_is_applied_in_versions(client: AsyncClient) -> None:
     assert (await client.get_targets()).file == {}
 
 
-async def test_a_wrong_file_changes_nothing(client: AsyncClient) -> None:
+async def test_invalid_targets_file_changes_nothing(client: AsyncClient) -> None:
     with pytest.raises(InvalidWorkflowError) as wrong:
         await client.apply_targets({"targets": {"hpc": {"defualts": {}, "image": "x"}}}, after=0)
     assert len(wrong.value.problems) == 2
@@ -39,8 +39,8 @@ async def test_a_wrong_file_changes_nothing(client: AsyncClient) -> None:
 
 
 @pytest.mark.parametrize("long", [False, True])
-async def test_a_submission_is_refused_if_its_target_does_not_take_it(client: AsyncClient, long: bool) -> None:
-    more = {"description": "x" * 1_100_000} if long else {}  # a process of its own checks it
+async def test_submission_is_validated_against_targets_file(client: AsyncClient, long: bool) -> None:
+    more = {"description": "x" * 1_100_000} if long else {}  # Large workflows are validated in a subprocess.
     await client.submit({**workflow(argv=["a"], target="hcp"), **more})
     await client.apply_targets(FILE, after=0)
     with pytest.raises(InvalidWorkflowError, match=r"tasks.t.job.target: there is no target 'hcp'.*did you mean 'hpc'"):
@@ -50,7 +50,7 @@ async def test_a_submission_is_refused_if_its_target_does_not_take_it(client: As
     await client.submit({**workflow(program="sim", target="hpc", options={"partition": "batch"}), **more})
 
 
-async def test_repeating_a_submission_gives_its_run_though_its_target_is_gone(client: AsyncClient) -> None:
+async def test_repeated_submission_returns_its_run_after_target_is_removed(client: AsyncClient) -> None:
     definition = workflow(argv=["a"], target="old")
     run = await client.submit(definition, key="monday")
     await client.apply_targets(FILE, after=0)
@@ -59,7 +59,7 @@ async def test_repeating_a_submission_gives_its_run_though_its_target_is_gone(cl
         await client.submit(definition, key="tuesday")
 
 
-async def test_a_target_is_paused_and_resumed(client: AsyncClient) -> None:
+async def test_target_can_be_paused_and_resumed(client: AsyncClient) -> None:
     with pytest.raises(NotFoundError, match="no target 'hpc'"):
         await client.pause_target("hpc")
     await client.apply_targets(FILE, after=0)
@@ -83,5 +83,5 @@ async def test_a_target_is_paused_and_resumed(client: AsyncClient) -> None:
         {"file": {}, "after": 0, "by": ""},
     ],
 )  # fmt: skip
-async def test_strange_requests_are_refused(raw: httpx.AsyncClient, body: dict[str, Any]) -> None:
+async def test_invalid_requests_are_rejected(raw: httpx.AsyncClient, body: dict[str, Any]) -> None:
     assert 400 <= (await raw.put("/targets", json=body)).status_code < 500

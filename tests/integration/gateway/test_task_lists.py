@@ -1,4 +1,4 @@
-"""The tasks of a run through a gateway: in pages, by group, by change, and one alone."""
+"""Reading a run's tasks through the gateway: by page, by group, incrementally, and individually."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from warrener_services.cli.__main__ import app
 
 @pytest.fixture
 async def run(client: AsyncClient, store: Store) -> RunId:
-    """A map with three items, and a task that needs it."""
+    """Provide a run that has a map with three items and a task that depends on the map."""
     row = make_run_row(state="running", tasks=5)
     tasks = [make_task_row(row.id, 0, name="m", state=TaskState.DEFERRED), make_task_row(row.id, 1, name="last")]
     tasks += [make_task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
@@ -34,9 +34,7 @@ async def run(client: AsyncClient, store: Store) -> RunId:
     return row.id
 
 
-async def test_a_reader_follows_changes_until_a_map_has_a_new_list(
-    client: AsyncClient, store: Store, run: RunId
-) -> None:
+async def test_change_cursor_is_valid_until_map_gets_new_items(client: AsyncClient, store: Store, run: RunId) -> None:
     first = await client.list_tasks(run, limit=3)
     assert [task.items and task.items.size for task in first.tasks] == [3, None, None]
     failed = TaskChange(make_task_row(run, 2, state=TaskState.FAILED, message="no"), TaskState.READY, 0)
@@ -52,21 +50,21 @@ async def test_a_reader_follows_changes_until_a_map_has_a_new_list(
         await client.list_tasks(run, since=updates.changed)
 
 
-async def test_an_impossible_page_is_refused_by_the_name_of_its_field(client: AsyncClient, run: RunId) -> None:
+async def test_invalid_page_parameter_is_rejected_by_name(client: AsyncClient, run: RunId) -> None:
     wrong: dict[str, Any] = {"since": "9" * 30, "after": 2**40, "limit": 1001, "state": "faild", "group": "g" * 1001}
     for name, value in wrong.items():
         with pytest.raises(InvalidRequestError, match=name):
             await client.list_tasks(run, **{name: value})
 
 
-async def test_a_look_at_a_task_or_its_log_reads_no_other_task(client: AsyncClient, run: RunId) -> None:
+async def test_reading_task_or_its_log_loads_no_other_task(client: AsyncClient, run: RunId) -> None:
     with patch.object(queries, "_to_task_row", wraps=queries._to_task_row) as read:
         assert (await client.get_task(run, "last")).needs == ["m"]
         await client.get_log_page(run, "last")
     assert [call.args[0].name for call in read.call_args_list] == ["last", "last"]
 
 
-async def test_commands_page_through_tasks_and_count_groups(settings: Settings, run: RunId) -> None:
+async def test_cli_pages_through_tasks_and_counts_groups(settings: Settings, run: RunId) -> None:
     async def typed(*args: str) -> str:
         env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(settings.state)}
         done = await asyncio.to_thread(CliRunner(env=env).invoke, app, args, catch_exceptions=False)
@@ -81,7 +79,7 @@ async def test_commands_page_through_tasks_and_count_groups(settings: Settings, 
 
 
 @pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])
-async def test_an_item_is_found_whatever_its_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
+async def test_map_item_is_found_with_any_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
     name = f"m[{key}]"
     await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=[make_task_row(run, 5, name=name, parent=0)])))
     assert (await client.get_task(run, name)).name == name
@@ -90,7 +88,7 @@ async def test_an_item_is_found_whatever_its_key(client: AsyncClient, store: Sto
 
 
 @pytest.mark.parametrize("output", [{"n": -1}, {"m": 1}, None, 7])
-async def test_the_skip_of_a_question_keeps_the_rules_of_its_fields(
+async def test_skipping_approval_validates_output_against_its_fields(
     client: AsyncClient, store: Store, run: RunId, output: Any
 ) -> None:
     spec = '{"fields": {"n": {"type": "integer", "min": 1}}}'

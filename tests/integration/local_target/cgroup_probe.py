@@ -1,6 +1,6 @@
-"""Runs in a kernel of its own, and tells how it holds jobs: `test_control_groups.py` starts it.
+"""Run jobs in cgroups and print the results. `test_control_groups.py` runs this under User-mode Linux.
 
-cgroup_probe.py VERSION FOLDER      the version of control groups, and a folder to work in
+Usage: `cgroup_probe.py VERSION DIRECTORY`, with the cgroup version and a working directory.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ JOBS = {
 
 
 async def run(target: LocalTarget, n: int, script: str, memory_bytes: int, directory: Path) -> dict[str, object]:
-    """Run a job to its end."""
+    """Run one job to completion, and return its result and stdout."""
     ref = AttemptRef(RunId("0123456789abcdef"), n, 1)
     job = Job(
         ["/bin/sh", "-c", script], directory, env={"PATH": "/usr/bin:/bin"}, resources=JobResources(0.5, memory_bytes)
@@ -49,7 +49,7 @@ async def run(target: LocalTarget, n: int, script: str, memory_bytes: int, direc
 
 
 async def run_jobs(groups: CgroupManager, directory: Path) -> dict[str, object]:
-    """Run all jobs."""
+    """Run every job in `JOBS`, and return the results by name."""
     target = LocalTarget(directory / "attempts", groups)
     return {
         name: await run(target, n, script, memory_bytes, directory)
@@ -58,7 +58,7 @@ async def run_jobs(groups: CgroupManager, directory: Path) -> dict[str, object]:
 
 
 def find_delegated_group() -> str:
-    """Be a user whose unit has `Delegate=yes` and `DelegateSubgroup=programs`; return the group that is found."""
+    """Imitate a systemd unit with `Delegate=yes` and `DelegateSubgroup=programs`, and return the detected cgroup."""
     unit = Path("/sys/fs/cgroup/unit")
     (unit / "programs").mkdir(parents=True)
     os.setxattr(unit, "user.delegate", b"1")
@@ -73,8 +73,8 @@ def find_delegated_group() -> str:
 
 
 def main(version: str, directory: Path) -> None:
-    """Tell everything in one line."""
-    local.START_TIMEOUT_S = 300.0  # the host of this kernel may be busy
+    """Print all results as one line of JSON."""
+    local.START_TIMEOUT_S = 300.0  # The machine that hosts this kernel may be busy.
     groups = find_cgroups(NAME)
     assert groups is not None
     report = {"version": groups.version, "jobs": asyncio.run(run_jobs(groups, directory))}

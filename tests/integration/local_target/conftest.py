@@ -1,4 +1,4 @@
-"""This host as a target, and jobs for it. What every target promises is tried in `tests/contract/targets/`."""
+"""Fixtures for `LocalTarget`. Behavior that all targets share is tested in `tests/contract/targets/`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Control groups hold jobs to their resources.
+"""cgroups enforce the resource limits of jobs.
 
-Whoever runs the tests may not change the groups of this machine, and it has one version of them. So they are tried in
-a kernel of its own: User-mode Linux, a program like any other, which sees the files of this machine.
+The user who runs the tests may not be allowed to change this machine's cgroups, and the machine has only one cgroup
+version. The tests therefore boot User-mode Linux, a kernel that runs as an ordinary process and sees this machine's
+files.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ HERE = Path(__file__).parent
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(KERNEL is None, reason="there is no User-mode Linux: scripts/setup kernel"),
-    pytest.mark.timeout(600),  # it takes seconds, but many times as long on a busy machine
+    pytest.mark.timeout(600),  # The test normally takes seconds, but much longer on a busy machine.
 ]
 
 
 async def run_cgroup_probe(version: int) -> dict[str, Any]:
-    """Boot a kernel, and return what `cgroup_probe.py` told there."""
+    """Boot a kernel, run `cgroup_probe.py` in it, and return the probe's report."""
     kernel = await asyncio.create_subprocess_exec(
         str(KERNEL), "mem=256M", "rootfstype=hostfs", "rootflags=/", "ro", f"init={HERE / 'cgroup_probe.sh'}",
         "con=null", "con0=null,fd:1", f"GROUPS_VERSION={version}", f"GUEST_PYTHON={sys.executable}",
@@ -45,11 +46,11 @@ async def run_cgroup_probe(version: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("version", [1, 2])
-async def test_control_groups_hold_jobs_to_their_resources(version: int) -> None:
+async def test_cgroups_enforce_job_resource_limits(version: int) -> None:
     reported = await run_cgroup_probe(version)
     assert reported["version"] == version
     jobs = reported["jobs"]
-    assert jobs["bounded"]["printed"].split()[0] == "50000"  # of 100,000 microseconds: half a core
+    assert jobs["bounded"]["printed"].split()[0] == "50000"  # Out of 100,000 microseconds, so half a core.
     assert (jobs["too large"]["exit_code"], jobs["too large"]["out_of_memory"]) == (3, True)
     assert (jobs["killed"]["exit_code"], jobs["killed"]["out_of_memory"]) == (-9, False)
     assert (jobs["forgiven"]["exit_code"], jobs["forgiven"]["out_of_memory"]) == (0, True)

@@ -1,4 +1,4 @@
-"""The files that this host keeps of its jobs: bounded, on a full disk, damaged, or changed by the job."""
+"""The local target's attempt files: size limits, a full disk, corruption, and tampering by the job."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
 
 
-async def test_a_flood_neither_hangs_nor_fills_anything(target, job):
+async def test_output_flood_neither_hangs_nor_fills_disk(target, job):
     started = await start(target, job("yes", "a flood of words", timeout_s=1.0, max_log_bytes=100_000))
     ended = await wait_for_end(target, started)
     assert ended.stop_reason == "timeout"
@@ -48,10 +48,10 @@ TRAPS = {
 
 
 class TestWhatAJobDoesToItsFiles:
-    """A job is not told of the attempt's folder, but may find it: it runs as the same user."""
+    """A job is not given the path of its attempt directory, but it runs as the same user and can find it."""
 
     @pytest.mark.parametrize("trap", TRAPS)
-    async def test_holds_up_nobody(self, target, job, tmp_path, trap):
+    async def test_replaced_files_do_not_block_worker(self, target, job, tmp_path, trap):
         script = (
             f'cd "$FOLDER" && for name in {" ".join(FILES)}; do rm -rf $name; {TRAPS[trap]}; done; echo hello; sleep 60'
         )
@@ -72,7 +72,7 @@ class TestWhatAJobDoesToItsFiles:
             await target.clean_up(started)
         assert find_pids_with_env(str(output_file(target, started))) == []
 
-    async def test_does_not_lead_its_worker_to_other_files(self, target, job, tmp_path):
+    async def test_symlinks_do_not_expose_other_files(self, target, job, tmp_path):
         (tmp_path / "secret").write_text("0 0\no\0\0\0\x06canary")
         directory = tmp_path / "attempts" / REF.file_name
         script = f"cd {directory}; rm printed.0; ln -s {tmp_path}/secret printed.0; ln -s {tmp_path}/secret stdout"
@@ -81,7 +81,7 @@ class TestWhatAJobDoesToItsFiles:
         assert "canary" not in str(await read_output(target, started))
         assert "canary" not in str(await read_output(LocalTarget(tmp_path / "attempts"), started))
 
-    async def test_can_be_to_remove_them(self, target, job, tmp_path):
+    async def test_removing_attempt_directory_marks_job_lost(self, target, job, tmp_path):
         started = await start(target, job(*shell(f"until rm -rf {tmp_path}/attempts {tmp_path}/out; do :; done")))
         assert "the runner died" in (await wait_for_end(target, started)).reason
         await target.clean_up(started)
@@ -90,14 +90,14 @@ class TestWhatAJobDoesToItsFiles:
 class TestDamagedFiles:
     @pytest.mark.parametrize("name", ["lease", "spec", "runner"])
     @pytest.mark.parametrize("content", [b"", b"garbage", b"\xff\xfe\0", None])
-    async def test_of_one_attempt_hide_no_other(self, target, job, tmp_path, name, content):
+    async def test_damaged_attempt_does_not_hide_other_attempts(self, target, job, tmp_path, name, content):
         other = AttemptRef(REF.run, 5, 1)
         damaged, _ = await asyncio.gather(
             start(target, job("sleep", "60")), start(target, job("sleep", "60"), ref=other)
         )
         await wait_until(
             lambda: get_command_pid(target.get_attempt_dir(damaged.ref))
-        )  # by then its runner has read everything
+        )  # By then, the runner has read all of its files.
         (target.get_attempt_dir(damaged.ref) / name).unlink()
         if content is not None:
             (target.get_attempt_dir(damaged.ref) / name).write_bytes(content)
@@ -111,7 +111,7 @@ class TestDamagedFiles:
             await wait_for_end(target, one)
 
     @pytest.mark.parametrize("names", [["runner"], ["runner", "printed.0", "spec", "lease"]])
-    async def test_missing_files_do_not_start_the_attempt_again(self, target, job, tmp_path, names):
+    async def test_missing_files_do_not_restart_attempt(self, target, job, tmp_path, names):
         work = job(*shell("echo ran >> count; exec sleep 60"))
         started = await start(target, work)
         await wait_until(lambda: read_text_or_empty(tmp_path / "count"))
@@ -124,7 +124,7 @@ class TestDamagedFiles:
         assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
     @pytest.mark.parametrize("rubbish", [b"\xee\0", b"argv=fals"], ids=["no text", "another command"])
-    async def test_of_a_job_that_has_not_begun_are_written_anew(self, target, job, monkeypatch, rubbish):
+    async def test_damaged_spec_of_unstarted_job_is_rewritten(self, target, job, monkeypatch, rubbish):
         await leave_unstarted_attempt(target, job("true"), monkeypatch)
         with (target.get_attempt_dir(REF) / "spec").open("r+b") as spec:
             spec.write(rubbish)
@@ -132,7 +132,7 @@ class TestDamagedFiles:
         assert (ended.exit_code, ended.error) == (0, None)
 
 
-async def test_how_a_job_ended_is_told_though_the_disk_is_full(small_disk, tmp_path, job):
+async def test_job_result_is_recorded_on_full_disk(small_disk, tmp_path, job):
     target, begun, go = LocalTarget(small_disk / "attempts"), tmp_path / "begun", tmp_path / "go"
     started = await start(target, job(*shell(f"touch {begun}; while [ ! -e {go} ]; do sleep 0.02; done; exit 5")))
     await wait_until(begun.exists)
@@ -151,7 +151,7 @@ CORRUPT_CONTENTS = (
 
 
 @pytest.mark.parametrize("end", CORRUPT_CONTENTS, ids=lambda end: end[:30])
-async def test_an_end_that_no_runner_wrote_is_none(tmp_path, end):
+async def test_corrupt_result_file_marks_job_lost(tmp_path, end):
     target = LocalTarget(tmp_path / "attempts")
     directory = target.get_attempt_dir(REF)
     directory.mkdir(parents=True)

@@ -1,4 +1,4 @@
-"""The starter of runners: it may hang, break or die at any moment, and a runner has nothing of it."""
+"""The fork server that starts runners may hang, fail or die at any time, and runners inherit nothing from it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ fork_server.serve(_socket.socket(fileno=0))
 
 
 def field(pid: int, number: int) -> int:
-    """Return a field of /proc/PID/stat, by its number in the manual."""
+    """Return a field of /proc/PID/stat, numbered as in proc(5)."""
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[number - 3])
 
 
@@ -36,7 +36,7 @@ def starter_of(target, started) -> int:
 
 
 class TestStarter:
-    async def test_that_is_killed_leaves_its_runners_alone_and_another_one_begins(self, target, job, tmp_path):
+    async def test_killed_fork_server_is_replaced_and_its_runners_continue(self, target, job, tmp_path):
         first = await start(target, job(*shell("while [ ! -e go ]; do sleep 0.02; done; exit 3")))
         killed = starter_of(target, first)
         os.kill(killed, signal.SIGKILL)
@@ -47,7 +47,7 @@ class TestStarter:
         assert (await wait_for_end(target, first)).exit_code == 3
         assert not Path(f"/proc/{killed}").exists()
 
-    async def test_that_is_frozen_is_replaced(self, target, job, monkeypatch):
+    async def test_frozen_fork_server_is_replaced(self, target, job, monkeypatch):
         first = await start(target, job("sleep", "60"))
         os.kill(starter_of(target, first), signal.SIGSTOP)
         with monkeypatch.context() as patch:
@@ -58,12 +58,12 @@ class TestStarter:
         third = await start(target, job("true"), ref=AttemptRef(REF.run, 7, 1))
         assert (await wait_for_end(target, third)).exit_code == 0
 
-    async def test_that_cannot_begin_is_told(self, target, job, tmp_path, monkeypatch):
+    async def test_fork_server_start_failure_is_reported(self, target, job, tmp_path, monkeypatch):
         monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "missing.py")
         with pytest.raises(TaskFailedError, match="no runner could be started"):
             await start(target, job("true"))
 
-    async def test_says_why_a_runner_ended_at_once(self, target, job, tmp_path, monkeypatch):
+    async def test_immediate_runner_crash_is_reported_with_reason(self, target, job, tmp_path, monkeypatch):
         (tmp_path / "breaks.py").write_text(BREAKS)
         monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "breaks.py")
         with pytest.raises(TaskFailedError, match=r"(?s)ended at once: .*no such luck"):
@@ -71,21 +71,22 @@ class TestStarter:
 
 
 class TestRunner:
-    async def test_has_nothing_of_its_starter(self, target, job):
+    async def test_runner_inherits_nothing_from_fork_server(self, target, job):
         started = await start(target, job("sleep", "60"))
         runner, directory = get_runner_pid(target, started), target.get_attempt_dir(started.ref)
         await wait_until((directory / "printed.0").exists)
         process = Path(f"/proc/{runner}")
-        assert (field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)  # a session of its own
+        # The runner leads its own session.
+        assert (field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)
         assert (process / "environ").read_bytes() == b""
         assert (process / "cmdline").read_bytes().rstrip(b"\0") == b"runner " + os.fsencode(directory)
         opened = [str(one.readlink()) for one in (process / "fd").iterdir()]
         assert not [name for name in opened if name.startswith("socket:") or "memfd" in name]
 
-    async def test_gives_its_command_clean_signals_and_the_standard_streams_alone(self, target, job):
+    async def test_command_gets_default_signals_and_only_standard_streams(self, target, job):
         script = "grep -E 'Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd"
         started = await start(target, job(*shell(script)))
         await wait_for_end(target, started)
         text = (await read_output(target, started))["stdout"].split()
         assert [int(mask, 16) & 0x7FFFFFFF for mask in text[1:4:2]] == [0, 0]
-        assert text[4:] == ["0", "1", "2", "3"]  # the last one is that of `ls`
+        assert text[4:] == ["0", "1", "2", "3"]  # `ls` itself opened the last descriptor.

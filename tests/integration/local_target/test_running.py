@@ -1,4 +1,4 @@
-"""Jobs on this host: how their runners begin and end, and what others can see of them."""
+"""Jobs on the local target: how their runners start and finish, and what other processes can see of them."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ from warrener.targets.local import LocalTarget
 
 
 class TestEnds:
-    async def test_says_which_command_does_not_exist(self, target, job):
+    async def test_error_names_missing_command(self, target, job):
         ended = await wait_for_end(target, await start(target, job("no-such-command-here")))
         assert ended.error == "the command no-such-command-here cannot be started: there is no such file"
 
-    async def test_says_which_command_may_not_be_executed(self, target, job, tmp_path):
+    async def test_non_executable_command_reports_permission_denied(self, target, job, tmp_path):
         (tmp_path / "plain").write_text("hello")
         (tmp_path / "plain").chmod(0o600)
         ended = await wait_for_end(target, await start(target, job("./plain")))
         assert "permission denied" in ended.error
 
-    async def test_says_that_what_runs_a_script_does_not_exist(self, target, job, tmp_path):
+    async def test_missing_script_interpreter_is_reported(self, target, job, tmp_path):
         (tmp_path / "from-windows").write_bytes(b"#!/bin/sh\r\necho hello\r\n")
         (tmp_path / "from-windows").chmod(0o700)
         ended = await wait_for_end(target, await start(target, job("./from-windows")))
         assert "the file is there, but its interpreter is not" in ended.error
 
-    async def test_says_that_the_folder_is_missing(self, target, tmp_path, monkeypatch):
+    async def test_missing_working_directory_is_reported(self, target, tmp_path, monkeypatch):
         work = Job(argv=["true"], directory=tmp_path / "away", env=ENV)
         await leave_unstarted_attempt(target, work, monkeypatch)
         (tmp_path / "away").rmdir()
@@ -52,8 +52,8 @@ class TestEnds:
 
 
 class TestPolling:
-    async def test_while_it_is_still_finding_out_how_another_ended(self, target, job, monkeypatch):
-        """A job may leave so much behind that clearing it away takes long."""
+    async def test_slow_cleanup_of_one_job_does_not_delay_poll(self, target, job, monkeypatch):
+        """A job may leave so much behind that cleaning up after it takes a long time."""
         settle, cleared, slow = attempt_dir.resolve_final_state, threading.Event(), AttemptRef(REF.run, 0, 1)
 
         def settled(directory, process):
@@ -69,7 +69,7 @@ class TestPolling:
         assert (seen[first.ref], seen[second.ref].exit_code) == (JobActive("running"), 0)
         await wait_for_end(target, first)
 
-    async def test_at_one_that_was_only_meant_to_run(self, target, job, monkeypatch):
+    async def test_unstarted_attempt_is_reported_as_waiting(self, target, job, monkeypatch):
         await leave_unstarted_attempt(target, job("true"), monkeypatch)
         [found] = await target.list_jobs()
         assert (await target.poll([found], 0))[REF].phase == "waiting"
@@ -77,7 +77,7 @@ class TestPolling:
 
 
 class TestOnce:
-    async def test_an_intent_without_a_runner_can_be_started(self, target, job, tmp_path, monkeypatch):
+    async def test_recorded_attempt_without_runner_can_be_started(self, target, job, tmp_path, monkeypatch):
         work = job(*shell("echo ran >> count"))
         await leave_unstarted_attempt(target, work, monkeypatch)
         (found,) = await LocalTarget(tmp_path / "attempts").list_jobs()
@@ -86,7 +86,7 @@ class TestOnce:
         assert ended.exit_code == 0
         assert read_text_or_empty(tmp_path / "count") == "ran\n"
 
-    async def test_an_attempt_that_was_ended_before_it_started_never_starts(self, target, job, tmp_path, monkeypatch):
+    async def test_attempt_killed_before_start_never_starts(self, target, job, tmp_path, monkeypatch):
         work = job(*shell("echo ran >> count"))
         await leave_unstarted_attempt(target, work, monkeypatch)
         [found] = await target.list_jobs()
@@ -97,7 +97,7 @@ class TestOnce:
 
 
 class TestOutlivesItsWorker:
-    async def test_forgetting_removes_everything(self, target, job, tmp_path):
+    async def test_clean_up_removes_all_files_and_is_idempotent(self, target, job, tmp_path):
         started = await start(target, job("true"))
         await wait_for_end(target, started)
         await target.clean_up(started)
@@ -115,7 +115,7 @@ class TestOutlivesItsWorker:
 
 
 class TestSecrets:
-    async def test_reach_the_command_and_nothing_else(self, target, job, tmp_path):
+    async def test_secrets_reach_only_command(self, target, job, tmp_path):
         script = 'echo "$PASSWORD" > new; mv new told; while [ ! -e go ]; do sleep 0.02; done'
         started = await start(target, job(*shell(script), secrets={"PASSWORD": "canary-7261"}))
         await wait_until((tmp_path / "told").exists)
@@ -127,12 +127,12 @@ class TestSecrets:
         for path in (*target.get_attempt_dir(started.ref).iterdir(), *output_file(target, started).parent.iterdir()):
             assert b"canary" not in path.read_bytes(), path
 
-    async def test_the_folder_is_closed_to_others(self, target, job):
+    async def test_attempt_directory_is_private(self, target, job):
         started = await start(target, job("true"))
         await wait_for_end(target, started)
         assert target.get_attempt_dir(started.ref).stat().st_mode & 0o777 == 0o700
 
-    async def test_the_command_sees_nothing_of_the_workers_environment(self, target, job, monkeypatch):
+    async def test_command_does_not_inherit_worker_environment(self, target, job, monkeypatch):
         monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
         started = await start(target, job("env"))
         await wait_for_end(target, started)
