@@ -1,4 +1,4 @@
-"""Runs come back from the archive, into their store or another one."""
+"""Restoring archived runs, into the original database or another one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 
 
 async def archive_runs(settings: Settings) -> list[RunId]:
-    """Archive two runs that were cancelled before they had tasks, and drop them."""
+    """Archive two runs that were cancelled before they had tasks, and delete them from the database."""
     store = open_store(settings.store_url)
     await store.migrate(shards=4)
     definition = build_definition_row(
@@ -54,7 +54,7 @@ async def runs_in(state: Path) -> set[str]:
     return {run.id for run in found}
 
 
-def test_runs_come_back_and_go_elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archived_runs_can_be_restored_exported_and_imported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
     monkeypatch.setenv("WARRENER_STATE", str(here))
     first, second = asyncio.run(archive_runs(Settings(state=here)))

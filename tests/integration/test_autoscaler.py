@@ -1,4 +1,4 @@
-"""The elastic program on a real RabbitMQ, with a real scheduler and real worker processes."""
+"""The autoscaler service with a real RabbitMQ, a real scheduler and real worker processes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ pools:
 
 
 class AutoscalerTestbed:
-    """A fleet with an elastic program, and a client."""
+    """An installation that can run autoscalers, and a client for it."""
 
     def __init__(self, fleet: LocalInstallation, client: Client) -> None:
         self.fleet, self.client = fleet, client
@@ -42,7 +42,7 @@ class AutoscalerTestbed:
         self.fleet.run(name, [sys.executable, "-m", "warrener_services.cli", "serve", "elastic"], WARRENER_WORKER=name)
 
     def pool(self, true: Callable[[PoolView], bool], within_s: float = 60) -> PoolView:
-        """Wait until the pool is like this; return it."""
+        """Wait until the pool's status satisfies the condition, and return the status."""
         return wait_until_sync(self.client.list_pools, lambda pools: pools and true(pools[0]), timeout_s=within_s)[0]
 
     def submit(self, number: int, seconds: str, key: str = "a") -> str:
@@ -50,7 +50,7 @@ class AutoscalerTestbed:
         return self.client.submit({"workflow": "w", "tasks": tasks}, key=key).id
 
     def pids(self) -> dict[str, int]:
-        """Return the processes that work now, by name, as the kernel has them."""
+        """Return the IDs of the running worker processes by worker name, as found in /proc."""
         found: dict[str, int] = {}
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():
@@ -87,7 +87,7 @@ def testbed(tmp_path: Path) -> Iterator[AutoscalerTestbed]:
                     os.kill(pid, signal.SIGKILL)
 
 
-def test_a_burst_brings_workers_and_calm_sends_them_home(testbed: AutoscalerTestbed) -> None:
+def test_pool_grows_under_burst_and_shrinks_when_idle(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
     testbed.pool(lambda pool: pool.running == 0)
     run = testbed.submit(40, "0.5")
@@ -101,13 +101,14 @@ def test_a_burst_brings_workers_and_calm_sends_them_home(testbed: AutoscalerTest
     assert testbed.pids() == {}
 
 
-def test_what_runs_long_is_never_interrupted_by_a_shrink(testbed: AutoscalerTestbed, tmp_path: Path) -> None:
+def test_scaling_down_does_not_interrupt_long_running_task(testbed: AutoscalerTestbed, tmp_path: Path) -> None:
     testbed.serve()
-    run = testbed.submit(5, "2")  # long enough that a second worker is seen on a busy machine
+    run = testbed.submit(5, "2")  # Long enough to observe a second worker on a busy machine.
     waits = {"job": {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}}
     long = testbed.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
     testbed.pool(lambda pool: pool.running >= 2)
-    testbed.pool(lambda pool: pool.running + pool.leaving == 1)  # by an old heartbeat, its worker may have seemed idle
+    # A stale heartbeat may have made the busy worker look idle, so it may be draining.
+    testbed.pool(lambda pool: pool.running + pool.leaving == 1)
     (tmp_path / "shrunk").touch()
     assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
     ended = testbed.client.get_run(long).wait(timeout=60)
@@ -115,7 +116,7 @@ def test_what_runs_long_is_never_interrupted_by_a_shrink(testbed: AutoscalerTest
     testbed.pool(lambda pool: pool.running == pool.leaving == 0)
 
 
-def test_a_killed_program_comes_back_and_doubles_nobody(testbed: AutoscalerTestbed) -> None:
+def test_restarted_autoscaler_adopts_existing_workers(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
     run = testbed.submit(6, "8")
     testbed.pool(lambda pool: pool.running == 3)
@@ -128,7 +129,7 @@ def test_a_killed_program_comes_back_and_doubles_nobody(testbed: AutoscalerTestb
     testbed.pool(lambda pool: pool.running == pool.leaving == 0)
 
 
-def test_of_two_programs_one_acts_and_the_other_takes_over(testbed: AutoscalerTestbed) -> None:
+def test_standby_autoscaler_takes_over_when_leader_dies(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
     testbed.pool(lambda _: True)
     testbed.serve("elastic2")
@@ -139,12 +140,13 @@ def test_of_two_programs_one_acts_and_the_other_takes_over(testbed: AutoscalerTe
     testbed.fleet.kill("elastic")
     testbed.fleet.wait_until("elastic2", lambda: "it is this program's turn" in testbed.fleet.read_log("elastic2"))
     for pid in testbed.pids().values():
-        os.kill(pid, signal.SIGKILL)  # the other one must replace them
+        os.kill(pid, signal.SIGKILL)  # The new leader must replace them.
     testbed.fleet.wait_until("elastic2", lambda: testbed.fleet.read_log("elastic2").count('"started a worker"') >= 3)
-    wait_until_sync(testbed.pids, lambda pids: len(pids) == 3, timeout_s=5)  # /proc shows a command only after its exec
+    # /proc shows the command of a process only after its exec.
+    wait_until_sync(testbed.pids, lambda pids: len(pids) == 3, timeout_s=5)
 
 
-def test_a_wrong_file_of_rules_is_refused_with_a_sentence(testbed: AutoscalerTestbed) -> None:
+def test_invalid_config_file_is_rejected_with_clear_error(testbed: AutoscalerTestbed) -> None:
     path = Path(testbed.fleet.settings["WARRENER_ELASTIC"])
     path.write_text(RULES.replace("maximum", "maximun"))
     for args in (["elastic", "check", str(path)], ["serve", "elastic"]):

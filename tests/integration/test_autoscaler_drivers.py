@@ -1,4 +1,4 @@
-"""What starts and stops workers: real processes, a command, and compose as a program that says what compose says."""
+"""The autoscaler's drivers: real processes, a custom command, and Docker Compose (with a fake `docker` script)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def counts(driver: PoolDriver, working: int, leaving: int = 0) -> None:
 
 
 async def failure(driver: PoolDriver) -> str:
-    """Wait until a look fails; return why."""
+    """Wait until `list_members` raises an error, and return the error message."""
     text: list[str] = []
 
     async def failed() -> bool:
@@ -51,7 +51,7 @@ async def pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         yield pool
 
 
-async def test_processes_come_and_go(pool: ProcessPoolHarness) -> None:
+async def test_process_pool_scales_up_and_down(pool: ProcessPoolHarness) -> None:
     driver = pool.make_driver()
     assert (await driver.list_members()).count == 0
     await driver.scale(3, {})
@@ -60,12 +60,12 @@ async def test_processes_come_and_go(pool: ProcessPoolHarness) -> None:
     assert (pool.directory / "pool-h-2.env").read_text() == "blue"
     await driver.scale(1, {"pool-h-1": 0, "pool-h-2": 5, "pool-h-3": 1})
     await counts(driver, 1)
-    assert (await driver.list_members()).active == {"pool-h-2"}  # it had most to do
+    assert (await driver.list_members()).active == {"pool-h-2"}  # This worker had the highest load.
     await driver.scale(2, {})
     assert (await driver.list_members()).active == {"pool-h-1", "pool-h-2"}
 
 
-async def test_a_new_life_of_the_program_finds_them_and_doubles_none(pool: ProcessPoolHarness) -> None:
+async def test_new_driver_instance_adopts_existing_processes(pool: ProcessPoolHarness) -> None:
     await pool.make_driver().scale(3, {})
     await pool.wait_until_up(1, 2, 3)
     pids = pool.pids()
@@ -77,7 +77,7 @@ async def test_a_new_life_of_the_program_finds_them_and_doubles_none(pool: Proce
     await counts(later, 0)
 
 
-async def test_a_process_that_is_killed_is_missed(pool: ProcessPoolHarness) -> None:
+async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness) -> None:
     driver = pool.make_driver()
     await driver.scale(2, {})
     await pool.wait_until_up(1, 2)
@@ -99,7 +99,7 @@ async def test_a_process_that_is_killed_is_missed(pool: ProcessPoolHarness) -> N
         (["sh", "-c", "exit 3"], "ended with 3 .*: it is empty"),
     ],
 )
-async def test_a_process_that_dies_at_its_start_is_told(
+async def test_process_that_dies_at_startup_is_reported(
     pool: ProcessPoolHarness, argv: list[str], description: str
 ) -> None:
     pool.argv = argv
@@ -109,7 +109,7 @@ async def test_a_process_that_dies_at_its_start_is_told(
     assert (await driver.list_members()).count == 0
 
 
-async def test_a_process_that_lived_long_or_was_told_to_leave_may_end_as_it_likes(
+async def test_exit_of_draining_or_long_lived_process_is_not_error(
     pool: ProcessPoolHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = pool.make_driver()
@@ -123,7 +123,7 @@ async def test_a_process_that_lived_long_or_was_told_to_leave_may_end_as_it_like
     await counts(driver, 0)
 
 
-async def test_who_was_told_to_leave_is_not_blamed_when_another_has_its_number(pool: ProcessPoolHarness) -> None:
+async def test_exit_of_draining_process_is_not_error_after_its_number_is_reused(pool: ProcessPoolHarness) -> None:
     pool.environment["STUBBORN"] = "yes"
     driver = pool.make_driver()
     await driver.scale(1, {})
@@ -131,11 +131,11 @@ async def test_who_was_told_to_leave_is_not_blamed_when_another_has_its_number(p
     await driver.scale(0, {})
     os.kill(pid := pool.pids()[1], signal.SIGKILL)
     await wait_until(lambda: Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z")
-    driver._start(1)  # as `scale` does when the other one dies just after its look
+    driver._start(1)  # `scale` does this if the old process dies just after it lists the members.
     assert (await driver.list_members()).active == {"pool-h-1"}
 
 
-async def test_an_id_that_another_process_has_by_now_is_not_signalled(pool: ProcessPoolHarness) -> None:
+async def test_reused_pid_is_not_signalled(pool: ProcessPoolHarness) -> None:
     driver = pool.make_driver()
     await driver.scale(1, {})
     await pool.wait_until_up(1)
@@ -151,21 +151,21 @@ async def test_an_id_that_another_process_has_by_now_is_not_signalled(pool: Proc
 
 
 @pytest.mark.usefixtures("wrong_clock")
-async def test_who_drains_counts_as_leaving_and_is_stopped_when_patience_ends(pool: ProcessPoolHarness) -> None:
+async def test_draining_process_is_counted_separately_and_stopped_after_timeout(pool: ProcessPoolHarness) -> None:
     pool.environment["STUBBORN"] = "yes"
     driver = pool.make_driver()
     await driver.scale(1, {})
     await pool.wait_until_up(1)
     await driver.scale(0, {})
     await counts(driver, 0, leaving=1)
-    await driver.scale(1, {})  # another one, under another name
+    await driver.scale(1, {})  # This starts a new worker with a different name.
     assert (await driver.list_members()).active == {"pool-h-2"}
     await pool.wait_until_up(2)
     pool.timeout_s = 0.0
     await counts(pool.make_driver(), 1)
 
 
-async def test_who_drains_for_too_long_is_told_once_to_stop_and_in_the_end_killed(
+async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
     pool: ProcessPoolHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pool.environment["STUBBORN"] = "very"
@@ -183,8 +183,8 @@ async def test_who_drains_for_too_long_is_told_once_to_stop_and_in_the_end_kille
     await wait_until(reported)
     for _ in range(3):
         await driver.list_members()
-        await pool.make_driver().list_members()  # a later life of the program knows as well
-    os.kill(pool.pids()[1], signal.SIGTERM)  # behind any other signal: when this one is there, so are they
+        await pool.make_driver().list_members()  # A restarted autoscaler must not repeat the signal either.
+    os.kill(pool.pids()[1], signal.SIGTERM)  # Once this last signal has arrived, all earlier ones have too.
 
     async def received() -> bool:
         return stops.read_text().count("stop") >= 2
@@ -195,14 +195,14 @@ async def test_who_drains_for_too_long_is_told_once_to_stop_and_in_the_end_kille
     await counts(driver, 0)
 
 
-async def test_a_program_that_cannot_be_started_is_named(pool: ProcessPoolHarness) -> None:
+async def test_unusable_pool_directory_is_reported(pool: ProcessPoolHarness) -> None:
     (pool.directory / "pool").write_text("no folder")
     with pytest.raises(PoolDriverError, match="pool cannot be used"):
         await pool.make_driver().list_members()
     (pool.directory / "pool").unlink()
 
 
-async def test_a_pipe_in_place_of_a_log_holds_up_nobody(pool: ProcessPoolHarness) -> None:
+async def test_fifo_in_place_of_log_does_not_block_driver(pool: ProcessPoolHarness) -> None:
     (pool.directory / "pool").mkdir()
     os.mkfifo(pool.directory / "pool/1.log")
     with pytest.raises(PoolDriverError, match="cannot be started"):
@@ -213,7 +213,7 @@ def beat(worker: str, host: str = "x") -> Heartbeat:
     return Heartbeat(worker=worker, boot="b", seq=1, task_kind="job", site="s", host=host, slots=1, free=1)
 
 
-async def test_a_heartbeat_of_one_of_several_kinds_is_known_by_its_process(pool: ProcessPoolHarness) -> None:
+async def test_heartbeat_of_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarness) -> None:
     driver = pool.make_driver()
     await driver.scale(1, {})
     worker_group = await driver.list_members()
@@ -223,12 +223,10 @@ async def test_a_heartbeat_of_one_of_several_kinds_is_known_by_its_process(pool:
     await pool.wait_until_up(1)
 
 
-# ── a command ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── command driver ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_command_is_told_the_number_and_another_one_says_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_command_driver_sets_and_reads_worker_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "jobs").write_text("0")
     reported = CommandDriverConfig(argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}"))
@@ -236,12 +234,12 @@ async def test_a_command_is_told_the_number_and_another_one_says_it(
     assert (await driver.list_members()).count == 0
     await driver.scale(3, {})
     assert (await driver.list_members()).count == 3
-    (tmp_path / "jobs").write_text("2\n")  # one has died
+    (tmp_path / "jobs").write_text("2\n")  # Simulate the death of one worker.
     assert (await CommandDriver("jobs", reported).list_members()).count == 2
 
 
 @pytest.mark.parametrize("printed", ["many", "1 2", "", "²"])
-async def test_a_command_that_prints_no_number_is_named(printed: str) -> None:
+async def test_non_numeric_count_output_is_reported(printed: str) -> None:
     driver = CommandDriver("jobs", CommandDriverConfig(argv=("true",), count=("echo", printed)))
     with pytest.raises(PoolDriverError, match=r"^`echo` printed .* and no number of workers$"):
         await driver.list_members()
@@ -255,7 +253,7 @@ async def test_a_command_that_prints_no_number_is_named(printed: str) -> None:
         (("sleep", "60"), "`sleep 60` did not end within 0.2 s and was ended"),
     ],
 )
-async def test_a_command_that_fails_says_how(argv: tuple[str, ...], description: str) -> None:
+async def test_failing_command_is_reported_with_reason(argv: tuple[str, ...], description: str) -> None:
     driver = CommandDriver("jobs", CommandDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=0.2)))
     with pytest.raises(PoolDriverError) as caught:
         await driver.scale(1, {})
@@ -265,7 +263,7 @@ async def test_a_command_that_fails_says_how(argv: tuple[str, ...], description:
 @pytest.mark.parametrize(
     "waits", ["wait", "exit 0"], ids=["a command that waits for its child", "one that leaves it with its output"]
 )
-async def test_what_a_command_started_ends_with_it(tmp_path: Path, waits: str) -> None:
+async def test_children_of_timed_out_command_are_killed(tmp_path: Path, waits: str) -> None:
     text = tmp_path / "pid"
     argv = ("sh", "-c", f"sleep 60 & echo $! > {text}.new; mv {text}.new {text}; {waits}")
     driver = CommandDriver("jobs", CommandDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=1)))
@@ -282,7 +280,7 @@ async def test_what_a_command_started_ends_with_it(tmp_path: Path, waits: str) -
     await wait_until(gone)
 
 
-# ── compose ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Compose driver ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.fixture
@@ -292,7 +290,7 @@ def docker(tmp_path: Path) -> Path:
 
 
 def change(docker: Path, number: int, **fields: Any) -> None:
-    """Change what is true of a container; make it, if there is none of this number."""
+    """Update the fields of a fake container, creating the container if it does not exist."""
     path = docker / "containers.json"
     known = json.loads(path.read_text()) if path.exists() else {}
     new = {"running": True, "started": 1, "number": number, "one_off": False}
@@ -300,7 +298,7 @@ def change(docker: Path, number: int, **fields: Any) -> None:
     path.write_text(json.dumps(known))
 
 
-async def test_compose_grows_by_scale_and_shrinks_by_draining_the_highest(docker: Path) -> None:
+async def test_compose_scales_up_and_drains_highest_numbered_container(docker: Path) -> None:
     driver = make_compose_driver(docker)
     assert (await driver.list_members()).count == 0
     await driver.scale(3, {})
@@ -316,7 +314,7 @@ async def test_compose_grows_by_scale_and_shrinks_by_draining_the_highest(docker
     assert f"rm {'3' * 64}\n" in (docker / "said").read_text()
 
 
-async def test_compose_keeps_who_drains_when_it_grows_again(docker: Path) -> None:
+async def test_compose_keeps_draining_container_when_scaling_up(docker: Path) -> None:
     driver = make_compose_driver(docker)
     await driver.scale(2, {})
     await driver.scale(1, {})
@@ -325,14 +323,14 @@ async def test_compose_keeps_who_drains_when_it_grows_again(docker: Path) -> Non
     assert "--scale job=3" in (docker / "said").read_text()
 
 
-async def test_compose_stops_who_drains_for_too_long(docker: Path) -> None:
+async def test_compose_stops_container_after_drain_timeout(docker: Path) -> None:
     driver = make_compose_driver(docker, timeout_s=0)
     await driver.scale(2, {})
     await driver.scale(1, {})
     await counts(driver, 1)
 
 
-async def test_compose_lets_containers_of_somebody_s_own_be(docker: Path) -> None:
+async def test_compose_ignores_one_off_containers(docker: Path) -> None:
     change(docker, 8, one_off=True)
     change(docker, 9, one_off=True, running=False)
     driver = make_compose_driver(docker)
@@ -344,7 +342,7 @@ async def test_compose_lets_containers_of_somebody_s_own_be(docker: Path) -> Non
     assert not any(f"{verb} {number * 64}" in text for verb in ("rm", "USR1") for number in ("8", "9"))
 
 
-async def test_compose_believes_in_a_new_life_of_a_container_that_drained(docker: Path) -> None:
+async def test_compose_treats_restarted_draining_container_as_active(docker: Path) -> None:
     driver = make_compose_driver(docker, timeout_s=0)
     await driver.scale(2, {})
     await driver.scale(1, {})
@@ -353,8 +351,8 @@ async def test_compose_believes_in_a_new_life_of_a_container_that_drained(docker
     assert f"stop {'2' * 64}" not in (docker / "said").read_text()
 
 
-async def test_compose_clears_away_who_ended_before_it_grows(docker: Path) -> None:
-    """Otherwise compose starts one that ended, and removes one that drains and still works."""
+async def test_compose_removes_exited_containers_before_scaling_up(docker: Path) -> None:
+    """Otherwise Compose would restart an exited container and remove a draining one that is still working."""
     driver = make_compose_driver(docker)
     await driver.scale(4, {})
     await driver.scale(3, {})
@@ -367,7 +365,7 @@ async def test_compose_clears_away_who_ended_before_it_grows(docker: Path) -> No
     assert f"rm {'1' * 64}\n" in (docker / "said").read_text()
 
 
-async def test_compose_does_not_mind_a_container_that_goes_while_it_looks(docker: Path) -> None:
+async def test_compose_tolerates_container_removed_during_listing(docker: Path) -> None:
     driver = make_compose_driver(docker)
     await driver.scale(2, {})
     change(docker, 2, goes=True)

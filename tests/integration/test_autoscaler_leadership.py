@@ -1,4 +1,4 @@
-"""The elastic program over the in-process broker: whose turn it is, and what is done when a driver fails."""
+"""The autoscaler service on the in-process broker: leader election, and the handling of driver failures."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from warrener_services.autoscaler.service import AutoscalerService
 
 
 class FakeDriver:
-    """A driver that keeps a number. `fails`: what is wrong with it."""
+    """A driver that only stores a worker count. If `fails` is set, `scale` raises an error with that message."""
 
     lock_name = "jobs"
 
@@ -48,7 +48,7 @@ class FakeDriver:
 
 
 class AutoscalerTestbed:
-    """A broker, with elastic programs on it, and a scheduler that says its demand."""
+    """A broker with autoscaler services on it. The testbed publishes demand in place of a scheduler."""
 
     def __init__(self, tmp_path: Path) -> None:
         self.node = MemoryNode()
@@ -89,7 +89,7 @@ class AutoscalerTestbed:
         )
 
     async def wait_for_status(self, true: Callable[[AutoscalerStatus], bool]) -> AutoscalerStatus:
-        """Wait for what a program says."""
+        """Wait until an autoscaler publishes a status that satisfies the condition, and return it."""
         subscription = await self.broker.subscribe(
             [get_control_queue(f"test-{new_token(self.rng)}", "elastic")], prefetch=100
         )
@@ -120,7 +120,7 @@ async def testbed(tmp_path: Path) -> AsyncIterator[AutoscalerTestbed]:
         await place.close()
 
 
-async def test_one_acts_and_the_next_takes_over(testbed: AutoscalerTestbed) -> None:
+async def test_only_leader_scales_and_standby_takes_over(testbed: AutoscalerTestbed) -> None:
     first, second = FakeDriver(), FakeDriver()
     testbed.start("a", first)
     await testbed.wait_for_status(lambda token: token.acting)
@@ -131,13 +131,13 @@ async def test_one_acts_and_the_next_takes_over(testbed: AutoscalerTestbed) -> N
     assert (first.count, second.count) == (3, 0)
     await testbed.end("a")
     await testbed.wait_for_status(lambda token: token.who == "b" and token.acting)
-    await testbed.demand(9)  # schedulers say it again and again
+    await testbed.demand(9)  # Real schedulers publish their demand periodically.
     text = await testbed.wait_for_status(lambda token: token.who == "b" and token.acting and bool(token.action))
     assert text.action.startswith("0 → 3: 9 queued")
     assert second.count == 3
 
 
-async def test_a_pool_that_is_seldom_looked_at_keeps_its_turn(testbed: AutoscalerTestbed) -> None:
+async def test_leadership_is_kept_with_long_poll_interval(testbed: AutoscalerTestbed) -> None:
     driver = FakeDriver()
     testbed.start("a", driver, every="1h")
     await testbed.wait_for_status(lambda token: token.acting)
@@ -146,7 +146,7 @@ async def test_a_pool_that_is_seldom_looked_at_keeps_its_turn(testbed: Autoscale
         await driver.scaled.wait()
 
 
-async def test_a_pool_whose_looks_take_long_keeps_its_turn(
+async def test_leadership_is_kept_while_driver_is_slow(
     testbed: AutoscalerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(turn, "LEADERSHIP_TTL_S", 2.0)
@@ -164,7 +164,7 @@ async def test_a_pool_whose_looks_take_long_keeps_its_turn(
         await driver.scaled.wait()
 
 
-async def test_trouble_with_a_driver_is_told_and_ends(
+async def test_driver_error_raises_alert_that_resolves_on_recovery(
     testbed: AutoscalerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.autoscaler.service._FIRST_BACKOFF_S", 0.1)

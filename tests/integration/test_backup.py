@@ -1,4 +1,4 @@
-"""Backups: whole, private, and brought back as a new incarnation."""
+"""Backups are complete and private, and restoring one starts a new incarnation of the installation."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def settings(request: pytest.FixtureRequest, tmp_path: Path) -> Settings:
 
 
 async def accept(settings: Settings, key: str) -> RunId:
-    """Add a run, as a program of the deployment would."""
+    """Add an accepted run to the database, as a service would."""
     store = open_store(settings.store_url)
     await store.migrate(shards=4)
     run = RunRow(new_run_id(NOW, 1, RNG), 1, "me", key, "w", "d", "{}", None, None, "accepted", NOW)
@@ -53,9 +53,9 @@ async def found(settings: Settings) -> tuple[list[str], Installation]:
     return sorted(run.key for run in runs), deployment
 
 
-async def test_a_deployment_comes_back_as_it_was(settings: Settings, tmp_path: Path) -> None:
+async def test_restore_returns_installation_to_backed_up_state(settings: Settings, tmp_path: Path) -> None:
     last = await accept(settings, "before")
-    open_elsewhere = open_store(settings.store_url)  # a backup needs nobody to stop
+    open_elsewhere = open_store(settings.store_url)  # A backup works while services are connected.
     await open_elsewhere.read(lambda tx: tx.shards.list_all())
     backup = await create_backup(settings, tmp_path / "backup")
     await accept(settings, "after")
@@ -77,7 +77,7 @@ async def test_a_deployment_comes_back_as_it_was(settings: Settings, tmp_path: P
     assert [run for run, _ in ArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
 
 
-async def test_a_damaged_backup_changes_nothing(tmp_path: Path) -> None:
+async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path / "state")
     create_keys(settings.keys_dir)
     await accept(settings, "one")
@@ -95,7 +95,7 @@ async def test_a_damaged_backup_changes_nothing(tmp_path: Path) -> None:
     assert (await found(settings))[0] == ["one"]
 
 
-async def test_nothing_changes_while_programs_run(settings: Settings, tmp_path: Path) -> None:
+async def test_restore_is_rejected_while_services_are_running(settings: Settings, tmp_path: Path) -> None:
     await accept(settings, "one")
     backup = await create_backup(settings, tmp_path / "backup")
     key = settings.keys_dir / "claims.key"
@@ -108,12 +108,12 @@ async def test_nothing_changes_while_programs_run(settings: Settings, tmp_path: 
     assert key.read_text() == "ab" * 32
 
 
-async def test_a_copy_of_another_product_is_refused_with_what_to_set(settings: Settings, tmp_path: Path) -> None:
+async def test_backup_of_other_database_type_is_rejected_with_setting_hint(settings: Settings, tmp_path: Path) -> None:
     with pytest.raises(InvalidRequestError, match=r"has a copy of .*; set (it|WARRENER_STORE) to"):
         await restore_store(settings.store_url, tmp_path)
 
 
-async def test_a_replaced_database_keeps_what_a_killed_program_had_written(tmp_path: Path) -> None:
+async def test_replaced_database_file_keeps_uncheckpointed_writes(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path / "state")
     create_keys(settings.keys_dir)
     await accept(settings, "one")
@@ -131,7 +131,7 @@ async def test_a_replaced_database_keeps_what_a_killed_program_had_written(tmp_p
         assert replaced.execute("SELECT key FROM runs").fetchall() == [("last",)]
 
 
-async def test_a_damaged_database_is_no_reason_to_keep_it(tmp_path: Path) -> None:
+async def test_damaged_database_can_be_restored_but_not_backed_up(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path / "state")
     create_keys(settings.keys_dir)
     await accept(settings, "one")

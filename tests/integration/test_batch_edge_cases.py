@@ -1,4 +1,4 @@
-"""What sites, people and jobs do to a batch system and its files, and what becomes of the attempts. On a real Slurm."""
+"""How attempts on a real Slurm behave when the site, a user or the job interferes with Slurm or the batch files."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def slurm() -> Iterator[SlurmServer]:
 
 @pytest.fixture
 def again(slurm: SlurmServer, tmp_path: Path) -> Callable[..., BatchTarget]:
-    """Make a target as each life of its worker does."""
+    """Provide a factory of batch targets. Each call corresponds to a new worker instance."""
 
     def make(**how: Any) -> BatchTarget:
         return make_batch_target(tmp_path / "site", slurm.env, **how)
@@ -92,7 +92,7 @@ async def begins(target: BatchTarget, started: JobHandle) -> None:
 
 
 class InterceptingRunner(LocalCommandRunner):
-    """A way on which `instead` answers some questions itself; None: it does not."""
+    """A command runner that first offers each command to `instead`, and runs it only if `instead` returns None."""
 
     def __init__(self, env: Mapping[str, str], instead: Callable[[BatchCommand[Any]], CommandResult | None]) -> None:
         super().__init__(env)
@@ -104,12 +104,12 @@ class InterceptingRunner(LocalCommandRunner):
 
 
 def knows_nothing(query: BatchCommand[Any]) -> CommandResult | None:
-    """Answer as a controller that has lost its jobs."""
+    """Respond to `squeue` like a controller that has lost all of its jobs."""
     return CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if query.argv[0] == "squeue" else None
 
 
 def wrapped(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
-    """Put scripts of a site before Slurm's own commands."""
+    """Create wrapper scripts for Slurm commands, as some sites have, and return an environment that finds them first."""
     directory.mkdir()
     for name, script in scripts.items():
         (directory / name).write_text(f"#!/bin/sh\n{script}\n")
@@ -117,12 +117,10 @@ def wrapped(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str
     return {**env, "PATH": f"{directory}:{os.environ['PATH']}"}
 
 
-# ── batches that are there more than once, or less ───────────────────────────────────────────────────────────────
+# ── duplicate and missing batches ────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_alone(
-    again, job, slurm, tmp_path
-) -> None:
+async def test_pending_jobs_of_removed_batch_are_cancelled_only_by_their_own_site(again, job, slurm, tmp_path) -> None:
     for name, site in (("wr000000000001", "site"), ("wr000000000002", "another site")):
         gone = JobArray(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
         gone.directory.mkdir(parents=True)
@@ -144,15 +142,16 @@ async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_a
 
 
 @pytest.mark.parametrize("by_new_instance", [False, True])
-async def test_a_batch_that_loses_its_folder_fails_no_attempt(
+async def test_losing_batch_directory_fails_no_attempt(
     again, job, slurm, tmp_path, monkeypatch, *, by_new_instance: bool
 ) -> None:
-    monkeypatch.setattr("warrener.targets.batch.submitter.MAX_BATCH_SIZE", 2)  # submitted when both are there
+    # Submit as soon as both attempts are there.
+    monkeypatch.setattr("warrener.targets.batch.submitter.MAX_BATCH_SIZE", 2)
     request: list[str] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv[0]))
     target = again(
         timeouts=FAST_TIMEOUTS._replace(batch_window_s=600), options=["--exclusive"], runner=runner
-    )  # the second one waits
+    )  # With --exclusive, the second attempt stays pending.
     started = await asyncio.gather(*(start(target, job(*shell(WAIT_FOR_GO_SCRIPT)), ref=ref) for ref in refs(2)))
     await wait_until((tmp_path / "run" / "count").exists)
     (batch,) = batches(tmp_path)
@@ -167,7 +166,7 @@ async def test_a_batch_that_loses_its_folder_fails_no_attempt(
     assert [end.exit_code for end in ends if isinstance(end, JobFinished)] == ([0, 0] if by_new_instance else [0])
 
 
-async def test_other_jobs_cannot_forge_the_state_of_ours_or_get_cancelled(slurm, again, job, tmp_path) -> None:
+async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, again, job, tmp_path) -> None:
     target = again(options=["--hold"])
     started = await start(target, job("true"))
     (stored,) = target._store.iter_batches()
@@ -190,7 +189,7 @@ async def test_other_jobs_cannot_forge_the_state_of_ours_or_get_cancelled(slurm,
     assert stored.id not in pending
 
 
-async def test_attempt_whose_owner_file_is_gone_still_counts_as_begun(again, job, tmp_path) -> None:
+async def test_attempt_without_owner_file_still_counts_as_started(again, job, tmp_path) -> None:
     first = again()
     started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
@@ -202,7 +201,7 @@ async def test_attempt_whose_owner_file_is_gone_still_counts_as_begun(again, job
     assert (await wait_for_end(later, started)).exit_code == 0
 
 
-async def test_a_second_copy_that_has_ended_ends_no_attempt(slurm, again, job, tmp_path) -> None:
+async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, again, job, tmp_path) -> None:
     target = again()
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
@@ -217,7 +216,7 @@ async def test_a_second_copy_that_has_ended_ends_no_attempt(slurm, again, job, t
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
-async def test_one_that_was_put_back_into_the_queue_is_lost(slurm, again, job) -> None:
+async def test_attempt_requeued_by_slurm_is_lost(slurm, again, job) -> None:
     target = again()
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await begins(target, started)
@@ -230,7 +229,7 @@ async def test_one_that_was_put_back_into_the_queue_is_lost(slurm, again, job) -
     assert "put back into the queue" in str(await wait_for_end(target, started))
 
 
-async def test_nothing_is_left_though_a_life_ends_between_two_that_are_forgotten(again, job, tmp_path) -> None:
+async def test_batch_is_removed_when_worker_restarts_between_cleanups(again, job, tmp_path) -> None:
     first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5))
     both = await asyncio.gather(*(start(first, job("true"), ref=ref) for ref in refs(2)))
     for one in both:
@@ -243,7 +242,7 @@ async def test_nothing_is_left_though_a_life_ends_between_two_that_are_forgotten
     assert not batches(tmp_path)
 
 
-async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, again, job, tmp_path) -> None:
+async def test_unconfirmed_batch_is_postponed_entirely_if_resubmission_fails(slurm, again, job, tmp_path) -> None:
     loses = InterceptingRunner(slurm.env, lambda query: CommandResult(None) if query.argv[0] == "sbatch" else None)
     first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=loses)
     starting = [asyncio.create_task(start(first, job("true"), ref=ref)) for ref in refs(2)]
@@ -263,7 +262,7 @@ async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, 
         assert (await wait_for_end(later, await start(later, job("true"), ref=ref))).exit_code == 0
 
 
-async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, job, tmp_path) -> None:
+async def test_started_job_confirms_its_batch_immediately(again, job, tmp_path) -> None:
     first = again()
     await wait_for_end(first, await start(first, job("true")))
     submitted = batches(tmp_path)[0] / "submitted"
@@ -276,7 +275,7 @@ async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, j
     assert submitted.read_text() == number
 
 
-async def test_a_forgotten_batch_that_has_begun_loses_only_waiting_attempts(slurm, again, job, tmp_path) -> None:
+async def test_started_batch_unknown_to_slurm_loses_only_pending_attempts(slurm, again, job, tmp_path) -> None:
     first = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), options=["--hold"])
     counts = job(*shell("echo ran >> count"))
     await asyncio.gather(*(start(first, counts, ref=ref) for ref in refs(2)))
@@ -290,7 +289,7 @@ async def test_a_forgotten_batch_that_has_begun_loses_only_waiting_attempts(slur
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
-async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(slurm, again, job, tmp_path) -> None:
+async def test_finished_attempt_is_not_rerun_when_its_batch_is_rejected(slurm, again, job, tmp_path) -> None:
     first = again()
     await wait_for_end(first, await start(first, job(*shell("echo ran >> count"))))
     (batches(tmp_path)[0] / "submitted").unlink()
@@ -306,7 +305,7 @@ async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(s
     assert (tmp_path / "run" / "count").read_text() == "ran\n"
 
 
-async def test_a_site_that_takes_few_jobs_at_a_time_gets_few(slurm, again, job, tmp_path) -> None:
+async def test_batches_are_split_to_fit_maximum_array_size(slurm, again, job, tmp_path) -> None:
     description = "sbatch: error: Batch job submission failed: Invalid job array specification"
 
     def limit(query: BatchCommand[Any]) -> CommandResult | None:
@@ -316,10 +315,10 @@ async def test_a_site_that_takes_few_jobs_at_a_time_gets_few(slurm, again, job, 
     target = again(timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=InterceptingRunner(slurm.env, limit))
     started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(10)))
     assert [(await wait_for_end(target, one)).exit_code for one in started] == [0] * 10
-    assert len(batches(tmp_path)) in (4, 5)  # of two and of three
+    assert len(batches(tmp_path)) in (4, 5)  # Each batch has two or three attempts.
 
 
-async def test_one_whose_batch_is_damaged_still_runs_once(again, job, tmp_path) -> None:
+async def test_attempt_with_damaged_batch_file_runs_once(again, job, tmp_path) -> None:
     first = again()
     await begins(first, await start(first, job(*shell(WAIT_FOR_GO_SCRIPT))))
     (batches(tmp_path)[0] / "batch.json").write_text('{"members": 1')
@@ -331,8 +330,8 @@ async def test_one_whose_batch_is_damaged_still_runs_once(again, job, tmp_path) 
     assert (await read_output(later, started))["stdout"] == "1\n"
 
 
-async def test_one_that_is_lost_before_it_began_never_begins(slurm, again, job, tmp_path) -> None:
-    """Slurm hides it, and lets it begin when its loss has been told."""
+async def test_attempt_reported_lost_before_start_never_starts(slurm, again, job, tmp_path) -> None:
+    """Slurm omits the job from its listing, and starts it after the attempt was reported as lost."""
     target = again(options=["--hold"], runner=InterceptingRunner(slurm.env, knows_nothing))
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     assert isinstance(await wait_for_end(target, started), JobLost)
@@ -346,7 +345,7 @@ async def test_one_that_is_lost_before_it_began_never_begins(slurm, again, job, 
     assert not (tmp_path / "run" / "count").exists()
 
 
-async def test_one_that_slurm_has_forgotten_runs_on(slurm, again, job, tmp_path) -> None:
+async def test_running_attempt_unknown_to_slurm_keeps_running(slurm, again, job, tmp_path) -> None:
     target = again(
         timeouts=FAST_TIMEOUTS._replace(report_wait_s=3.0), runner=InterceptingRunner(slurm.env, knows_nothing)
     )
@@ -357,7 +356,7 @@ async def test_one_that_slurm_has_forgotten_runs_on(slurm, again, job, tmp_path)
     assert (await wait_for_end(target, started)).exit_code == 0
 
 
-# ── what a site does to jobs ─────────────────────────────────────────────────────────────────────────────────────
+# ── site policies and node failures ──────────────────────────────────────────────────────────────────────────────
 
 
 @contextmanager
@@ -373,9 +372,10 @@ def slurm_with(more: Mapping[str, object]) -> Iterator[SlurmServer]:
 
 
 @pytest.mark.slurm
-async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_it(job, tmp_path) -> None:
+async def test_prolog_failure_loses_only_affected_attempt(job, tmp_path) -> None:
     prolog = tmp_path / "prolog"
-    prolog.write_text('#!/bin/sh\n[ "$SLURM_JOB_ID" != 1 ]\n')  # the last member has the number of the whole array
+    # The last array member has the job ID of the whole array.
+    prolog.write_text('#!/bin/sh\n[ "$SLURM_JOB_ID" != 1 ]\n')
     prolog.chmod(0o755)
     with slurm_with({"Prolog": prolog}) as slurm:
         target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=0.5))
@@ -388,11 +388,11 @@ async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_
         poll = partial(LocalCommandRunner(slurm.env).run, SlurmBatchSystem().build_status_command())
         await wait_until(
             poll, lambda rows: all(row.phase == "ended" for row in rows)
-        )  # a job completes after its report
+        )  # Slurm completes a job only after the job has written its result.
 
 
 @pytest.mark.slurm
-async def test_one_that_yields_its_node_to_an_urgent_job_is_lost(job, tmp_path) -> None:
+async def test_preempted_attempt_is_lost(job, tmp_path) -> None:
     urgent = "urgent Nodes=ALL PriorityTier=9"
     preempts = {"PreemptType": "preempt/partition_prio", "PreemptMode": "CANCEL", "PartitionName": urgent}
     with slurm_with(preempts) as slurm:
@@ -403,7 +403,7 @@ async def test_one_that_yields_its_node_to_an_urgent_job_is_lost(job, tmp_path) 
         assert "was ended by the site on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
 
 
-async def test_one_that_will_never_start_is_given_up_and_says_what_to_change(slurm, again, job) -> None:
+async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, again, job) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
         target = again()
@@ -423,7 +423,7 @@ async def test_one_that_will_never_start_is_given_up_and_says_what_to_change(slu
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
 
 
-async def test_the_next_attempt_avoids_the_node_that_has_lost_one_unless_there_is_no_other(slurm, again, job) -> None:
+async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm, again, job) -> None:
     request: list[str] = []
 
     def note(query: BatchCommand[Any]) -> None:
@@ -443,7 +443,7 @@ async def test_the_next_attempt_avoids_the_node_that_has_lost_one_unless_there_i
 # ── cancelling ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_cancel_whose_command_is_lost_is_repeated(slurm, again, job) -> None:
+async def test_lost_scancel_is_retried(slurm, again, job) -> None:
     lost = [CommandResult(None), CommandResult(None)]
     runner = InterceptingRunner(
         slurm.env, lambda request: lost.pop() if request.argv[0] == "scancel" and lost else None
@@ -460,7 +460,7 @@ async def test_a_cancel_whose_command_is_lost_is_repeated(slurm, again, job) -> 
     ]
 
 
-async def test_all_that_wait_are_cancelled_by_one_request(slurm, again, job) -> None:
+async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, again, job) -> None:
     request: list[Sequence[str]] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
     target = again(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
@@ -471,7 +471,7 @@ async def test_all_that_wait_are_cancelled_by_one_request(slurm, again, job) -> 
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
 
 
-async def test_one_that_no_life_has_submitted_can_be_ended(again, job) -> None:
+async def test_unsubmitted_attempt_can_be_killed(again, job) -> None:
     first = again()
     first._starter.create_attempt_dir(first.get_attempt_dir(REF), job("true"), "note")
     later = again()
@@ -481,7 +481,7 @@ async def test_one_that_no_life_has_submitted_can_be_ended(again, job) -> None:
     await later.clean_up(found)
 
 
-async def test_one_that_waits_for_its_secrets_heeds_a_stop(again, job, tmp_path) -> None:
+async def test_attempt_waiting_for_secrets_can_be_killed(again, job, tmp_path) -> None:
     first = again()
     started = await start(first, job("true", secrets={"PASSWORD": "canary"}))
     await wait_until((first.get_attempt_dir(REF) / "asks").exists)
@@ -490,7 +490,7 @@ async def test_one_that_waits_for_its_secrets_heeds_a_stop(again, job, tmp_path)
     assert (await wait_for_end(later, started)).stop_reason == "cancelled"
 
 
-async def test_one_whose_runner_stands_still_is_cancelled_there(again, job) -> None:
+async def test_attempt_with_frozen_runner_is_cancelled_through_slurm(again, job) -> None:
     target = again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0))
     started = await start(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
     await begins(target, started)
@@ -498,11 +498,11 @@ async def test_one_whose_runner_stands_still_is_cancelled_there(again, job) -> N
     assert await wait_for_end(target, started)
 
 
-# ── a controller that takes its words back ───────────────────────────────────────────────────────────────────────
+# ── a controller that reverts to stale state ─────────────────────────────────────────────────────────────────────
 
 
 class StaleControllerRunner(LocalCommandRunner):
-    """A controller that was killed before it had saved the ends of its jobs."""
+    """Imitates a controller that was killed before it saved its state, and so lists finished jobs as running."""
 
     async def run(self, command: BatchCommand[Any]) -> Any:
         rows = await super().run(command)
@@ -511,7 +511,7 @@ class StaleControllerRunner(LocalCommandRunner):
         return [row._replace(phase="running", native_state="RUNNING", reason="", termination_cause="") for row in rows]
 
 
-async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, again, job, tmp_path) -> None:
+async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart(slurm, again, job, tmp_path) -> None:
     first = again()
     started = await start(first, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
@@ -521,7 +521,7 @@ async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, aga
     assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
-async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job) -> None:
+async def test_refused_attempt_stays_refused_after_worker_restart(slurm, again, job) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
         first = again()
@@ -533,7 +533,7 @@ async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job)
     assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
-async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again, job) -> None:
+async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, again, job) -> None:
     first = again(options=["--hold"])
     started = await start(first, job("true"))
     await first.kill(started, "cancelled")
@@ -543,7 +543,7 @@ async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again
     )
 
 
-async def test_the_next_life_cancels_one_that_was_to_end_and_only_seems_to_run(slurm, again, job, tmp_path) -> None:
+async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, again, job, tmp_path) -> None:
     hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
     first = again(runner=LocalCommandRunner(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
     started = await start(first, job("true"))
@@ -555,7 +555,7 @@ async def test_the_next_life_cancels_one_that_was_to_end_and_only_seems_to_run(s
     assert not slurm.run("squeue", "-h", "-t", "running")
 
 
-async def test_a_keeper_that_was_replaced_leaves_no_verdict(slurm, again, job, tmp_path) -> None:
+async def test_replaced_worker_records_no_final_state(slurm, again, job, tmp_path) -> None:
     old, new = FailoverLeaseDirectory(tmp_path / "keeper"), FailoverLeaseDirectory(tmp_path / "keeper")
     await old.acquire(1)
     deaf = InterceptingRunner(slurm.env, lambda request: CommandResult(1) if request.argv[0] == "squeue" else None)
@@ -568,7 +568,7 @@ async def test_a_keeper_that_was_replaced_leaves_no_verdict(slurm, again, job, t
     assert "was cancelled there" in (await wait_for_end(again(failover_dir=new), started)).error
 
 
-async def test_one_whose_end_nobody_explains_is_lost_and_says_so(slurm, again, job, tmp_path) -> None:
+async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, again, job, tmp_path) -> None:
     target = again(runner=StaleControllerRunner(slurm.env))
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
@@ -576,10 +576,10 @@ async def test_one_whose_end_nobody_explains_is_lost_and_says_so(slurm, again, j
     assert (await wait_for_end(target, started)).reason.endswith("the batch system does not say by whom (RUNNING)")
 
 
-# ── words and files of any kind ──────────────────────────────────────────────────────────────────────────────────
+# ── unusual arguments, paths and output ──────────────────────────────────────────────────────────────────────────
 
 
-async def test_arguments_are_bytes_of_any_kind(again, job) -> None:
+async def test_arguments_may_contain_arbitrary_bytes(again, job) -> None:
     odd = ["", "a\nb", "'\"`$(id)\\", "\udcff\udc80", "ü%j%%", "x" * 100_000]
     target = again()
     started = await start(target, job(*python("import os, sys; os.write(1, ascii(sys.argv[1:]).encode())"), *odd))
@@ -588,7 +588,7 @@ async def test_arguments_are_bytes_of_any_kind(again, job) -> None:
 
 
 @pytest.mark.parametrize("name", ['it\'s "50%j" $off', "a\\b %u", "ü\udcff"])
-async def test_folders_have_names_of_any_kind(slurm, job, tmp_path, name: str) -> None:
+async def test_directory_names_may_contain_special_characters(slurm, job, tmp_path, name: str) -> None:
     target = make_batch_target(tmp_path / name, slurm.env)
     started = await start(target, job(*shell("echo here")))
     assert (await wait_for_end(target, started)).exit_code == 0
@@ -601,7 +601,7 @@ async def test_folders_have_names_of_any_kind(slurm, job, tmp_path, name: str) -
     ["rm -rf ../site/attempts/*", "cd ../site/attempts/*; rm owner runner; mkdir owner; mkfifo end.json",
      "cd ../site/attempts/*; rm -f *; touch asks stop", "rm -rf ../site/batches", "echo x > ../site/attempts/*/owner"],
 )  # fmt: skip
-async def test_an_attempt_ends_whatever_its_job_does_to_its_files(again, job, tmp_path, does: str) -> None:
+async def test_attempt_finishes_even_if_job_destroys_its_files(again, job, tmp_path, does: str) -> None:
     target = again()
     started = await start(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
     assert isinstance(await wait_for_end(target, started), JobFinished | JobLost)
@@ -609,7 +609,7 @@ async def test_an_attempt_ends_whatever_its_job_does_to_its_files(again, job, tm
     assert await target.list_jobs() == []
 
 
-async def test_words_of_the_site_around_the_answers_do_no_harm(slurm, again, job, tmp_path) -> None:
+async def test_site_banners_around_command_output_are_ignored(slurm, again, job, tmp_path) -> None:
     noisy = 'echo "Welcome: 12 | 3"; {} "$@"; code=$?; echo; echo "job 77 | costs 3"; exit $code'
     commands = ("sbatch", "squeue")
     env = wrapped(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
@@ -619,7 +619,7 @@ async def test_words_of_the_site_around_the_answers_do_no_harm(slurm, again, job
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
-async def test_a_question_without_an_answer_and_without_an_error_ends_nothing(slurm, again, job, tmp_path) -> None:
+async def test_empty_squeue_output_does_not_end_attempt(slurm, again, job, tmp_path) -> None:
     silent = InterceptingRunner(slurm.env, lambda query: CommandResult(0) if query.argv[0] == "squeue" else None)
     target = again(runner=silent, options=["--hold"])
     started = await start(target, job("true"))
@@ -627,7 +627,7 @@ async def test_a_question_without_an_answer_and_without_an_error_ends_nothing(sl
     assert isinstance(seen[REF], JobActive)
 
 
-async def test_a_command_that_is_given_up_leaves_no_process(slurm, tmp_path) -> None:
+async def test_timed_out_command_leaves_no_process(slurm, tmp_path) -> None:
     env = wrapped(tmp_path / "bin", slurm.env, squeue='sleep 300 & echo $! > "$HOME/pid"; wait') | {
         "HOME": str(tmp_path)
     }
@@ -637,16 +637,14 @@ async def test_a_command_that_is_given_up_leaves_no_process(slurm, tmp_path) -> 
     await wait_until(lambda: not is_alive(int(read_text_or_empty(tmp_path / "pid"))))
 
 
-async def test_the_jobs_of_this_user_are_asked_for_whatever_the_environment_says(
-    slurm, job, tmp_path, monkeypatch
-) -> None:
+async def test_status_query_ignores_logname_variable(slurm, job, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("LOGNAME", "nobody")
     target = make_batch_target(tmp_path / "site", slurm.env)
     started = await start(target, job(*shell("sleep 4; exit 3")))
     assert (await wait_for_end(target, started)).exit_code == 3
 
 
-async def test_without_a_batch_system_attempts_wait(again, job) -> None:
+async def test_attempt_is_postponed_if_sbatch_is_missing(again, job) -> None:
     answer = await again(runner=LocalCommandRunner({"PATH": "/nowhere"})).start(REF, job("true"), metadata="note")
     assert isinstance(answer, JobPostponed)
     assert "sbatch cannot be started" in answer.reason
@@ -673,7 +671,7 @@ def fill(directory: Path) -> None:
             pass
 
 
-async def test_a_disk_that_is_full_after_the_submission_fails_nothing(slurm, job, small_disk) -> None:
+async def test_disk_that_fills_during_submission_causes_no_error(slurm, job, small_disk) -> None:
     def fills(query: BatchCommand[Any]) -> CommandResult | None:
         if query.argv[0] == "sbatch":
             fill(small_disk)
@@ -688,7 +686,7 @@ async def test_a_disk_that_is_full_after_the_submission_fails_nothing(slurm, job
 
 @pytest.mark.parametrize("files", [{}, {"own": "text"}])
 @pytest.mark.parametrize("by_slurm", [True, False])
-async def test_a_job_elsewhere_waits_while_the_disk_is_full(slurm, small_disk, by_slurm, files) -> None:
+async def test_job_is_postponed_while_disk_is_full(slurm, small_disk, by_slurm, files) -> None:
     plain = LocalTarget(small_disk / "attempts", lease_dir=FailoverLeaseDirectory(small_disk / "keepers/hpc"))
     target = make_batch_target(small_disk, slurm.env) if by_slurm else plain
     work = Job(argv=["true"], directory=small_disk / "run", env=ENV, files=files)
@@ -698,7 +696,7 @@ async def test_a_job_elsewhere_waits_while_the_disk_is_full(slurm, small_disk, b
     assert (await wait_for_end(target, await start(target, work))).exit_code == 0
 
 
-async def test_a_member_that_has_its_link_knows_it_though_nfs_denies_it(tmp_path, monkeypatch) -> None:
+async def test_claim_succeeds_if_nfs_reports_failure_for_successful_link(tmp_path, monkeypatch) -> None:
     link = os.link
 
     def linked_before(source: str, target: str) -> None:

@@ -1,4 +1,4 @@
-"""A batch system that fails its users: frozen, full, restarted, or changed by others. On a real Slurm."""
+"""`BatchTarget` on a real Slurm that is frozen, full, restarted, or changed by other users."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def wait_for(target: Target, started: JobHandle, text: str) -> None:
 
 
 @pytest.mark.parametrize("frozen_s", sample((0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 9.0), 2))
-async def test_a_controller_that_stands_still_makes_nothing_run_twice(slurm, target, job, frozen_s: float) -> None:
+async def test_frozen_controller_does_not_cause_duplicate_execution(slurm, target, job, frozen_s: float) -> None:
     slurm.controller.freeze()
     starting = asyncio.create_task(start(target, job(COUNTS)))
     await asyncio.sleep(frozen_s)
@@ -79,7 +79,7 @@ async def test_a_controller_that_stands_still_makes_nothing_run_twice(slurm, tar
 
 
 class Broken(LocalCommandRunner):
-    """A way on which the answer to the first submission is lost, before or after it had its effect."""
+    """A command runner that loses the response to the first `sbatch`. `arrives` sets whether Slurm still receives it."""
 
     def __init__(self, env: Any, *, arrives: bool) -> None:
         super().__init__(env)
@@ -98,7 +98,9 @@ class Broken(LocalCommandRunner):
 
 
 @pytest.mark.parametrize("arrives", [False, True])
-async def test_a_submission_whose_answer_is_lost_is_looked_for(slurm, tmp_path, job, *, arrives: bool) -> None:
+async def test_submission_with_lost_response_is_repeated_only_if_not_found(
+    slurm, tmp_path, job, *, arrives: bool
+) -> None:
     reach = Broken(slurm.env, arrives=arrives)
     target = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
     started = await start(target, job(COUNTS))
@@ -108,7 +110,7 @@ async def test_a_submission_whose_answer_is_lost_is_looked_for(slurm, tmp_path, 
 
 
 @pytest.mark.parametrize("arrives", [False, True])
-async def test_another_life_settles_a_submission_that_was_left_in_doubt(slurm, tmp_path, job, *, arrives: bool) -> None:
+async def test_restarted_worker_resolves_unconfirmed_submission(slurm, tmp_path, job, *, arrives: bool) -> None:
     reach = Broken(slurm.env, arrives=arrives)
     first = make_batch_target(tmp_path / "site", slurm.env, runner=reach)
     starting = asyncio.create_task(start(first, job(COUNTS)))
@@ -122,7 +124,7 @@ async def test_another_life_settles_a_submission_that_was_left_in_doubt(slurm, t
     assert (await read_output(later, started))["stdout"] == "1\n"
 
 
-async def test_a_batch_in_doubt_that_has_not_begun_is_found_by_its_name(slurm, tmp_path, job) -> None:
+async def test_unconfirmed_pending_batch_is_found_by_name(slurm, tmp_path, job) -> None:
     reach = Broken(slurm.env, arrives=True)
     target = make_batch_target(tmp_path / "site", slurm.env, runner=reach, options=["--hold"])
     await start(target, job(COUNTS))
@@ -130,7 +132,7 @@ async def test_a_batch_in_doubt_that_has_not_begun_is_found_by_its_name(slurm, t
     assert reach.submitted == 1
 
 
-async def test_a_batch_that_is_submitted_again_by_hand_runs_once(slurm, target, job, tmp_path) -> None:
+async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path) -> None:
     started = await start(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")
     (stored,) = target._store.iter_batches()
@@ -140,7 +142,7 @@ async def test_a_batch_that_is_submitted_again_by_hand_runs_once(slurm, target, 
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
-async def test_attempts_that_come_together_are_submitted_together(slurm, job, tmp_path) -> None:
+async def test_concurrent_attempts_are_submitted_as_one_batch(slurm, job, tmp_path) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(batch_window_s=1.0))
     refs = [AttemptRef(REF.run, n, 1) for n in range(20)]
     all_started = await asyncio.gather(*(start(target, job(f"exit {ref.n}"), ref=ref) for ref in refs))
@@ -152,7 +154,7 @@ async def test_attempts_that_come_together_are_submitted_together(slurm, job, tm
     assert not list((tmp_path / "site" / "batches").glob("wr*"))
 
 
-async def test_while_slurm_takes_no_jobs_an_attempt_waits_and_has_not_failed(slurm, target, job) -> None:
+async def test_attempt_is_postponed_while_slurm_accepts_no_jobs(slurm, target, job) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "State=DRAIN")
     try:
         answer = await target.start(REF, job("true"), note="note")
@@ -164,7 +166,7 @@ async def test_while_slurm_takes_no_jobs_an_attempt_waits_and_has_not_failed(slu
     assert (await wait_for_end(target, await start(target, job("true")))).exit_code == 0
 
 
-async def test_what_slurm_will_never_take_fails_with_its_words(slurm, tmp_path, job) -> None:
+async def test_permanent_rejection_fails_with_slurm_error_message(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
     with pytest.raises(TaskFailedError, match=r"Slurm refuses it: .*partition") as failed:
         await start(target, job("true"))
@@ -172,7 +174,7 @@ async def test_what_slurm_will_never_take_fails_with_its_words(slurm, tmp_path, 
     assert await target.list_jobs() == []
 
 
-async def test_one_that_waits_says_for_what_and_can_be_cancelled(slurm, tmp_path, job) -> None:
+async def test_pending_attempt_reports_reason_and_can_be_cancelled(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     started = await start(target, job("true"))
     await wait_for(target, started, "is held there (JobHeldUser)")
@@ -180,23 +182,24 @@ async def test_one_that_waits_says_for_what_and_can_be_cancelled(slurm, tmp_path
     assert await wait_for_end(target, started) == JobLost("it was ended before it began")
 
 
-async def test_one_that_another_person_cancels_says_so(slurm, tmp_path, job) -> None:
+async def test_external_cancellation_is_reported(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     started = await start(target, job("true"))
     await wait_for(target, started, "is held there")
     slurm.run("scancel", "--user=root")
-    # Without accounting, Slurm forgets at once a member that is cancelled before it begins; not always the last one.
+    # Without accounting, Slurm immediately forgets an array member that is cancelled before it starts, although it may
+    # remember the last member.
     assert re.search("was cancelled there|knows nothing of its end", str(await wait_for_end(target, started)))
 
 
-async def test_one_whose_node_fails_is_lost(slurm, target, job) -> None:
+async def test_attempt_on_failed_node_is_lost(slurm, target, job) -> None:
     started = await start(target, job("sleep 60"))
     await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
     slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
-    assert isinstance(await wait_for_end(target, started), JobLost)  # the node comes back by itself
+    assert isinstance(await wait_for_end(target, started), JobLost)  # The node returns to service automatically.
 
 
-async def test_a_controller_that_does_not_answer_ends_nothing(slurm, target, job) -> None:
+async def test_unresponsive_controller_does_not_end_attempt(slurm, target, job) -> None:
     started = await start(target, job("while [ ! -e go ]; do sleep 0.1; done"))
     await wait_until(lambda: target.poll([started], 0), lambda seen: is_running(seen[REF]))
     slurm.controller.freeze()
@@ -213,7 +216,7 @@ def get_job_dir(job: Callable[..., Job]) -> str:
     return str(job("true").directory)
 
 
-async def test_secrets_are_on_disk_for_a_moment_only(target, job, tmp_path) -> None:
+async def test_secrets_do_not_remain_on_disk(target, job, tmp_path) -> None:
     started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
     await wait_for_end(target, started)
     assert (await read_output(target, started))["stdout"] == "6\n"
@@ -222,7 +225,7 @@ async def test_secrets_are_on_disk_for_a_moment_only(target, job, tmp_path) -> N
     assert not [path for path in files if b"canary" in path.read_bytes()]
 
 
-async def test_the_progress_of_an_attempt_says_for_what_it_waits(slurm, tmp_path) -> None:
+async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     worker = JobExecutorHarness(tmp_path, target=target)
     assignment = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done")
@@ -243,9 +246,7 @@ async def test_the_progress_of_an_attempt_says_for_what_it_waits(slurm, tmp_path
     assert await performing == {"exit_code": 0}
 
 
-async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(
-    sshd: SshServer, slurm, job, tmp_path
-) -> None:
+async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServer, slurm, job, tmp_path) -> None:
     text = {
         "root": str(tmp_path / "site"), "batch_system": "slurm", "options": ["--hold"], "env": slurm.env,
         "timeouts": FAST_TIMEOUTS._asdict(), "stop_poll_interval_s": 0.1,
@@ -263,7 +264,7 @@ async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(
     await close_hosts()
 
 
-async def test_the_time_of_a_job_counts_only_once_it_has_left_the_queue(slurm: SlurmServer, tmp_path: Path) -> None:
+async def test_timeout_starts_when_job_leaves_slurm_queue(slurm: SlurmServer, tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
     job = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
     performing = asyncio.create_task(worker.executor.execute(job))
@@ -276,7 +277,7 @@ async def test_the_time_of_a_job_counts_only_once_it_has_left_the_queue(slurm: S
     await performing
 
 
-async def test_a_parallel_program_runs_on_all_nodes_of_its_job(slurm: SlurmServer, tmp_path: Path) -> None:
+async def test_parallel_job_runs_on_all_its_nodes(slurm: SlurmServer, tmp_path: Path) -> None:
     cluster = SlurmServer(slurm.directory / "two", nodes=2, cpus=2)
     async with run_server(cluster):
         worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", cluster.env))
@@ -286,14 +287,14 @@ async def test_a_parallel_program_runs_on_all_nodes_of_its_job(slurm: SlurmServe
 
 
 @pytest.mark.parametrize("name", ["nodes", "tasks"])
-async def test_a_host_without_a_batch_system_refuses_a_parallel_program(name: str, tmp_path: Path) -> None:
+async def test_host_without_batch_system_rejects_parallel_job(name: str, tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path)
     refusal = await worker.expect_failure(worker.make_assignment(resources={name: 2}))
     assert refusal.cause == FailureCause.REFUSED
     assert f"it asks for 2 {name}" in str(refusal)
 
 
-def test_the_kind_of_gpu_and_the_tasks_of_a_job_reach_slurm(job: Callable[..., Job]) -> None:
+def test_gpu_type_and_task_count_are_passed_to_slurm(job: Callable[..., Job]) -> None:
     requests = SlurmBatchSystem().build_resource_options(
         job("true", resources=JobResources(gpus=2, tasks=8), options={"gpu": "a100", "qos": "long"})
     )

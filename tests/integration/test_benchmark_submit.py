@@ -1,4 +1,4 @@
-"""`scripts/bench submit` runs each way in, `jobs` runs jobs; each prints a line of JSON. No figure is judged."""
+"""Smoke tests for the `submit` and `jobs` benchmarks. Each must print a line of JSON; the figures are not checked."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 @pytest.mark.parametrize(
     ("args", "by"), [("--by rest", "rest"), ("--by rest --plain", "rest, plain"), ("--by amqp", "amqp")]
 )
-def test_every_way_in_has_its_line(args: str, by: str) -> None:
+def test_submit_benchmark_prints_result_for_each_transport(args: str, by: str) -> None:
     command = [sys.executable, "-m", "benchmarks", "submit", *args.split(), "--clients", "3", "--tasks", "7"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stderr
@@ -27,7 +27,7 @@ def test_every_way_in_has_its_line(args: str, by: str) -> None:
     assert min(text[name] for name in ("runs_per_s", "accepted_per_s", "cpu_ms_per_run", "p50_ms", "p99_ms")) > 0
 
 
-def test_jobs_have_their_line() -> None:
+def test_jobs_benchmark_prints_result() -> None:
     command = [sys.executable, "-m", "benchmarks", "jobs", "--tasks", "5"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stderr

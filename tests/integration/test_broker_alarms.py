@@ -1,4 +1,4 @@
-"""What happens when the broker runs out of memory or disk, and when it has room again."""
+"""Behavior during and after RabbitMQ memory and disk alarms."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def connect() -> AsyncIterator[Connect]:
 
 @asynccontextmanager
 async def alarm(node: RabbitMQNode, what: tuple[str, str, str] = MEMORY) -> AsyncIterator[Callable[[], None]]:
-    """Raise an alarm; it ends with the context, or when the function that is lent is called."""
+    """Raise a resource alarm. It is cleared on exit, or earlier if the test calls the yielded function."""
     command, too_low, usual = what
     await asyncio.to_thread(node.ctl, command, too_low)
     try:
@@ -64,7 +64,7 @@ def order(text: str) -> Message:
 
 
 async def take_until(subscription: Subscription, *wanted: str) -> list[str]:
-    """Take and settle until all these texts were seen; return all that was seen."""
+    """Receive and acknowledge messages until all wanted bodies have arrived, and return every body received."""
     seen: list[str] = []
     async with asyncio.timeout(10):
         while not set(wanted) <= set(seen):
@@ -75,7 +75,7 @@ async def take_until(subscription: Subscription, *wanted: str) -> list[str]:
 
 
 @pytest.mark.parametrize(("what", "name"), [(MEMORY, "memory alarm"), (DISK, "disk alarm")], ids=["memory", "disk"])
-async def test_during_an_alarm_publishers_are_told_the_reason_and_consumers_go_on(
+async def test_alarm_blocks_publishers_with_reason_while_consumers_continue(
     rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect, what: tuple[str, str, str], name: str
 ) -> None:
     broker = connect(amqp_url)
@@ -95,7 +95,7 @@ async def test_during_an_alarm_publishers_are_told_the_reason_and_consumers_go_o
     await take_until(jobs, "after")
 
 
-async def test_what_is_tried_again_and_again_during_an_alarm_does_not_pile_up(
+async def test_publishes_rejected_during_alarm_are_not_buffered(
     rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect
 ) -> None:
     broker = connect(amqp_url)
@@ -107,11 +107,11 @@ async def test_what_is_tried_again_and_again_during_an_alarm_does_not_pile_up(
         answers = await asyncio.gather(*tries, return_exceptions=True)
         assert all(isinstance(answer, BrokerBlockedError) for answer in answers)
     await broker.publish(order("last"))
-    # The first was in the connection when the alarm came; of the 500 others nothing was.
+    # The first message was already in the connection when the alarm began. None of the other 500 was sent.
     assert set(await take_until(jobs, "last")) <= {"first", "last"}
 
 
-async def test_a_publish_that_waits_is_done_when_the_alarm_ends_in_time(
+async def test_blocked_publish_completes_if_alarm_clears_before_timeout(
     rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect
 ) -> None:
     broker = RabbitMQBroker.connect(amqp_url, name="patient", timeout_s=60.0)
@@ -127,7 +127,7 @@ async def test_a_publish_that_waits_is_done_when_the_alarm_ends_in_time(
         await broker.close()
 
 
-async def test_a_program_can_connect_and_stop_during_an_alarm(
+async def test_client_can_connect_and_close_during_alarm(
     rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect
 ) -> None:
     async with alarm(rabbitmq):
@@ -139,11 +139,11 @@ async def test_a_program_can_connect_and_stop_during_an_alarm(
             await broker.close()
 
 
-# ── a whole fleet ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── a full installation ─────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.slow
-async def test_a_fleet_outlives_an_alarm_and_loses_nothing(tmp_path: Path) -> None:
+async def test_installation_survives_alarm_without_losing_runs(tmp_path: Path) -> None:
     fleet = LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_ORDER_TIMEOUT": "5s"})
     await asyncio.to_thread(fleet.__enter__)
     try:
@@ -162,7 +162,7 @@ async def test_a_fleet_outlives_an_alarm_and_loses_nothing(tmp_path: Path) -> No
             assert ends == ["succeeded", "failed"] * 5
             await wait_until(
                 client.get_health, lambda health: health.broker
-            )  # the gateway keeps an answer for a second
+            )  # The gateway caches its health for a second.
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 

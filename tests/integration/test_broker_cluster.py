@@ -1,4 +1,4 @@
-"""RabbitMQ 4.0: a fleet on one node, and on a cluster of three with quorum queues that loses a node."""
+"""RabbitMQ 4.0: an installation on one node, and on a three-node cluster with quorum queues that loses a node."""
 
 from __future__ import annotations
 
@@ -29,17 +29,18 @@ JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
 _numbers = itertools.count()
 
 
-# ── where the broker is ─────────────────────────────────────────────────────────────────────────────────────────
+# ── broker URLs ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_url_may_name_several_nodes_and_the_kind_of_queues() -> None:
+def test_url_can_specify_several_nodes_and_queue_type() -> None:
     place = parse_broker_url("amqp://me:se%2Ccret@one,two:5673,three/vhost?queues=quorum")
     assert place.display_address == "one:5672, two:5673, three:5672"
     assert place.quorum
     assert [url.password for url in place.urls] == ["se,cret"] * 3
     assert "queues" not in str(place.urls[0])
     assert not parse_broker_url("amqp://one/").quorum
-    bare = parse_broker_url("amqp://me:secret@one,two,three?queues=quorum&auth=external")  # the default virtual host
+    # This URL uses the default virtual host.
+    bare = parse_broker_url("amqp://me:secret@one,two,three?queues=quorum&auth=external")
     assert bare.quorum
     assert [str(url) for url in bare.urls] == [
         f"amqp://me:secret@{at}/?auth=external" for at in ("one", "two", "three")
@@ -47,7 +48,7 @@ def test_a_url_may_name_several_nodes_and_the_kind_of_queues() -> None:
 
 
 @pytest.mark.parametrize("url", ["amqp://", "amqp:///vhost", "amqp://u:secret@one:x/", "amqp://u:secret@one/?queues=q"])
-def test_a_wrong_url_is_refused_without_its_password(url: str) -> None:
+def test_invalid_url_error_hides_password(url: str) -> None:
     with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER") as caught:
         parse_broker_url(url)
     assert "secret" not in str(caught.value)
@@ -58,7 +59,7 @@ def test_a_wrong_url_is_refused_without_its_password(url: str) -> None:
 
 @asynccontextmanager
 async def fleet_at(directory: Path, url: str) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
-    """Run a fleet on a broker that is there already."""
+    """Run an installation on an existing broker."""
     fleet = LocalInstallation(directory, database="sqlite", settings={"WARRENER_BROKER": url})
     await asyncio.to_thread(fleet.__enter__)
     try:
@@ -82,12 +83,12 @@ async def all_succeed(runs: list[AsyncRun], within_s: float) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("queues", ["classic", "quorum"])
-async def test_a_fleet_works_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queues: str) -> None:
+async def test_installation_works_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queues: str) -> None:
     async with fleet_at(tmp_path, f"{amqp4_url}?queues={queues}") as (_, client):
         await all_succeed(await submitted(client, 20), 60)
 
 
-async def test_a_message_that_always_comes_back_is_put_aside(amqp4_url: str) -> None:
+async def test_endlessly_requeued_message_is_dead_lettered(amqp4_url: str) -> None:
     broker = RabbitMQBroker.connect(f"{amqp4_url}?queues=quorum", name="test")
     try:
         dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=1)
@@ -113,7 +114,7 @@ async def give_back_for_ever(subscription: Subscription) -> None:
 
 @pytest.fixture(scope="module")
 def rabbitmq_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQCluster]:
-    """Lend three nodes to the tests of this module."""
+    """Provide a three-node cluster that the tests of this module share."""
     with RabbitMQCluster(tmp_path_factory.mktemp("cluster"), RABBITMQ_4) as made:
         yield made
 
@@ -123,8 +124,8 @@ def order(text: str) -> Message:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)  # five starts of a node, each of which takes a minute on a busy machine
-async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq_cluster: RabbitMQCluster) -> None:
+@pytest.mark.timeout(900)  # Five node starts, each of which takes a minute on a busy machine.
+async def test_node_failure_loses_no_confirmed_message_and_traffic_resumes(rabbitmq_cluster: RabbitMQCluster) -> None:
     url = f"{rabbitmq_cluster.url}?queues=quorum"
     brokers = [RabbitMQBroker.connect(url, name=f"test {number}") for number in range(3)]
     confirmed: list[str] = []
@@ -182,9 +183,7 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq
 
 
 @pytest.mark.slow
-async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(
-    rabbitmq_cluster: RabbitMQCluster, tmp_path: Path
-) -> None:
+async def test_installation_on_cluster_survives_node_failure(rabbitmq_cluster: RabbitMQCluster, tmp_path: Path) -> None:
     async with fleet_at(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
         await all_succeed(await submitted(client, 20), 90)
         running = await submitted(client, 50)

@@ -1,4 +1,4 @@
-"""What a connection, and a whole fleet, do when the network is cut in part, queues vanish, or the broker is wiped."""
+"""How a connection and a full installation recover from network partitions, deleted queues and a wiped broker."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ JOBS = get_dispatch_queue("job")
 _numbers = itertools.count()
 
 AGAIN_S = 30.0
-"""15 s on a quiet machine; those that run tests seldom are."""
+"""The time allowed for recovery. An idle machine needs 15 s, but test machines are rarely idle."""
 
 
 def order(text: str) -> Message:
@@ -54,7 +54,7 @@ async def publish_until_taken(broker: RabbitMQBroker, text: str, within_s: float
 
 
 def _has_noticed_outage(fleet: LocalInstallation, since: int) -> bool:
-    """Tell whether the scheduler has noticed, since a place in its log, that nobody answers it."""
+    """Return whether the scheduler has logged a broker outage after offset `since` of its log."""
     return "broker is away" in fleet.read_log("scheduler")[since:]
 
 
@@ -88,7 +88,7 @@ def through(proxy: FaultyProxy, rabbitmq: RabbitMQNode, url: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("directions", [("out", "back"), ("out",), ("back",)], ids=["both", "out", "back"])
-async def test_a_silent_cut_is_noticed_within_20_s_and_healed_within_10(rabbitmq, amqp_url, proxy, directions):
+async def test_silent_partition_is_detected_within_20_s_and_recovers_within_10_s(rabbitmq, amqp_url, proxy, directions):
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         await broker.publish(order("before"))
@@ -106,19 +106,19 @@ async def test_a_silent_cut_is_noticed_within_20_s_and_healed_within_10(rabbitmq
         assert time.monotonic() - began_s < 10
 
 
-async def test_connections_that_are_reset_again_and_again_always_consume_again(rabbitmq, amqp_url, proxy):
-    """A hundred cuts at any moment of connecting: never is a subscription left without its consumer."""
+async def test_consumer_is_restored_after_repeated_connection_resets(rabbitmq, amqp_url, proxy):
+    """Reset the connection 100 times, at every stage of connecting. The subscription must always get a consumer again."""
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker, connected(amqp_url) as direct:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         for number in range(100):
-            await asyncio.sleep(number % 10 * 0.005)  # from at once to long after the connection is made
+            await asyncio.sleep(number % 10 * 0.005)  # From immediately until well after the connection is established.
             proxy.reset()
             if number % 10 == 9:
                 await direct.publish(order(f"after {number}"))
                 await take_until(jobs, f"after {number}", within_s=15)
 
 
-async def test_a_slow_network_is_no_outage(rabbitmq, amqp_url, proxy):
+async def test_slow_network_is_not_treated_as_outage(rabbitmq, amqp_url, proxy):
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         proxy.delay_s = 0.3
@@ -128,7 +128,7 @@ async def test_a_slow_network_is_no_outage(rabbitmq, amqp_url, proxy):
         assert logs == []
 
 
-async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(amqp_url):
+async def test_consumer_is_notified_when_its_queue_is_deleted(amqp_url):
     lost: list[str] = []
     async with connected(amqp_url) as broker:
         await broker.declare([JOBS])
@@ -142,7 +142,7 @@ async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(amqp_url):
 
 
 @pytest.mark.parametrize("what", ["binding", "exchange"])
-async def test_a_binding_or_an_exchange_that_was_deleted_is_back_within_seconds_and_no_queue_is_lost(amqp_url, what):
+async def test_deleted_binding_or_exchange_is_restored_without_losing_queue(amqp_url, what):
     lost: list[str] = []
     async with connected(amqp_url) as broker, connected(amqp_url) as sender:
         jobs = await broker.subscribe([JOBS], prefetch=10, on_queue_lost=lost.append)
@@ -161,7 +161,7 @@ async def test_a_binding_or_an_exchange_that_was_deleted_is_back_within_seconds_
         assert lost == []
 
 
-async def test_a_queue_with_other_arguments_is_named_and_used_again_when_it_is_put_right(amqp_url):
+async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):
     async with connected(amqp_url) as broker:
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.declare_queue(JOBS.name, durable=True, arguments={"x-max-priority": 3})
@@ -174,7 +174,7 @@ async def test_a_queue_with_other_arguments_is_named_and_used_again_when_it_is_p
         await take_until(jobs, "right")
 
 
-# ── a whole fleet ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── a full installation ─────────────────────────────────────────────────────────────────────────────────────────
 
 APP = """
 import asyncio
@@ -196,7 +196,7 @@ JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
 
 @asynccontextmanager
 async def fleet_of_one(directory: Path, *, slots: int = 50) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
-    """Run a fleet with a worker of calls."""
+    """Run an installation with one Python function worker."""
     fleet = LocalInstallation(directory, database="sqlite")
     await asyncio.to_thread(fleet.__enter__)
     try:
@@ -215,7 +215,7 @@ async def submitted(client: AsyncClient, workflow: dict[str, object] = CALL) -> 
 
 
 async def flow_again_s(client: AsyncClient) -> float:
-    """Return how long a new run takes from now to its end."""
+    """Submit a run, and return the seconds until it succeeds."""
     began_s = time.monotonic()
     assert (await (await submitted(client)).wait(60)).state == "succeeded"
     return time.monotonic() - began_s
@@ -232,7 +232,7 @@ async def submit_many(client: AsyncClient, count: int) -> list[AsyncRun]:
 
 
 @pytest.mark.slow
-async def test_a_fleet_flows_again_after_its_broker_was_killed_stopped_or_frozen(tmp_path: Path) -> None:
+async def test_installation_recovers_after_broker_is_killed_stopped_or_frozen(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path) as (fleet, client):
         node = fleet.rabbitmq
         for error in ("killed", "stopped", "frozen"):
@@ -254,7 +254,7 @@ async def test_a_fleet_flows_again_after_its_broker_was_killed_stopped_or_frozen
 
 
 @pytest.mark.slow
-async def test_a_fleet_outlives_a_broker_that_comes_back_empty(tmp_path: Path) -> None:
+async def test_installation_survives_broker_data_loss(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path, slots=4) as (fleet, client):
         before = await submit_many(client, 100)
         await asyncio.to_thread(fleet.rabbitmq.kill)
@@ -263,18 +263,18 @@ async def test_a_fleet_outlives_a_broker_that_comes_back_empty(tmp_path: Path) -
         took_s = await flow_again_s(client)
         print(f"wiped: flow again after {took_s:.1f} s")  # noqa: T201
         assert took_s < AGAIN_S
-        await all_succeed(before, 50)  # an order's time-out is 60 s
+        await all_succeed(before, 50)  # Less than the dispatch timeout of 60 s.
 
 
 @pytest.mark.slow
-async def test_a_worker_that_is_cut_off_alone_is_used_again_when_the_cut_is_healed(tmp_path: Path) -> None:
+async def test_partitioned_worker_is_used_again_after_partition_heals(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path) as (fleet, client), FaultyProxy(fleet.rabbitmq.port) as proxy:
         url = fleet.rabbitmq.url.replace(f":{fleet.rabbitmq.port}/", f":{proxy.port}/")
         fleet.run("job_submission", [sys.executable, "-m", "warrener_services.job_submission"], WARRENER_BROKER=url)
         await (await submitted(client, JOB)).wait(60)
         proxy.cut()
         waiting = [await submitted(client, JOB) for _ in range(20)]
-        assert await flow_again_s(client) < 5  # of the others
+        assert await flow_again_s(client) < 5  # The other services are not affected.
 
         async def noticed() -> bool:
             return "broker is away" in fleet.read_log("job_submission")

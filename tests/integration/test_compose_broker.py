@@ -1,4 +1,4 @@
-"""The broker of the stack in containers, with its own configuration, on this machine."""
+"""The RabbitMQ configuration of the Docker Compose stack, tested on a local node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener.broker.topology import DEAD_LETTER_QUEUE
 
 @pytest.mark.rabbitmq4
 @pytest.mark.slow
-async def test_what_workers_park_cannot_fill_its_disk(tmp_path: Path) -> None:
+async def test_dead_letter_queue_has_size_limit(tmp_path: Path) -> None:
     node = RabbitMQNode(tmp_path, RABBITMQ_4, extra_config=BROKER_CONF.format(password=PASSWORD))
     node.start()
     try:

@@ -1,4 +1,4 @@
-"""The three accounts of a trial of the stack become one history: the client's, that of the jobs, and the database's."""
+"""A chaos test of the Compose stack merges the records of the client, the jobs and the database into one history."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.postgresql
 
 
 class FakeDockerCompose:
-    """An engine whose containers are this host: what it is told to execute reads a file, or asks a database."""
+    """A fake Docker engine without containers: `docker exec` reads a local file or queries a local database."""
 
     def __init__(self, server: PostgreSQLServer, database: str) -> None:
         self._server, self._database = server, database
@@ -36,7 +36,7 @@ class FakeDockerCompose:
 
 
 @pytest.mark.parametrize(("state", "wrong"), [("succeeded", 0), ("failed", 1)])
-async def test_the_accounts_of_a_trial_are_judged_together(
+async def test_client_job_and_database_records_are_checked_together(
     postgresql: PostgreSQLServer, postgresql_url: str, tmp_path: Path, state: str, wrong: int
 ) -> None:
     run = make_run_row("k", state=state, params=json.dumps({"n": 3}))

@@ -1,4 +1,4 @@
-"""Jobs at the site west whose run has its folder at the site east, behind a real sshd."""
+"""Cross-site jobs: the job runs at the site "west", and its run directory is at "east", behind a real SSH server."""
 
 from __future__ import annotations
 
@@ -35,7 +35,12 @@ MIB = 1024 * 1024
 
 
 class TwoSites:
-    """`steps` has what was done in the east; `then` gets each step with its answer, and returns an answer."""
+    """The sites "east" and "west", connected through a faulty proxy.
+
+    Attributes:
+        steps: The names of the remote steps that were executed at "east".
+        then: A hook that receives each step's name and response, and returns the response to use.
+    """
 
     def __init__(self, directory: Path, way: FaultyProxy, stack: AsyncExitStack) -> None:
         self.way, self._stack, self._directory = way, stack, directory / "west"
@@ -91,7 +96,7 @@ async def sites(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("behind_ssh", [False, True])
-async def test_only_what_is_missing_travels_and_nothing_stays(
+async def test_only_missing_files_are_transferred_and_work_directories_are_removed(
     sites: TwoSites, tmp_path: Path, behind_ssh: bool
 ) -> None:
     (sites.run / "data").mkdir()
@@ -108,7 +113,7 @@ async def test_only_what_is_missing_travels_and_nothing_stays(
     await wait_until(lambda: not sites.left(west))
 
 
-async def test_next_attempt_at_another_site_finds_the_original_inputs(sites: TwoSites) -> None:
+async def test_next_attempt_at_other_site_sees_original_inputs(sites: TwoSites) -> None:
     (sites.run / "count").write_text("")
     west = await sites.west()
     for attempt in (1, 2):
@@ -120,7 +125,7 @@ async def test_next_attempt_at_another_site_finds_the_original_inputs(sites: Two
     assert (sites.run / "count").read_text() == "x\n"
 
 
-async def test_files_go_on_after_cuts_in_both_directions(sites: TwoSites) -> None:
+async def test_transfers_resume_after_disconnects_in_both_directions(sites: TwoSites) -> None:
     data, west = os.urandom(5 * MIB), await sites.west()
     (sites.run / "in").write_bytes(data)
 
@@ -135,7 +140,7 @@ async def test_files_go_on_after_cuts_in_both_directions(sites: TwoSites) -> Non
     assert [sites.steps.count(name) for name in ("read", "write")] == [5, 5]
 
 
-async def test_an_output_that_is_damaged_on_its_way_travels_again(sites: TwoSites) -> None:
+async def test_output_damaged_in_transit_is_sent_again(sites: TwoSites) -> None:
     def damage(name: str, answer: Any) -> Any:
         if name == "write" and sites.steps.count(name) == 1:
             next(sites.east.site.work_dir.glob("*/.*.part")).write_text("damaged")
@@ -147,7 +152,9 @@ async def test_an_output_that_is_damaged_on_its_way_travels_again(sites: TwoSite
 
 
 @pytest.mark.parametrize("superseded", [False, True])
-async def test_the_next_life_delivers_unless_a_later_attempt_has_begun(sites: TwoSites, superseded: bool) -> None:
+async def test_restarted_worker_delivers_outputs_unless_later_attempt_started(
+    sites: TwoSites, superseded: bool
+) -> None:
     west = await sites.west()
     cross_site_job = sites.make_cross_site_job(
         west, "echo old > out; while [ ! -e go ]; do sleep 0.02; done", outputs=["out"]
@@ -164,12 +171,12 @@ async def test_the_next_life_delivers_unless_a_later_attempt_has_begun(sites: Tw
         await sites.east.executor.execute(later)
         await sites.east.executor.clean_up(later.ref)
         assert (await west.expect_failure(found)).cause is FailureCause.LOST
-    for _ in range(0 if superseded else 2):  # also if that life ends before its report is written
+    for _ in range(0 if superseded else 2):  # The worker may restart again before it has written its report.
         await west.executor.execute(found)
     assert (sites.run / "out").read_text() == ("new\n" if superseded else "old\n")
 
 
-async def test_a_guest_waits_for_its_site_as_long_as_it_may(sites: TwoSites) -> None:
+async def test_job_waits_for_run_site_until_timeout(sites: TwoSites) -> None:
     west, root = await sites.west(), sites.east.site.root
     unavailable = root.rename(root.with_name("away"))
     failed = await west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"], timeout_s=0.1))
@@ -184,7 +191,7 @@ async def test_a_guest_waits_for_its_site_as_long_as_it_may(sites: TwoSites) -> 
     assert (sites.run / "out").exists()
 
 
-async def test_a_missing_or_wrong_way_is_refused_before_anything_runs(sites: TwoSites) -> None:
+async def test_missing_or_wrong_site_address_is_rejected_before_job_starts(sites: TwoSites) -> None:
     sites.id = "0000x"
     for more, description in (
         ({"other_sites": ""}, "WARRENER_OTHER_SITES=east=ssh://"),
@@ -199,7 +206,7 @@ async def test_a_missing_or_wrong_way_is_refused_before_anything_runs(sites: Two
         )
 
 
-async def test_the_doctor_tries_the_ways(sites: TwoSites) -> None:
+async def test_doctor_checks_connections_to_other_sites(sites: TwoSites) -> None:
     assert (await check_target_host(sites.settings()))[-1].status is not CheckStatus.FAULT
     (sites.east.site.root / "site-id").unlink()
     assert (await check_target_host(sites.settings()))[-1].status is CheckStatus.FAULT
@@ -214,7 +221,7 @@ async def test_the_doctor_tries_the_ways(sites: TwoSites) -> None:
     [],
     7,
 ])  # fmt: skip
-async def test_a_site_that_lies_starts_no_job(sites: TwoSites, offered: object) -> None:
+async def test_invalid_input_listing_from_site_starts_no_job(sites: TwoSites, offered: object) -> None:
     (sites.run / "in").write_text("x")
     sites.then, west = lambda name, answer: offered if name == "begin" else answer, await sites.west()
     assert (
@@ -225,7 +232,7 @@ async def test_a_site_that_lies_starts_no_job(sites: TwoSites, offered: object) 
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-async def test_a_move_without_an_answer_is_waited_for_or_taken_back(sites: TwoSites, cancelled: bool) -> None:
+async def test_unconfirmed_output_move_is_awaited_or_rolled_back(sites: TwoSites, cancelled: bool) -> None:
     (sites.run / "f").write_text("a")
     west, id_file = await sites.west(), sites.east.site.root / "site-id"
 
@@ -255,7 +262,7 @@ async def test_a_move_without_an_answer_is_waited_for_or_taken_back(sites: TwoSi
     assert (sites.run / "f").read_text() == ("a" if cancelled else "ab")
 
 
-async def test_the_next_life_gives_back_what_a_guest_held_that_never_began(sites: TwoSites) -> None:
+async def test_restarted_worker_cleans_up_job_that_never_started(sites: TwoSites) -> None:
     (sites.run / "in").write_text("x")
     west = await sites.west()
     performing = asyncio.create_task(west.executor.execute(sites.make_cross_site_job(west, "true", inputs=["in"])))
@@ -266,7 +273,7 @@ async def test_the_next_life_gives_back_what_a_guest_held_that_never_began(sites
     await wait_until(lambda: not sites.left(west))
 
 
-async def test_a_site_that_falls_silent_is_out_of_reach(sites: TwoSites, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_site_makes_attempt_lost(sites: TwoSites, monkeypatch: pytest.MonkeyPatch) -> None:
     def silence(_: str, answer: Any) -> Any:
         monkeypatch.setattr("warrener_services.job_submission.remote_site.PROBE_INTERVAL_S", 0.1)
         sites.way.cut()
@@ -278,26 +285,26 @@ async def test_a_site_that_falls_silent_is_out_of_reach(sites: TwoSites, monkeyp
     assert (failed.cause, "has not answered" in str(failed)) == (FailureCause.LOST, True)
 
 
-async def test_a_huge_hole_is_not_read(sites: TwoSites) -> None:
+async def test_huge_sparse_output_is_not_read(sites: TwoSites) -> None:
     west, size = await sites.west(), shutil.disk_usage(sites.run).total + 1
     assert "holes" in str(
         await west.expect_failure(sites.make_cross_site_job(west, f"truncate -s {size} out", outputs=["out"]))
     )
 
 
-async def test_a_job_does_not_run_without_its_environment(sites: TwoSites) -> None:
+async def test_job_fails_if_its_environment_is_not_on_host(sites: TwoSites) -> None:
     built = {"path": "/east/envs/0", "python": "/east/envs/0/bin/python", "digest": "0", "site_packages": "/x"}
     assert "is not on this host" in str(await sites.east.expect_failure(sites.east.make_assignment(environment=built)))
 
 
-async def test_a_site_without_its_disk_is_out_of_reach_though_its_host_answers(sites: TwoSites) -> None:
+async def test_site_without_its_disk_is_unavailable_although_host_responds(sites: TwoSites) -> None:
     (sites.east.site.root / "site-id").unlink()
     west = await sites.west()
     failing = west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"], timeout_s=0.5))
     assert (await asyncio.wait_for(failing, 30)).cause is FailureCause.LOST
 
 
-async def test_a_site_that_claims_more_of_an_output_than_there_is_fails_the_job(sites: TwoSites) -> None:
+async def test_job_fails_if_site_reports_offset_beyond_output_size(sites: TwoSites) -> None:
     sites.then, west = lambda name, answer: {"out": 10**30} if name == "expect" else answer, await sites.west()
     assert (
         await west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"]))
@@ -305,7 +312,9 @@ async def test_a_site_that_claims_more_of_an_output_than_there_is_fails_the_job(
 
 
 @pytest.mark.parametrize("behind_ssh", sample([False, True], 1))
-async def test_a_guest_has_its_code_beside_its_inputs(sites: TwoSites, tmp_path: Path, behind_ssh: bool) -> None:
+async def test_cross_site_job_receives_code_package_with_inputs(
+    sites: TwoSites, tmp_path: Path, behind_ssh: bool
+) -> None:
     (tmp_path / "code/bin").mkdir(parents=True)
     (tmp_path / "code/bin/go").touch(0o700)
     (tmp_path / "code/bin/go").write_text("cp in out")

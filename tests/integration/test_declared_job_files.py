@@ -1,4 +1,4 @@
-"""Jobs that name their files, on this host: a folder for each attempt, and outputs all at once or not at all."""
+"""Local jobs with declared inputs and outputs: each attempt has its own directory, and outputs appear atomically."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def left(worker: JobExecutorHarness) -> dict[str, str]:
     }
 
 
-async def test_a_job_works_on_copies_and_only_its_outputs_stay(worker):
+async def test_job_works_on_copies_and_only_outputs_are_kept(worker):
     script = "sort words > sorted; echo more >> words; touch waste; cat note"
     assignment = worker.make_assignment(script, inputs=["words"], outputs=["sorted"], files={"note": "its own"})
     assert await worker.executor.execute(assignment) == {"exit_code": 0}
@@ -36,7 +36,7 @@ async def test_a_job_works_on_copies_and_only_its_outputs_stay(worker):
     assert list(worker.site.work_dir.iterdir()) == []
 
 
-async def test_a_job_may_change_its_input_for_all_that_follow(worker):
+async def test_output_can_replace_input(worker):
     await worker.executor.execute(worker.make_assignment("echo c >> words", inputs=["words"], outputs=["words"]))
     assert left(worker) == {"words": "b\na\nc\n"}
 
@@ -48,7 +48,7 @@ async def test_a_job_may_change_its_input_for_all_that_follow(worker):
     ("echo x > done; rm -f also", FailureCause.ERROR),
     ("echo x > done; mkfifo also", FailureCause.ERROR),
 ])  # fmt: skip
-async def test_an_attempt_that_fails_leaves_nothing(worker, script, cause):
+async def test_failed_attempt_leaves_no_outputs(worker, script, cause):
     assignment = worker.make_assignment(script, outputs=["done", "also"])
     failed = await worker.expect_failure(assignment)
     assert failed.cause is cause
@@ -57,7 +57,7 @@ async def test_an_attempt_that_fails_leaves_nothing(worker, script, cause):
     assert list(worker.site.work_dir.iterdir()) == []
 
 
-async def test_a_missing_input_fails_it_before_anything_runs(worker):
+async def test_missing_input_fails_attempt_before_job_starts(worker):
     assignment = worker.make_assignment("touch ran", inputs=["words", "none"])
     assert "its input none is not in the run's folder" in str(await worker.expect_failure(assignment))
     await worker.executor.clean_up(assignment.ref)
@@ -65,7 +65,7 @@ async def test_a_missing_input_fails_it_before_anything_runs(worker):
     assert list(worker.site.work_dir.iterdir()) == []
 
 
-async def test_the_next_life_of_a_worker_brings_the_outputs_home(worker):
+async def test_restarted_worker_moves_outputs_to_run_directory(worker):
     assignment = worker.make_assignment("while [ ! -e go ]; do sleep 0.02; done; echo x > done", outputs=["done"])
     performing = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "runner").exists)
@@ -75,12 +75,12 @@ async def test_the_next_life_of_a_worker_brings_the_outputs_home(worker):
     next_instance = worker.restart()
     (found,) = await next_instance.executor.recover()
     found.log = next_instance.log
-    for _ in range(2):  # also if that life ends before its report is written
+    for _ in range(2):  # The worker may restart again before it has written its report.
         assert await next_instance.executor.execute(found) == {"exit_code": 0}
         assert left(worker) == {"words": "b\na\n", "done": "x\n"}
 
 
-async def test_an_attempt_whose_successor_has_begun_changes_nothing(worker):
+async def test_superseded_attempt_does_not_change_run_directory(worker):
     go = worker.site.root / "go"
     script = f"echo old > done; while [ ! -e {go} ]; do sleep 0.02; done"
     performing = asyncio.create_task(worker.executor.execute(worker.make_assignment(script, outputs=["done"])))
@@ -97,19 +97,19 @@ async def test_an_attempt_whose_successor_has_begun_changes_nothing(worker):
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True])
-async def test_output_that_replaces_an_input_is_applied_once(tmp_path, is_forgotten):
+async def test_output_that_replaces_input_is_applied_once(tmp_path, is_forgotten):
     first = JobExecutorHarness(tmp_path)
     first.run_dir.mkdir(parents=True)
     (first.run_dir / "count").write_text("")
     for attempt, worker in enumerate([first, first.restart("job-other")], 1):
         assignment = worker.make_assignment("echo x >>count", inputs=["count"], outputs=["count"], attempt=attempt)
         await worker.executor.execute(assignment)
-        if is_forgotten:  # as after a report that came too late
+        if is_forgotten:  # This happens after a report that arrived too late.
             await worker.executor.clean_up(assignment.ref)
     assert (first.run_dir / "count").read_text() == "x\n"
 
 
-async def test_cache_key_describes_the_inputs_that_the_next_attempt_finds(tmp_path):
+async def test_cache_key_describes_inputs_that_next_attempt_sees(tmp_path):
     worker = JobExecutorHarness(tmp_path)
     worker.run_dir.mkdir(parents=True)
     (worker.run_dir / "count").write_text("")

@@ -1,4 +1,4 @@
-"""What only a look into the database tells: late tasks, stuck runs, a backlog."""
+"""Alerts that are detected by polling the database: missed deadlines, stuck runs and backlogs."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
 
 
 async def poll_and_store(watch: DelayMonitor, store: SqlStore, **later: float) -> list[tuple[str, str, bool]]:
-    """Look, and keep what is found as a desk does."""
+    """Poll the monitor and store the new alerts, as the alert processor does."""
     now = NOW + timedelta(**later)
     found = await watch.poll(now)
 
@@ -68,7 +68,7 @@ def watching(store: SqlStore, backlog: int = 99) -> DelayMonitor:
     return DelayMonitor(store, lambda: DelayThresholds(backlog, timedelta(hours=1)))
 
 
-async def test_a_deadline_is_seen_once_when_it_has_passed(store: SqlStore) -> None:
+async def test_missed_deadline_is_reported_once(store: SqlStore) -> None:
     run = await add(store, 2, deadline_at=NOW + timedelta(minutes=1))
     watch = watching(store)
 
@@ -78,7 +78,7 @@ async def test_a_deadline_is_seen_once_when_it_has_passed(store: SqlStore) -> No
     assert await poll_and_store(watch, store, seconds=65) == []
 
 
-async def test_a_run_is_stuck_until_it_moves(store: SqlStore) -> None:
+async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) -> None:
     run = await add(store, 1)
     watch = watching(store)
 
@@ -95,7 +95,7 @@ async def test_a_run_is_stuck_until_it_moves(store: SqlStore) -> None:
     assert await poll_and_store(watch, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
 
 
-async def test_more_stuck_runs_than_fit_a_page_are_told_once_and_over(
+async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
     store: SqlStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.delays._PAGE_SIZE", 2)
@@ -115,7 +115,7 @@ async def test_more_stuck_runs_than_fit_a_page_are_told_once_and_over(
     assert (AlertKind.RUN_STUCK, runs[-1], True) in reported
 
 
-async def test_a_backlog_is_told_now_and_then_and_over_at_half_of_it(store: SqlStore) -> None:
+async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold(store: SqlStore) -> None:
     run = await add(store, 10)
     watch = watching(store, backlog=9)
 
@@ -137,7 +137,7 @@ async def test_a_backlog_is_told_now_and_then_and_over_at_half_of_it(store: SqlS
     assert await reported(minutes=13) == []
 
 
-async def test_a_foreseen_deadline_is_told_once_and_ends_with_its_run(store: SqlStore) -> None:
+async def test_predicted_deadline_miss_is_reported_once_and_resolves_with_run(store: SqlStore) -> None:
     run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expect_s":600}')
     watch = watching(store)
     assert await poll_and_store(watch, store) == [("deadline-foreseen", run, False)]

@@ -1,4 +1,7 @@
-"""Direct copies between two real sshds. Their accounts are at home in the servers' folders, far from any real key."""
+"""Direct host-to-host copies between two real SSH servers.
+
+Each server uses its own test directory as the home directory, so no real key is touched.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ NAME = "a \"$(echo b)' \\"
 
 
 class HostPair:
-    """Two hosts, of which the source has a file, and keys of others."""
+    """Two SSH hosts. The source has a file to copy, and unrelated entries in its `authorized_keys`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory, self.source, self.to = directory, get_noisy_sshd("source"), get_noisy_sshd("destination")
@@ -75,21 +78,23 @@ class HostPair:
 async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HostPair]:
     monkeypatch.setattr("warrener.transfers.sftp.files.MIN_RESUMABLE_BYTES", len(DATA))
     monkeypatch.setattr("warrener.transfers.sftp.direct_copy._CHUNK_BYTES", 70_000)
-    monkeypatch.setattr("warrener.transfers.sftp.files.log", structlog.get_logger())  # a used one may be cached
+    # A logger that was already used may be cached.
+    monkeypatch.setattr("warrener.transfers.sftp.files.log", structlog.get_logger())
     pair = HostPair(tmp_path)
     yield pair
     await pair.hosts.close()
 
 
-async def test_copies_of_several_workers_bypass_them_and_leave_other_keys_as_they_were(pair: HostPair) -> None:
-    with replace_program(pair.source, "mv", 'sleep 0.1; mv "$@"'):  # without a lock, they would overwrite one another
+async def test_concurrent_copies_bypass_workers_and_preserve_other_keys(pair: HostPair) -> None:
+    # Without a lock, the updates of `authorized_keys` would overwrite each other.
+    with replace_program(pair.source, "mv", 'sleep 0.1; mv "$@"'):
         await asyncio.gather(*(pair.copy(pair.worker(), f"{NAME}{number}") for number in range(3)))
     assert pair.relayed == 0
     assert pair.has_no_key_left()
     assert pair.keys.stat().st_mode & 0o777 == 0o640
 
 
-async def test_of_a_folder_only_the_small_files_go_through_the_worker(pair: HostPair) -> None:
+async def test_only_small_files_of_directory_are_relayed_through_worker(pair: HostPair) -> None:
     (pair.directory / "data/small").write_bytes(b"small")
     worker, source, to = pair.worker(), f"sftp://{pair.roots[0]}/data/", f"sftp://{pair.roots[1]}/new/"
     await transfer_directory(worker, source, worker, to, owner="", expect=lambda _: None, observer=pair.counted)
@@ -100,13 +105,13 @@ async def test_of_a_folder_only_the_small_files_go_through_the_worker(pair: Host
     assert pair.relayed == 1
 
 
-async def test_both_hosts_have_to_be_allowed(pair: HostPair) -> None:
+async def test_direct_copy_requires_both_hosts_to_be_allowed(pair: HostPair) -> None:
     for alone in pair.allowed:
         await pair.copy(pair.worker([alone]))
     assert pair.relayed == 2
 
 
-async def test_a_key_can_only_read_its_file_and_goes_when_its_worker_dies(pair: HostPair) -> None:
+async def test_temporary_key_can_read_only_its_file_and_is_removed_if_worker_dies(pair: HostPair) -> None:
     gate = pair.directory / "gate"
     with replace_program(pair.to, "ssh", f"touch {gate}; while [ -e {gate} ]; do sleep 0.05; done"):
         copying = asyncio.create_task(pair.copy(pair.worker()))
@@ -127,14 +132,14 @@ async def test_a_key_can_only_read_its_file_and_goes_when_its_worker_dies(pair: 
     await wait_until(pair.has_no_key_left)
 
 
-async def test_the_next_copy_removes_expired_keys_and_keeps_those_of_other_copies(pair: HostPair) -> None:
+async def test_next_copy_removes_expired_keys_and_keeps_active_ones(pair: HostPair) -> None:
     pair.others = b"restrict,x ssh-ed25519 A warrener-copy-99999999999-ab\n" + pair.others
     pair.keys.write_bytes(b"restrict,x ssh-ed25519 A warrener-copy-1000-cd\n" + pair.others)
     await pair.copy(pair.worker())
     assert pair.has_no_key_left()
 
 
-async def test_a_full_disk_leaves_the_keys_whole(pair: HostPair) -> None:
+async def test_full_disk_does_not_corrupt_authorized_keys(pair: HostPair) -> None:
     with replace_program(pair.source, "sed", 'sed "$@" | head -c 5; exit 4'):
         await pair.copy(pair.worker())
     assert pair.relayed == 1
@@ -144,13 +149,13 @@ async def test_a_full_disk_leaves_the_keys_whole(pair: HostPair) -> None:
 @pytest.mark.parametrize(
     ("program", "script", "reason", "relayed"),
     [
-        ("ssh", 'ssh -p "${SSH_CONNECTION##* }" "$@"', "Host key verification failed", 2),  # another host answers
+        ("ssh", 'ssh -p "${SSH_CONNECTION##* }" "$@"', "Host key verification failed", 2),  # A different host responds.
         ("ssh", 'ssh -b 127.0.0.2 "$@"', "Permission denied", 2),
         ("ssh-keygen", "echo 'cert-authority ssh-ed25519 A' >key.pub", "strange answer", 2),
         ("ssh", 'ssh "$@" | tr x y', "has arrived with the sha256", 1),
     ],
 )
-async def test_a_copy_that_fails_goes_through_the_worker_and_no_failed_login_is_repeated(
+async def test_failed_direct_copy_falls_back_to_worker_and_failed_login_is_not_retried(
     pair: HostPair, program: str, script: str, reason: str, relayed: int
 ) -> None:
     worker = pair.worker()
@@ -163,6 +168,6 @@ async def test_a_copy_that_fails_goes_through_the_worker_and_no_failed_login_is_
     assert pair.relayed == relayed
 
 
-def test_a_key_is_bound_only_to_plain_addresses_that_are_not_translated() -> None:
+def test_key_is_restricted_only_to_plain_untranslated_addresses() -> None:
     assert _build_from_option(["10.0.0.1", "*", '::1%",pty', "fd00::1"], "10.0.0.1") == 'from="10.0.0.1,fd00::1",'
     assert _build_from_option(["10.0.0.1"], "192.0.2.1") == ""

@@ -1,4 +1,4 @@
-"""Whole folders, from and to this host and SSH hosts, and between these. On real sshds."""
+"""Staging whole directories between this host and real SSH servers, and from one server to another."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def read(directory: Path) -> dict[str, bytes]:
 
 @pytest.fixture(scope="module")
 def other_sshd(sshd: SshServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshServer]:
-    """A second host, which runs no programs for us."""
+    """Provide a second SSH host, which offers only SFTP and cannot run commands."""
     server = SshServer(tmp_path_factory.mktemp("other"), ForceCommand="internal-sftp")
     server.directory.chmod(0o755)
     server.start()
@@ -58,7 +58,7 @@ def other_sshd(sshd: SshServer, tmp_path_factory: pytest.TempPathFactory) -> Ite
 
 
 class StagingTestbed:
-    """Folders on this host and on two SSH hosts, and a run beside them."""
+    """A run directory, and one data directory each on this host and on the SSH hosts."""
 
     def __init__(self, directory: Path, client: Path, hosts: dict[str, str], *, small: Path | None = None) -> None:
         self.site = SiteLayout("here", directory / "site")
@@ -113,7 +113,7 @@ WAYS = ["file", "one", "two"]
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_folder_arrives_whole_and_leaves_whole(world: StagingTestbed, way: str) -> None:
+async def test_directory_is_staged_in_and_out_completely(world: StagingTestbed, way: str) -> None:
     write(world.places[way] / "data", TREE)
     output = await world.stage(f"{world.urls[way]}/data/", "in/data/")
     assert read(world.run) == {f"in/data/{name}": data for name, data in TREE.items()}
@@ -126,7 +126,7 @@ async def test_a_folder_arrives_whole_and_leaves_whole(world: StagingTestbed, wa
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_folder_without_files_arrives_too(world: StagingTestbed, way: str) -> None:
+async def test_empty_directory_is_staged(world: StagingTestbed, way: str) -> None:
     (world.places[way] / "data").mkdir()
     assert (await world.stage(f"{world.urls[way]}/data/", "in/"))["files"] == []
     await world.stage("in/", f"{world.urls[way]}/back/")
@@ -134,7 +134,7 @@ async def test_a_folder_without_files_arrives_too(world: StagingTestbed, way: st
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_pattern_brings_the_files_that_fit(world: StagingTestbed, way: str) -> None:
+async def test_glob_stages_only_matching_files(world: StagingTestbed, way: str) -> None:
     write(world.places[way], {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"})
     await world.stage(f"{world.urls[way]}/2026-*/*.csv", "in/")
     assert read(world.run) == {"in/2026-01/a.csv": b"1", "in/2026-02/a.csv": b"3"}
@@ -143,19 +143,19 @@ async def test_a_pattern_brings_the_files_that_fit(world: StagingTestbed, way: s
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_what_is_there_already_stays_unless_it_differs(world: StagingTestbed, way: str) -> None:
+async def test_existing_files_are_replaced_only_if_different(world: StagingTestbed, way: str) -> None:
     write(world.run / "out", {"a": b"new", "b": b"same", "deep/c": b"c"})
     write(world.places[way] / "out", {"a": b"old", "b": b"same", "mine": b"mine"})
     before = (world.places[way] / "out/b").stat().st_ino
     await world.stage("out/", f"{world.urls[way]}/out/")
     assert read(world.places[way]) == {"out/a": b"new", "out/b": b"same", "out/deep/c": b"c", "out/mine": b"mine"}
-    if way != "two":  # that host tells no checksums
+    if way != "two":  # That host cannot compute checksums.
         assert (world.places[way] / "out/b").stat().st_ino == before
     assert [path.name for path in world.places[way].iterdir()] == ["out"]
 
 
 @pytest.mark.parametrize("way", ["one two", "two one", "one one", "file one", "one file"])
-async def test_files_and_folders_go_from_one_host_to_another(world: StagingTestbed, way: str) -> None:
+async def test_files_and_directories_are_copied_between_hosts(world: StagingTestbed, way: str) -> None:
     start, end = way.split()
     write(world.places[start] / "data", TREE)
     await world.stage(f"{world.urls[start]}/data/", f"{world.urls[end]}/copy/")
@@ -170,7 +170,7 @@ async def test_files_and_folders_go_from_one_host_to_another(world: StagingTestb
     assert not read(world.run)
 
 
-async def test_a_link_in_the_place_of_the_runs_folder_is_not_followed(world: StagingTestbed, tmp_path: Path) -> None:
+async def test_symlink_in_place_of_run_directory_is_not_followed(world: StagingTestbed, tmp_path: Path) -> None:
     write(world.places["file"], {"data/a": b"a"})
     world.run.rmdir()
     world.run.symlink_to(tmp_path / "one")
@@ -182,7 +182,7 @@ async def test_a_link_in_the_place_of_the_runs_folder_is_not_followed(world: Sta
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_links_and_odd_names_are_refused_before_anything_travels(world: StagingTestbed, way: str) -> None:
+async def test_symlinks_fifos_and_invalid_names_are_rejected_before_transfer(world: StagingTestbed, way: str) -> None:
     write(world.places[way] / "data", TREE)
     (world.places[way] / "data/link").symlink_to("/etc")
     with pytest.raises(TaskFailedError, match="symbolic link 'link'") as failed:
@@ -200,7 +200,7 @@ async def test_links_and_odd_names_are_refused_before_anything_travels(world: St
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_the_next_try_brings_only_what_is_missing(
+async def test_retry_transfers_only_missing_files(
     world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(world.places[way] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
@@ -219,12 +219,12 @@ async def test_the_next_try_brings_only_what_is_missing(
     assert not (world.run / "in").exists()
     await world.stage(f"{world.urls[way]}/data/", "in/")
     assert read(world.run / "in") == read(world.places[way] / "data")
-    assert len(opened) <= 15 + 20 - 7  # as the line was cut, 14 had begun, and 7 of them were still on their way
+    assert len(opened) <= 15 + 20 - 7  # At the failure, 14 transfers had started, and 7 of them were still in progress.
     assert [path.name for path in world.run.iterdir()] == ["in"]
 
 
 async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
-    """End a transfer in the middle of its file, as a restart of the worker does."""
+    """Cancel a transfer in the middle of a file, as a worker restart would."""
     await wait_until(lambda: any(part.stat().st_size > 25_000_000 for part in directory.rglob(".*.part")))
     moving.cancel()
     with suppress(asyncio.CancelledError):
@@ -232,7 +232,7 @@ async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
 
 
 @pytest.mark.parametrize("way", ["one run", "run one", "one one", "two one"])
-async def test_a_large_file_goes_on_after_a_restart(
+async def test_large_file_transfer_resumes_after_restart(
     world: StagingTestbed, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start, end = way.split()
@@ -264,7 +264,7 @@ def counting(write: Callable[..., Any], written: list[int]) -> Callable[..., Any
     return write_and_count
 
 
-async def test_what_was_left_by_another_file_does_not_get_into_a_large_one(
+async def test_partial_file_with_wrong_content_does_not_corrupt_large_file(
     world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = os.urandom(20_000_000)
@@ -284,7 +284,7 @@ def unread(_start: int) -> AsyncIterator[bytes]:
 
 
 @pytest.mark.parametrize("way", ["file", "one"])
-async def test_room_is_asked_for_before_anything_travels(
+async def test_free_space_is_checked_before_transfer(
     sshd: SshServer, tmp_path: Path, small_disk: Path, way: str
 ) -> None:
     host = f"127.0.0.1:{sshd.port}"
@@ -298,14 +298,18 @@ async def test_room_is_asked_for_before_anything_travels(
     await world.transfers["sftp"].close()
 
 
-async def test_a_host_copies_its_own_files(world: StagingTestbed, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_copy_within_one_host_is_done_on_that_host(
+    world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write(world.places["one"], {"a": os.urandom(100_000)})
     monkeypatch.setattr(ResumableSftpFile, "iter_chunks", unread)
     await world.stage(f"{world.urls['one']}/a", f"{world.urls['one']}/b")
     assert (world.places["one"] / "b").read_bytes() == (world.places["one"] / "a").read_bytes()
 
 
-async def test_a_task_says_how_many_bytes_have_come(world: StagingTestbed, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_task_reports_transferred_bytes_as_progress(
+    world: StagingTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("warrener_services.data_staging.executor._PROGRESS_INTERVAL_S", 0.0)
     write(world.places["one"] / "data", {"a": bytes(3_000_000), "b": bytes(1_000_000)})
     await world.stage(f"{world.urls['one']}/data/", "in/")
@@ -314,7 +318,7 @@ async def test_a_task_says_how_many_bytes_have_come(world: StagingTestbed, monke
 
 
 @pytest.mark.parametrize("way", ["one run", "run one"])
-async def test_a_folder_goes_on_though_its_connection_was_cut(sshd: SshServer, world: StagingTestbed, way: str) -> None:
+async def test_directory_transfer_resumes_after_disconnect(sshd: SshServer, world: StagingTestbed, way: str) -> None:
     start, end = way.split()
     places, urls = {**world.places, "run": world.run}, {**world.urls, "run": "."}
     write(places[start] / "data", {f"{number:03}": os.urandom(50_000) for number in range(300)})
@@ -329,9 +333,7 @@ async def test_a_folder_goes_on_though_its_connection_was_cut(sshd: SshServer, w
     assert not list(places[end].glob(".*.part"))
 
 
-async def test_a_file_arrives_though_its_connection_was_cut_before_it_was_made(
-    world: StagingTestbed, monkeypatch
-) -> None:
+async def test_file_is_transferred_if_connection_drops_before_it_is_created(world: StagingTestbed, monkeypatch) -> None:
     opens, cuts = asyncssh.SFTPClient.open, [asyncssh.SFTPConnectionLost("cut")]
 
     def cut_once(session, path, mode, **more):

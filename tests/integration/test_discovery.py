@@ -1,4 +1,4 @@
-"""From one member's address to broker, store and gateway, with a proof and without passwords."""
+"""Discovery: given one member's address, a service gets the signed addresses of broker, database and gateway."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def settings_in(directory: Path, **given: object) -> Settings:
     return Settings(state=directory, keys=directory.parent / "keys", agent_profile="local", **given)
 
 
-def test_addresses_are_told_without_logins_and_files_of_a_host_not_at_all() -> None:
+def test_published_addresses_omit_credentials_and_host_local_urls() -> None:
     reported = get_installation_addresses(
         Settings(broker=f"{BROKER}?x=1", store=STORE, gateway="http://gw:80", seeds="a:1,b")
     )
@@ -56,12 +56,12 @@ def test_addresses_are_told_without_logins_and_files_of_a_host_not_at_all() -> N
 
 
 @pytest.mark.parametrize("login", ["u:can/ary", "u:can#ary", "u:can?ary", "u:can@ary", "me@srv:canary", "u"])
-def test_no_part_of_an_odd_password_is_told(login: str) -> None:
+def test_password_with_special_characters_is_removed_completely(login: str) -> None:
     store = f"postgresql://{login}@db:5432/w?sslrootcert=/home/me@lab/ca.crt"
     assert get_installation_addresses(Settings(store=store)).store == "postgresql://db:5432/w"
 
 
-def test_an_answer_is_small_and_proved(tmp_path: Path) -> None:
+def test_reply_is_size_limited_and_signed(tmp_path: Path) -> None:
     create_keys(tmp_path)
     create_keys(tmp_path / "other")
     signer, verifier = read_signer(tmp_path), read_verifier(tmp_path)
@@ -85,7 +85,7 @@ def test_an_answer_is_small_and_proved(tmp_path: Path) -> None:
         encode_discovery_reply(InstallationAddresses(broker="amqp://" + "x" * 900), signer)
 
 
-def test_what_is_set_stays_and_logins_are_joined_to_what_was_found() -> None:
+def test_explicit_settings_win_and_logins_are_added_to_discovered_urls() -> None:
     given = apply_discovered_addresses(Settings(broker_login="hare:c@rrot/1", store_login="doe:clover"), FOUND)
     assert given.broker == "amqp://hare:c%40rrot%2F1@broker:5672/warrener"
     assert given.store == "postgresql://doe:clover@db/warrener"
@@ -100,7 +100,7 @@ def test_what_is_set_stays_and_logins_are_joined_to_what_was_found() -> None:
 
 
 @pytest.mark.serf
-async def test_a_program_finds_its_deployment_by_one_address_and_passes_over_liars(tmp_path: Path) -> None:
+async def test_service_discovers_installation_and_ignores_forged_replies(tmp_path: Path) -> None:
     here = f"127.0.0.1:{find_free_port()}"
     known = settings_in(tmp_path / "gossip", agent=here, broker=BROKER, store=STORE, gateway="http://gw:80")
     liar_settings = settings_in(tmp_path / "liar", agent=f"127.0.0.1:{find_free_port()}", seeds=(here,))
@@ -149,7 +149,7 @@ async def test_a_program_finds_its_deployment_by_one_address_and_passes_over_lia
 
 
 @pytest.mark.serf
-async def test_the_doctor_looks_at_what_gossip_tells(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     here = f"127.0.0.1:{find_free_port()}"
     known = settings_in(tmp_path / "gossip", agent=here, broker=BROKER, store=STORE, gateway="http://gw:80")
     requester = settings_in(
@@ -174,7 +174,7 @@ async def test_the_doctor_looks_at_what_gossip_tells(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.serf
-async def test_who_has_no_agent_cannot_ask(tmp_path: Path) -> None:
+async def test_discovery_requires_serf_agent(tmp_path: Path) -> None:
     create_keys(tmp_path)
     with pytest.raises(InvalidSettingsError, match="no member to ask"):
         await discover_installation(open_membership("static://"), read_verifier(tmp_path))

@@ -1,4 +1,4 @@
-"""`warrener doctor` before real servers: well, away, wrong, in trouble."""
+"""`warrener doctor` against real servers that are healthy, unreachable, misconfigured or degraded."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Doctor = Callable[..., tuple[int, dict[str, list[dict[str, str]]]]]
 
 @pytest.fixture
 def doctor(tmp_path: Path) -> Doctor:
-    """Return what calls the doctor: it gives the exit code, and the findings by what they are about."""
+    """Provide a function that runs `warrener doctor`, and returns its exit code and its findings by subject."""
 
     def call(**settings: str) -> tuple[int, dict[str, list[dict[str, str]]]]:
         env = os.environ | {"WARRENER_STATE": str(tmp_path)}
@@ -56,7 +56,7 @@ def get_messages(found: dict[str, list[dict[str, str]]], about: str, health: str
     return " | ".join(one["says"] for one in found.get(about, ()) if one["health"] == health)
 
 
-def test_a_deployment_that_is_well_has_no_fault(
+def test_healthy_installation_has_no_faults(
     doctor: Doctor, amqp_url: str, postgresql_url: str, serf_agent: SerfAgent
 ) -> None:
     asyncio.run(_declare(amqp_url))
@@ -68,10 +68,11 @@ def test_a_deployment_that_is_well_has_no_fault(
     assert "the newest" in get_messages(found, "store", "well")
     assert "agree within" in get_messages(found, "clocks", "well")
     assert "warren-1 sees 1 of 1" in get_messages(found, "gossip", "well")
-    assert "no program reads" not in get_messages(found, "broker queues", "warning")  # they are not declared yet
+    # The queues have not been declared yet.
+    assert "no program reads" not in get_messages(found, "broker queues", "warning")
 
 
-def test_empty_servers_are_no_fault_and_stay_empty(doctor: Doctor, amqp_url: str, postgresql_url: str) -> None:
+def test_empty_servers_are_healthy_and_are_not_modified(doctor: Doctor, amqp_url: str, postgresql_url: str) -> None:
     for _ in range(2):
         code, found = doctor(broker=amqp_url, store=postgresql_url)
         assert code == 0
@@ -79,7 +80,7 @@ def test_empty_servers_are_no_fault_and_stay_empty(doctor: Doctor, amqp_url: str
         assert "empty" in get_messages(found, "store", "well")
 
 
-def test_wrong_addresses_and_passwords_are_told_without_showing_them(
+def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
     doctor: Doctor, rabbitmq: RabbitMQNode, postgresql: PostgreSQLServer, serf_agent: SerfAgent
 ) -> None:
     code, found = doctor(
@@ -104,7 +105,7 @@ def test_wrong_addresses_and_passwords_are_told_without_showing_them(
         ("client", "warning"),
     ],
 )  # fmt: skip
-async def test_no_user_with_the_documented_permissions_is_at_fault(
+async def test_documented_broker_permissions_cause_no_fault(
     user: str, may: str, rabbitmq: RabbitMQNode, amqp_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await _declare(amqp_url)
@@ -119,14 +120,14 @@ async def test_no_user_with_the_documented_permissions_is_at_fault(
 
 
 def documented(user: str, *, worker: str) -> list[str]:
-    """Return what a user may configure, write and read, by docs/operating/deploying.md."""
+    """Return a user's configure, write and read permission patterns from docs/operating/deploying.md."""
     text = (Path(__file__).parents[2] / "docs/operating/deploying.md").read_text()
     row = next(line for line in text.splitlines() if line.startswith(f"| {user} | `^"))
     cells = re.split(r"(?<!\\)\|", row)[2:5]
     return [cell.strip(" `").replace("\\|", "|").replace("J", worker) for cell in cells]
 
 
-def test_each_node_of_a_cluster_is_looked_at(doctor: Doctor, rabbitmq: RabbitMQNode, amqp_url: str) -> None:
+def test_every_cluster_node_is_checked(doctor: Doctor, rabbitmq: RabbitMQNode, amqp_url: str) -> None:
     several = amqp_url.replace("@", "@127.0.0.1:1,")
     code, found = doctor(broker=several)
     assert code == 0
@@ -136,14 +137,14 @@ def test_each_node_of_a_cluster_is_looked_at(doctor: Doctor, rabbitmq: RabbitMQN
     assert (code, len(found["broker"])) == (1, 2)
 
 
-def test_parked_messages_and_lonely_queues_are_shown(doctor: Doctor, amqp_url: str) -> None:
+def test_dead_letters_cause_warning(doctor: Doctor, amqp_url: str) -> None:
     asyncio.run(_declare(amqp_url, park=True))
     code, found = doctor(broker=amqp_url)
     assert code == 0
     assert "1 parked messages" in get_messages(found, "broker queues", "warning")
 
 
-def test_a_database_that_a_newer_version_has_migrated_is_refused_by_name(doctor: Doctor, postgresql_url: str) -> None:
+def test_database_with_newer_schema_is_rejected(doctor: Doctor, postgresql_url: str) -> None:
     asyncio.run(_migrate(postgresql_url))
     asyncio.run(_let_a_newer_version_have_been_here(postgresql_url))
     code, found = doctor(store=postgresql_url)
@@ -153,11 +154,11 @@ def test_a_database_that_a_newer_version_has_migrated_is_refused_by_name(doctor:
         asyncio.run(_migrate(postgresql_url))
 
 
-async def test_a_slow_host_is_not_taken_for_a_slow_clock(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_host_is_not_mistaken_for_clock_skew(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     known = migrations.get_known_revisions()
 
     def slowly() -> tuple[str, frozenset[str]]:
-        time.sleep(1.0)  # as a busy host does
+        time.sleep(1.0)  # Simulate a busy host.
         return known
 
     monkeypatch.setattr(migrations, "get_known_revisions", slowly)

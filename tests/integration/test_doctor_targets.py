@@ -1,4 +1,4 @@
-"""What `warrener doctor` says of the place where jobs run."""
+"""The `warrener doctor` checks of the target on which jobs run."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def checked(settings: Settings, within_s: float = 60) -> str:
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_it_logs_in_at_the_host_of_the_jobs(tmp_path: Path) -> None:
+async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
     url = make_ssh_settings(tmp_path).jobs_at
     assert f"well host of the jobs: {url} answers" in await seen(make_ssh_settings(tmp_path))
     assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
@@ -51,7 +51,7 @@ async def test_it_logs_in_at_the_host_of_the_jobs(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_a_missing_python_is_named_though_its_command_has_ended_at_once(
+async def test_missing_python_is_reported_even_if_command_exits_immediately(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begin = SshConnectionPool.start_process
@@ -67,7 +67,9 @@ async def test_a_missing_python_is_named_though_its_command_has_ended_at_once(
     )
 
 
-async def test_it_asks_slurm(slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slurm_version_and_limits_are_checked(
+    slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     found = await seen(Settings(state=tmp_path, batch_system="slurm", slots=20_000))
     assert re.search(r"Slurm \d+\.\S+ answers; \d+ of our jobs are there", found)
@@ -78,7 +80,7 @@ async def test_it_asks_slurm(slurm: SlurmServer, tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_it_says_who_looks_after_the_jobs(
+async def test_active_worker_of_target_is_reported(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
@@ -98,9 +100,7 @@ async def test_it_says_who_looks_after_the_jobs(
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_a_check_runs_a_job_by_one_login_at_a_noisy_host_with_one_session(
-    slurm: SlurmServer, tmp_path: Path
-) -> None:
+async def test_check_runs_job_with_one_login_on_noisy_single_session_host(slurm: SlurmServer, tmp_path: Path) -> None:
     server = SshServer(
         tmp_path / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}", MaxSessions="1",
         ForceCommand='echo Welcome; eval "$SSH_ORIGINAL_COMMAND"',
@@ -114,7 +114,7 @@ async def test_a_check_runs_a_job_by_one_login_at_a_noisy_host_with_one_session(
     assert not [*tmp_path.glob("there/attempts/*"), *tmp_path.glob("there/batches/w*")]
 
 
-async def test_a_check_leaves_no_job_in_the_queue(
+async def test_check_leaves_no_job_in_slurm_queue(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
@@ -132,13 +132,13 @@ async def test_a_check_leaves_no_job_in_the_queue(
     ({"is_private": False}, "warning jobs' folder: other accounts there can enter it"),
     ({"now_s": 700.0}, "warning clock there: it is 300 s behind ours"),
 ])  # fmt: skip
-def test_each_flaw_of_a_host_is_named(facts: dict[str, Any], description: str) -> None:
+def test_each_host_problem_is_reported(facts: dict[str, Any], description: str) -> None:
     sound = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
     assert [one.status for one in evaluate_host(sound, Path("/scratch"), 1000.0)] == ["well"]
     assert description in text(evaluate_host(sound._replace(**facts), Path("/scratch"), 1000.0))
 
 
-def test_a_slurm_without_arrays_or_memory_is_named() -> None:
+def test_slurm_without_arrays_or_accounting_is_reported() -> None:
     found = text(evaluate_slurm_config({"MaxArraySize": "0", "MinJobAge": "2"}, 10, "it keeps no accounts"))
     assert "fault its limits: it takes no arrays" in found
     assert "warning accounting: it keeps no accounts, and ended jobs are forgotten soon" in found

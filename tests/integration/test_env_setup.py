@@ -1,4 +1,4 @@
-"""Env tasks, from order to output."""
+"""Environment setup tasks, from dispatch to output."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> A
     return Assignment(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
 
-async def test_an_env_task_gives_what_a_job_needs(tmp_path: Path) -> None:
+async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     executor = EnvExecutor(open_environments(site, environ=os.environ))
     printed: list[str] = []
@@ -45,7 +45,7 @@ async def test_an_env_task_gives_what_a_job_needs(tmp_path: Path) -> None:
     assert printed[-1].startswith("reused ")
 
 
-async def test_a_damaged_environment_stays_for_the_runs_that_use_it_and_another_is_built(tmp_path: Path) -> None:
+async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp_path: Path) -> None:
     envs = open_environments(SiteLayout("here", tmp_path), environ=os.environ)["venv"]
 
     async def built(run: str) -> BuiltEnvironment:
@@ -61,14 +61,14 @@ async def test_a_damaged_environment_stays_for_the_runs_that_use_it_and_another_
     assert (second.path / "pyvenv.cfg").exists()
 
 
-async def test_an_unknown_manager_is_refused_and_the_known_ones_named(tmp_path: Path) -> None:
+async def test_unknown_manager_is_rejected_and_error_lists_known_ones(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     with pytest.raises(TaskFailedError, match="expected 'venv'") as failed:
         await EnvExecutor(open_environments(site, environ={})).execute(assignment(site, {"manager": "conda"}, []))
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_cancelled_task_leaves_nothing(tmp_path: Path) -> None:
+async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     executor = EnvExecutor(open_environments(site, environ=os.environ, builder="pip"))
     begun = asyncio.Event()

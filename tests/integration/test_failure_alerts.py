@@ -1,4 +1,4 @@
-"""A host or a worker dies: the mail is there within 20 s, and one when it is back."""
+"""When a host or worker dies, an email is sent within 20 s, and another one when it recovers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ KNOWN_FOR = timedelta(seconds=18)
 
 @pytest.mark.serf
 @pytest.mark.slow
-async def test_a_hosts_death_is_in_a_mail_within_20_s(tmp_path: Path) -> None:
+async def test_host_failure_is_emailed_within_20_s(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     async with (
         run_server(SerfAgent(tmp_path / "a", "warren-1")) as first,
@@ -64,7 +64,7 @@ async def test_a_hosts_death_is_in_a_mail_within_20_s(tmp_path: Path) -> None:
     "with_serf",
     sample([pytest.param(True, marks=pytest.mark.serf, id="gossip"), pytest.param(False, id="no-gossip")], 1),
 )
-async def test_a_workers_death_is_in_a_mail_within_20_s_though_its_host_lives(with_serf: bool, tmp_path: Path) -> None:
+async def test_worker_failure_on_live_host_is_emailed_within_20_s(with_serf: bool, tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     async with run_mail_server(tls=authority.make_server_context("127.0.0.1")) as server:
         settings = {
@@ -87,7 +87,7 @@ async def test_a_workers_death_is_in_a_mail_within_20_s_though_its_host_lives(wi
 
 
 async def _until_known(client: AsyncClient, name: str) -> None:
-    """Wait until a worker has been heard for a while: a scheduler that has just begun blames nobody."""
+    """Wait until a worker has sent heartbeats for a while, because a newly started scheduler reports no lost workers."""
     received: set[datetime] = set()
 
     async def known() -> bool:
@@ -98,7 +98,7 @@ async def _until_known(client: AsyncClient, name: str) -> None:
 
 
 async def _until_seen(broker: MemoryBroker, *names: str) -> None:
-    """Wait until the gossip program tells of these members."""
+    """Wait until the gossip service has published these members as alive."""
     listener = await broker.subscribe([get_control_queue("a-scheduler", "member")], prefetch=10)
     seen: set[str] = set()
     async with asyncio.timeout(30):

@@ -1,4 +1,4 @@
-"""A gateway reads the whole of a long log from the worker that keeps it, over the broker."""
+"""The gateway fetches the full text of a long log from the worker that stores it, through the broker."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def everything(gateway: GatewayContext, worker: str, ref: AttemptRef) -> s
     return text
 
 
-async def test_it_is_there_while_the_job_runs_and_after_its_receipt(tmp_path: Path, monkeypatch) -> None:
+async def test_full_log_is_available_while_job_runs_and_after_receipt(tmp_path: Path, monkeypatch) -> None:
     owner = FakeScheduler()
     await owner.listen()
     site = SiteLayout("s1", tmp_path)
@@ -59,7 +59,7 @@ async def test_it_is_there_while_the_job_runs_and_after_its_receipt(tmp_path: Pa
     await owner.close()
 
 
-def test_of_a_long_log_of_a_call_the_store_has_parts(harness: SchedulerHarness) -> None:
+def test_full_log_is_not_available_for_calls(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()})
     with pytest.raises(NotFoundError, match=r"jobs alone are kept whole: the store has the first and the newest part"):
         harness.transact(lambda tx: full_logs._locate_attempt(tx, run, "a", None))

@@ -1,4 +1,4 @@
-"""The program `gossip` as it is started: from settings to messages on a real broker."""
+"""The gossip service as a whole, from its settings to its messages on a real broker."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ async def full_picture(listener: Subscription) -> list[str]:
 
 
 async def call_the_roll(broker: Broker) -> None:
-    """Call as soon as somebody listens."""
+    """Publish a heartbeat request, retrying until a queue is bound to receive it."""
     call = Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), "m1", durable=False)
     await retry_until_success(lambda: broker.publish(call), UnroutableError)
 
 
 @pytest.mark.rabbitmq
 @pytest.mark.serf
-async def test_gossip_reaches_schedulers_over_rabbitmq_and_roll_calls_are_answered(amqp_url, serf_agent: SerfAgent):
+async def test_membership_is_published_over_rabbitmq_and_again_on_heartbeat_request(amqp_url, serf_agent: SerfAgent):
     async with AsyncExitStack() as stack:
         broker = open_broker(amqp_url, name="scheduler-1")
         stack.push_async_callback(broker.close)
@@ -61,13 +61,13 @@ async def test_gossip_reaches_schedulers_over_rabbitmq_and_roll_calls_are_answer
         await call_the_roll(broker)
         called_at = asyncio.get_running_loop().time()
         assert await full_picture(listener) == [serf_agent.name]
-        assert asyncio.get_running_loop().time() - called_at < 5  # well before the next one is due
+        assert asyncio.get_running_loop().time() - called_at < 5  # Well before the next periodic snapshot is due.
         assert not program.done()
 
 
 @pytest.mark.rabbitmq
 @pytest.mark.slow
-async def test_a_broker_that_is_killed_and_started_again_gets_gossip_and_calls_again(rabbitmq, amqp_url):
+async def test_service_resumes_after_broker_restart(rabbitmq, amqp_url):
     async with AsyncExitStack() as stack:
         broker = open_broker(amqp_url, name="scheduler-1")
         stack.push_async_callback(broker.close)
@@ -85,7 +85,7 @@ async def test_a_broker_that_is_killed_and_started_again_gets_gossip_and_calls_a
         assert not program.done()
 
 
-async def test_without_agents_an_empty_picture_is_published_and_the_lent_broker_stays_open():
+async def test_static_membership_publishes_empty_snapshot_and_passed_broker_stays_open():
     broker = MemoryBroker()
     listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
     async with running(Settings.read(gossip="static://"), broker=broker):
@@ -94,6 +94,6 @@ async def test_without_agents_an_empty_picture_is_published_and_the_lent_broker_
     await broker.close()
 
 
-async def test_a_gossip_that_does_not_exist_ends_the_program_with_the_setting_named():
+async def test_unknown_gossip_url_fails_with_setting_name():
     with pytest.raises(InvalidSettingsError, match="WARRENER_GOSSIP"):
         await run(Settings.read(gossip="consul://host:8500"))

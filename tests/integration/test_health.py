@@ -1,4 +1,4 @@
-"""The watchdog over a program's broker, and the endpoint that tells of its health."""
+"""The watchdog for a service's broker connection, and the service's health endpoint."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ QUICK = WatchdogConfig(interval_s=0.02, lost_after_s=0.1, max_failures=3)
 
 
 class StalledBroker(MemoryBroker):
-    """A broker whose connection looks healthy and delivers nothing, until it is renewed `cured_after` times."""
+    """A broker whose connection looks healthy, but delivers nothing until it has reconnected `cured_after` times."""
 
     def __init__(self, *, cured_after: int | None) -> None:
         super().__init__()
@@ -65,7 +65,7 @@ class StalledBroker(MemoryBroker):
         return self.troubled
 
 
-async def test_probes_come_back_through_a_healthy_broker() -> None:
+async def test_probes_pass_through_healthy_broker() -> None:
     broker = MemoryBroker()
     dog = BrokerWatchdog(broker, "me", Random(1), QUICK)
     assert dog.get_error()
@@ -76,7 +76,7 @@ async def test_probes_come_back_through_a_healthy_broker() -> None:
     await asyncio.wait([watching])
 
 
-async def test_a_deaf_connection_is_made_anew_and_the_program_goes_on_when_that_helps() -> None:
+async def test_stalled_connection_is_reconnected_and_service_continues() -> None:
     broker = StalledBroker(cured_after=2)
     dog = BrokerWatchdog(broker, "me", Random(1), QUICK)
     with capture_logs() as logs:
@@ -89,7 +89,7 @@ async def test_a_deaf_connection_is_made_anew_and_the_program_goes_on_when_that_
     await asyncio.wait([watching])
 
 
-async def test_a_program_that_stays_deaf_ends() -> None:
+async def test_service_fails_if_reconnecting_does_not_help() -> None:
     broker = StalledBroker(cured_after=None)
     with pytest.raises(BaseExceptionGroup) as caught:
         async with asyncio.timeout(10):
@@ -100,11 +100,11 @@ async def test_a_program_that_stays_deaf_ends() -> None:
     assert len(broker.renewed) == 2
 
 
-async def test_nothing_is_judged_while_the_broker_is_known_to_be_away() -> None:
+async def test_watchdog_pauses_during_known_broker_outage() -> None:
     broker = StalledBroker(cured_after=None)
     broker.troubled = "away"
     watching = asyncio.create_task(BrokerWatchdog(broker, "me", Random(1), QUICK).run())
-    await asyncio.wait([watching], timeout=0.5)  # several times as long as its patience
+    await asyncio.wait([watching], timeout=0.5)  # Several times as long as the watchdog's timeout.
     assert not watching.done()
     assert not broker.renewed
     broker.troubled = ""
@@ -141,7 +141,7 @@ async def failing_check() -> str:
     raise StoreUnavailableError("the database is away")
 
 
-async def test_health_is_200_when_all_that_is_needed_is_there(tmp_path: Path) -> None:
+async def test_health_is_200_when_required_checks_pass(tmp_path: Path) -> None:
     async with start_health_endpoint(Settings(state=tmp_path), broker=fine, gossip=failing_check) as client:
         answer = await client.get("/health")
         assert answer.status_code == 200
@@ -153,7 +153,7 @@ async def test_health_is_200_when_all_that_is_needed_is_there(tmp_path: Path) ->
     assert not (tmp_path / "health/me.sock").exists()
 
 
-async def test_health_is_503_with_the_reason_while_live_is_200(tmp_path: Path) -> None:
+async def test_health_is_503_with_reason_while_live_is_200(tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{find_free_port()}"
     async with start_health_endpoint(Settings(state=tmp_path, health=url), broker=fine, store=failing_check) as client:
         answer = await client.get("/health")
@@ -165,7 +165,7 @@ async def test_health_is_503_with_the_reason_while_live_is_200(tmp_path: Path) -
         assert (await client.post("/health")).status_code == 405
 
 
-async def test_what_is_no_request_is_answered_and_hurts_nothing(tmp_path: Path) -> None:
+async def test_malformed_requests_do_not_break_endpoint(tmp_path: Path) -> None:
     async with start_health_endpoint(Settings(state=tmp_path), broker=fine) as client:
         for text in (b"hello\r\n\r\n", b"GET /health\r\n\r\n", b"x" * 100_000, b""):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "health/me.sock")
@@ -180,7 +180,7 @@ async def test_what_is_no_request_is_answered_and_hurts_nothing(tmp_path: Path) 
         assert (await client.get("/health")).status_code == 200
 
 
-def test_two_programs_of_one_name_have_a_socket_each_and_a_stale_one_is_taken_over(tmp_path: Path) -> None:
+def test_same_name_gets_separate_sockets_and_stale_socket_is_reused(tmp_path: Path) -> None:
     settings = Settings(state=tmp_path)
     with open_health_socket(settings, "me") as first, open_health_socket(settings, "me") as second:
         assert first is not None
@@ -194,7 +194,7 @@ def test_two_programs_of_one_name_have_a_socket_each_and_a_stale_one_is_taken_ov
         assert third.getsockname() == str(tmp_path / "health/me.sock")
 
 
-def test_a_usual_socket_that_cannot_be_is_no_reason_to_stay_away_but_a_wished_one_is(tmp_path: Path) -> None:
+def test_unusable_default_socket_is_skipped_but_configured_one_is_error(tmp_path: Path) -> None:
     directory = tmp_path / ("long" * 30)
     with open_health_socket(Settings(state=directory), "me") as sock:
         assert sock is None
@@ -208,7 +208,7 @@ def test_a_usual_socket_that_cannot_be_is_no_reason_to_stay_away_but_a_wished_on
         assert sock is None
 
 
-# ── a whole fleet ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── a full installation ─────────────────────────────────────────────────────────────────────────────────────────
 
 APP = """
 from warrener import Worker
@@ -226,7 +226,7 @@ def run_health_command(fleet: LocalInstallation, *args: str) -> subprocess.Compl
 
 @pytest.mark.rabbitmq
 @pytest.mark.slow
-def test_every_program_of_a_fleet_tells_of_its_health(tmp_path: Path) -> None:
+def test_every_service_reports_its_health(tmp_path: Path) -> None:
     with LocalInstallation(tmp_path, database="sqlite") as fleet:
         fleet.start()
         (tmp_path / "images.py").write_text(APP)

@@ -18,13 +18,13 @@ from warrener_services.scheduler import __main__ as scheduler
 
 
 @pytest.mark.parametrize("prefix", ["", "ro:"])
-async def test_a_staging_root_must_exist(tmp_path: Path, prefix: str) -> None:
+async def test_staging_root_must_exist(tmp_path: Path, prefix: str) -> None:
     settings = Settings.read(state=tmp_path / "state", stage_roots=f"{prefix}{tmp_path}/typo")
     with pytest.raises(InvalidSettingsError, match="typo, which is not a directory"):
         await data_staging.run(settings)
 
 
-async def test_a_different_number_of_shards_is_reported(tmp_path: Path) -> None:
+async def test_shard_count_mismatch_is_reported(tmp_path: Path) -> None:
     settings = Settings.read(state=tmp_path, broker=f"memory://{tmp_path.name}", shards=2)
     create_keys(settings.keys_dir)
     async with open_store(settings.store_url) as store:

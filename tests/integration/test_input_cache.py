@@ -1,4 +1,4 @@
-"""Files that are kept at a site: none is fetched twice, and no job can change one for others."""
+"""A site's input cache: no file is downloaded twice, and no job can corrupt a file for other runs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DIGEST = hashlib.sha256(DATA).hexdigest()
 
 
 class InputCacheTestbed:
-    """A site that keeps up to a megabyte, and a web server beside it."""
+    """A site with a 1 MB input cache, and a web server to download from."""
 
     def __init__(self, site: SiteLayout, web: WebServer) -> None:
         self.site, self.web = site, web
@@ -31,7 +31,7 @@ class InputCacheTestbed:
         self.came_bytes = 0
 
     async def fetch(self, run: int, name: str = "data", sha256: str = DIGEST) -> bytes:
-        """Fetch a file for a run, with a worker of its own."""
+        """Fetch a file for a run through a new `InputCache`, as a separate worker would."""
         to = self.site.get_run_dir(RunId(f"{run:016}")) / "in" / name
         there = await InputCache(self.site, 1_000_000).fetch(
             self.transfer, self.web.url(f"/{name}"), to, sha256=sha256, observer=self.count
@@ -60,14 +60,14 @@ def cache_testbed(tmp_path: Path) -> Iterator[InputCacheTestbed]:
         yield worker_host
 
 
-async def test_a_file_travels_once_for_all_who_want_it_at_a_time(cache_testbed: InputCacheTestbed) -> None:
+async def test_concurrent_fetches_download_file_once(cache_testbed: InputCacheTestbed) -> None:
     assert await asyncio.gather(*(cache_testbed.fetch(run) for run in range(5))) == [DATA] * 5
     assert await cache_testbed.fetch(5) == DATA
     assert cache_testbed.came_bytes == len(DATA)
     assert cache_testbed.list_cached == {DIGEST}
 
 
-async def test_a_job_that_changes_its_file_or_the_kept_one_harms_no_other_run(cache_testbed: InputCacheTestbed) -> None:
+async def test_modified_run_or_cache_file_does_not_affect_other_runs(cache_testbed: InputCacheTestbed) -> None:
     await cache_testbed.fetch(1)
     for path in cache_testbed.site.root.rglob("*"):
         if path.is_file():
@@ -76,14 +76,14 @@ async def test_a_job_that_changes_its_file_or_the_kept_one_harms_no_other_run(ca
     assert cache_testbed.came_bytes == 2 * len(DATA)
 
 
-async def test_whoever_may_not_fetch_a_file_gets_no_copy_either(cache_testbed: InputCacheTestbed) -> None:
+async def test_cached_file_is_not_served_if_source_denies_access(cache_testbed: InputCacheTestbed) -> None:
     await cache_testbed.fetch(1)
     cache_testbed.web.pages["/data"] = FakeResponse(status=403)
     with pytest.raises(TaskFailedError, match="403"):
         await cache_testbed.fetch(2)
 
 
-async def test_files_go_whose_last_use_is_the_longest_ago(cache_testbed: InputCacheTestbed) -> None:
+async def test_least_recently_used_files_are_evicted(cache_testbed: InputCacheTestbed) -> None:
     sums = {name: cache_testbed.serve(name, os.urandom(300_000)) for name in ("a", "b", "c", "d")}
     for age, name in enumerate(("a", "b", "c")):
         await cache_testbed.fetch(1, name, sums[name])
@@ -93,19 +93,19 @@ async def test_files_go_whose_last_use_is_the_longest_ago(cache_testbed: InputCa
     assert cache_testbed.list_cached == {sums["a"], sums["d"]}
 
 
-async def test_a_file_that_is_too_large_to_keep_arrives_all_the_same(cache_testbed: InputCacheTestbed) -> None:
+async def test_file_too_large_for_cache_is_still_fetched(cache_testbed: InputCacheTestbed) -> None:
     large = os.urandom(900_000)
     assert await cache_testbed.fetch(1, "large", cache_testbed.serve("large", large)) == large
     assert cache_testbed.list_cached == set()
 
 
-async def test_a_wrong_checksum_is_told_and_nothing_is_kept(cache_testbed: InputCacheTestbed) -> None:
+async def test_checksum_mismatch_fails_and_caches_nothing(cache_testbed: InputCacheTestbed) -> None:
     with pytest.raises(TaskFailedError, match="was expected"):
         await cache_testbed.fetch(1, sha256="0" * 64)
     assert cache_testbed.list_cached == set()
 
 
-async def test_a_file_that_goes_while_room_is_made_holds_nobody_up(
+async def test_file_vanishing_during_eviction_is_ignored(
     cache_testbed: InputCacheTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listdir = os.listdir

@@ -1,4 +1,4 @@
-"""The performer of jobs, on this host, with real commands."""
+"""`JobExecutor` with the local target and real commands."""
 
 from __future__ import annotations
 
@@ -35,35 +35,35 @@ def worker(tmp_path: Path) -> JobExecutorHarness:
     return JobExecutorHarness(tmp_path)
 
 
-async def test_the_output_file_is_the_output(worker):
+async def test_output_file_becomes_task_output(worker):
     assert await worker.executor.execute(worker.make_assignment('echo \'{"a": 1}\' > "$WARRENER_OUTPUT"')) == {"a": 1}
 
 
-async def test_a_job_runs_in_its_runs_folder_with_its_files(worker):
+async def test_job_runs_in_run_directory_with_its_inline_files(worker):
     done = await worker.executor.execute(worker.make_assignment("pwd; cat in/x", files={"in/x": "hello"}))
     assert done == {"exit_code": 0}
     assert worker.output["stdout"] == f"{worker.run_dir}\nhello"
 
 
-async def test_a_failure_tells_the_code_and_the_last_lines(worker):
+async def test_failure_reports_exit_code_and_stderr(worker):
     failed = await worker.expect_failure(worker.make_assignment("echo fine; echo it is broken >&2; exit 9"))
     assert (failed.cause, failed.exit_code) == (FailureCause.EXIT, 9)
     assert str(failed) == "the command ended with exit code 9\nit is broken"
 
 
-async def test_a_long_complaint_is_told_by_its_end(worker):
+async def test_failure_message_keeps_tail_of_long_stderr(worker):
     failed = await worker.expect_failure(worker.make_assignment("seq 1 20000 >&2; exit 1"))
     assert len(str(failed)) < 2200
     assert str(failed).endswith("19999\n20000")
 
 
-async def test_a_command_that_does_not_exist(worker):
+async def test_missing_command_fails_with_error(worker):
     failed = await worker.expect_failure(worker.make_assignment(argv=["no-such-command"]))
     assert failed.cause is FailureCause.ERROR
     assert "no-such-command cannot be started" in str(failed)
 
 
-async def test_it_measures_what_all_processes_of_a_job_used(worker):
+async def test_usage_includes_all_processes_of_job(worker):
     script = "(head -c 30000000 /dev/zero | tail -c 30000000 | wc -c) & head -c 5000000 /dev/zero > file; wait"
     assignment = worker.make_assignment(script, resources={"cpus": 2, "memory": "1GiB"})
     await worker.executor.execute(assignment)
@@ -72,20 +72,20 @@ async def test_it_measures_what_all_processes_of_a_job_used(worker):
     assert assignment.usage.asked == RequestedResources(cpus=2, memory_bytes=1024**3)
 
 
-async def test_what_a_failed_job_used_is_told_too(worker):
+async def test_usage_is_reported_for_failed_job(worker):
     assignment = worker.make_assignment("exit 3")
     await worker.expect_failure(assignment)
     assert assignment.usage.memory_bytes > 0
 
 
-async def test_without_control_groups_each_process_has_its_memory(worker):
-    """`tail` holds what it has read."""
+async def test_memory_limit_applies_per_process_without_cgroups(worker):
+    """`tail` keeps everything that it reads in memory."""
     script = "head -c 90000000 /dev/zero | tail -c 90000000 | wc -c"
     await worker.executor.execute(worker.make_assignment(script, resources={"memory": "50MB"}))
     assert worker.output["stdout"].strip() != "90000000"
 
 
-async def test_no_file_of_a_job_outgrows_its_disk(worker):
+async def test_disk_request_limits_file_size(worker):
     failed = await worker.expect_failure(
         worker.make_assignment("exec head -c 3000000 /dev/zero > file", resources={"disk": "2MB"})
     )
@@ -93,7 +93,7 @@ async def test_no_file_of_a_job_outgrows_its_disk(worker):
     assert (worker.run_dir / "file").stat().st_size == 2_000_000
 
 
-async def test_a_job_says_how_far_it_is_without_its_secrets(worker):
+async def test_progress_is_reported_with_secrets_masked(worker):
     worker.write_secret("token", "sesame-open")
     script = f"echo 40% first >> $WARRENER_PROGRESS; {WAIT_FOR_GO}; echo 3/4 $TOKEN >> $WARRENER_PROGRESS"
     assignment = worker.make_assignment(script, secrets={"TOKEN": "secret://token"})
@@ -106,14 +106,14 @@ async def test_a_job_says_how_far_it_is_without_its_secrets(worker):
     assert "sesame" not in assignment.progress.message
 
 
-async def test_a_job_knows_how_far_the_attempt_before_came(worker):
+async def test_job_receives_progress_of_previous_attempt(worker):
     assignment = worker.make_assignment('echo "$WARRENER_LAST_PROGRESS"')
     assignment.dispatch = assignment.dispatch.model_copy(update={"progress": "0.4000 epoch 4"})
     await worker.executor.execute(assignment)
     assert worker.output["stdout"] == "0.4000 epoch 4\n"
 
 
-async def test_a_job_in_python_says_how_far_it_is(worker):
+async def test_python_job_reports_progress(worker):
     program = "import warrener; print(warrener.last_progress()); warrener.progress(0.5, 'half')"
     assignment = worker.make_assignment(argv=[sys.executable, "-c", program])
     await worker.executor.execute(assignment)
@@ -121,12 +121,12 @@ async def test_a_job_in_python_says_how_far_it_is(worker):
     assert (assignment.progress.fraction, assignment.progress.message) == (0.5, "half")
 
 
-async def test_a_timeout(worker):
+async def test_timeout_fails_job(worker):
     failed = await worker.expect_failure(worker.make_assignment("sleep 60", timeout_s=0.2))
     assert failed.cause is FailureCause.TIMEOUT
 
 
-async def test_a_command_after_the_main_one_may_decide(worker):
+async def test_after_command_can_set_result(worker):
     after = {"argv": ["/bin/sh", "-c", 'echo "$WARRENER_MAIN_EXIT" "$TONE"'], "decides": True}
     assignment = worker.make_assignment("exit 3", after=after, env={"TONE": "calm"})
     assert await worker.executor.execute(assignment) == {"exit_code": 0}
@@ -134,7 +134,7 @@ async def test_a_command_after_the_main_one_may_decide(worker):
     assert worker.output["stdout"] == "3 calm\n"
 
 
-async def test_a_command_before_the_main_one_that_fails_is_the_cause(worker):
+async def test_failed_before_command_is_failure_cause(worker):
     assignment = worker.make_assignment("echo main", before={"argv": ["/bin/sh", "-c", "exit 4"]})
     failed = await worker.expect_failure(assignment)
     assert (failed.cause, failed.exit_code, str(failed)) == (
@@ -143,12 +143,12 @@ async def test_a_command_before_the_main_one_that_fails_is_the_cause(worker):
     assert (assignment.exit_summary, worker.output["stdout"]) == ("before exit 4", "")
 
 
-async def test_a_lost_lease(worker):
+async def test_expired_lease_fails_job_as_lost(worker):
     failed = await worker.expect_failure(worker.make_assignment("sleep 60", lease_s=0.3))
     assert failed.cause is FailureCause.LOST
 
 
-async def test_an_extension_reaches_the_runner(worker):
+async def test_lease_extension_reaches_runner(worker):
     assignment = worker.make_assignment(WAIT_FOR_GO, lease_s=1.0)
     performing = asyncio.create_task(worker.executor.execute(assignment))
     directory = worker.site.attempts_dir / assignment.ref.file_name
@@ -161,7 +161,7 @@ async def test_an_extension_reaches_the_runner(worker):
     assert await performing == {"exit_code": 0}
 
 
-async def test_what_it_prints_is_told_while_it_runs(worker):
+async def test_output_is_streamed_while_job_runs(worker):
     performing = asyncio.create_task(
         worker.executor.execute(worker.make_assignment(f"echo now; {WAIT_FOR_GO}; echo end"))
     )
@@ -171,12 +171,12 @@ async def test_what_it_prints_is_told_while_it_runs(worker):
     assert worker.output["stdout"] == "now\nend\n"
 
 
-async def test_bytes_that_are_no_text_are_told_as_such(worker):
+async def test_invalid_utf8_in_output_is_replaced(worker):
     await worker.executor.execute(worker.make_assignment(r"printf 'a\377b\303\244'"))
     assert worker.output["stdout"] == "a\ufffdbä"
 
 
-async def test_secrets_do_not_come_out(worker):
+async def test_secrets_are_masked_in_output_logs_and_errors(worker):
     worker.write_secret("db", "canary-7261\n")
     script = (
         'echo "it is $P"; echo "$P" >&2; printf \'{"p": "%s"}\' "$P" > "$WARRENER_OUTPUT"; '
@@ -191,7 +191,7 @@ async def test_secrets_do_not_come_out(worker):
     assert "it is ***" in worker.output["stdout"]
 
 
-async def test_a_missing_secret_is_refused_before_anything_runs(worker):
+async def test_missing_secret_is_rejected_before_job_starts(worker):
     failed = await worker.expect_failure(worker.make_assignment("touch ran", secrets={"P": "secret://none"}))
     assert failed.cause is FailureCause.REFUSED
     assert "the secret 'none'" in str(failed)
@@ -200,7 +200,7 @@ async def test_a_missing_secret_is_refused_before_anything_runs(worker):
 
 class TestCancelled:
     @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
-    async def test_nothing_is_left_when_it_is_stopped(self, worker, reason):
+    async def test_stopped_job_leaves_no_processes(self, worker, reason):
         assignment = worker.make_assignment("setsid sleep 300 & sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
         performing = asyncio.create_task(worker.executor.execute(assignment))
@@ -212,7 +212,7 @@ class TestCancelled:
         assert worker.list_processes(assignment.ref) == []
         assert json.loads((directory / "end.json").read_text())["stopped"] == reason
 
-    async def test_nothing_is_left_when_it_is_stopped_at_once_and_impatiently(self, worker):
+    async def test_job_cancelled_repeatedly_during_start_leaves_no_processes(self, worker):
         assignment = worker.make_assignment("sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
         performing = asyncio.create_task(worker.executor.execute(assignment))
@@ -230,11 +230,13 @@ class TestCancelled:
         ("cancelled", "echo done", {"exit_code": 0}),
         ("not yours", "echo done; exit 4", FailureCause.EXIT),
     ])  # fmt: skip
-    async def test_a_job_that_had_ended_by_itself_is_told(self, worker, monkeypatch, reason, script, reported):
+    async def test_result_is_reported_if_job_finished_before_cancel(
+        self, worker, monkeypatch, reason, script, reported
+    ):
         awake = asyncio.Event()
 
         async def sleeps(_process):
-            """The host sleeps: nothing is heard of the end."""
+            """Simulate a suspended host, on which the worker does not notice that the job has exited."""
             await awake.wait()
 
         assignment = worker.make_assignment(script)
@@ -253,7 +255,7 @@ class TestCancelled:
             assert await performing == reported
         assert worker.output["stdout"] == "done\n"
 
-    async def test_a_job_that_ends_before_its_start_is_known_is_told(self, worker, monkeypatch):
+    async def test_result_is_reported_if_job_finished_before_start_returned(self, worker, monkeypatch):
         awake, start = asyncio.Event(), local.LocalTarget.start
 
         async def starts_and_sleeps(*given, **more):
@@ -270,7 +272,7 @@ class TestCancelled:
         awake.set()
         assert await performing == 7
 
-    async def test_a_stopping_worker_leaves_its_jobs_to_their_runners(self, worker):
+    async def test_worker_shutdown_leaves_jobs_running(self, worker):
         assignment = worker.make_assignment(f"echo one; {WAIT_FOR_GO}; echo two; exit 6")
         performing = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until(lambda: worker.output["stdout"] == "one\n")
@@ -296,7 +298,7 @@ class TestCancelled:
 
 
 class TestRecovered:
-    async def test_what_the_job_did_to_its_files_is_kept(self, worker):
+    async def test_recovery_does_not_overwrite_files_changed_by_job(self, worker):
         await worker.start_and_abandon(f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
         await wait_until((worker.run_dir / "done").exists)
         next_instance = worker.restart()
@@ -306,7 +308,7 @@ class TestRecovered:
         await next_instance.executor.execute(left)
         assert next_instance.output["stdout"] == "changed\n"
 
-    async def test_one_with_a_damaged_note_is_ended_and_the_others_go_on(self, worker):
+    async def test_job_with_damaged_metadata_is_killed_and_others_continue(self, worker):
         notes = {
             1: lambda note: note,
             2: lambda _: b"",
@@ -338,11 +340,11 @@ class TestRecovered:
             await next_instance.target.kill(started, "cancelled")
             await next_instance.target.poll([started], 30)
 
-    async def test_another_worker_of_the_site_leaves_it_alone(self, worker):
+    async def test_other_worker_at_same_site_does_not_recover_job(self, worker):
         await worker.start_and_abandon("sleep 3")
         assert await worker.restart("job-there").executor.recover() == []
 
-    async def test_a_job_that_cannot_be_joined_is_stopped(self, worker):
+    async def test_job_that_cannot_be_reattached_is_stopped(self, worker):
         worker.write_secret("db", "canary-7261")
         await worker.start_and_abandon("sleep 300", secrets={"P": "secret://db"})
         (worker.secrets / "db").unlink()
@@ -351,7 +353,7 @@ class TestRecovered:
         assert (await next_instance.expect_failure(left)).cause is FailureCause.REFUSED
         assert worker.list_processes(left.ref) == []
 
-    async def test_a_job_that_is_cancelled_before_it_is_joined_is_stopped(self, worker):
+    async def test_job_cancelled_before_reattaching_is_stopped(self, worker):
         await worker.start_and_abandon("sleep 300")
         next_instance = worker.restart()
         (left,) = await next_instance.executor.recover()
@@ -364,7 +366,7 @@ class TestRecovered:
             await joining
         assert worker.list_processes(left.ref) == []
 
-    async def test_forgetting_works_without_recovering(self, worker):
+    async def test_clean_up_works_without_recovery(self, worker):
         assignment = worker.make_assignment()
         await worker.executor.execute(assignment)
         next_instance = worker.restart()
@@ -374,18 +376,18 @@ class TestRecovered:
 
 
 class TestAFullDisk:
-    """Whatever cannot be written: an attempt is never told as failed while its job runs."""
+    """Whichever write fails, an attempt is never reported as failed while its job is still running."""
 
     @pytest.fixture
     def full(self, monkeypatch):
-        """Let the disk of the worker, not that of its jobs, be full from a moment on."""
+        """Provide a function that makes the worker's later writes fail with ENOSPC. The job's writes still work."""
 
         def no_room(*_, **__):
             raise OSError(errno.ENOSPC, "No space left on device")
 
         return lambda: monkeypatch.setattr(attempt_dir, "write_atomically", no_room)
 
-    async def test_when_a_lease_has_moved_while_the_job_started(self, worker, full, monkeypatch):
+    async def test_failed_lease_write_during_start_does_not_fail_job(self, worker, full, monkeypatch):
         assignment = worker.make_assignment("sleep 0.3; echo done")
         launch = worker.target._launch
 
@@ -398,7 +400,7 @@ class TestAFullDisk:
         assert await worker.executor.execute(assignment) == {"exit_code": 0}
         assert worker.output["stdout"] == "done\n"
 
-    async def test_when_the_job_is_stopped(self, worker, full):
+    async def test_job_can_be_stopped_on_full_disk(self, worker, full):
         assignment = worker.make_assignment("sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
         performing = asyncio.create_task(worker.executor.execute(assignment))
@@ -410,7 +412,7 @@ class TestAFullDisk:
             await performing
         assert worker.list_processes(assignment.ref) == []
 
-    async def test_when_a_long_log_is_to_be_kept(self, worker, small_disk):
+    async def test_failure_to_store_full_log_does_not_fail_job(self, worker, small_disk):
         worker.executor._full_logs = FullLogStore(small_disk / "printed", lambda: timedelta(minutes=1))
         with capture_logs() as logs:
             assert await worker.executor.execute(worker.make_assignment("seq 1 300000")) == {"exit_code": 0}
@@ -418,7 +420,7 @@ class TestAFullDisk:
         assert "No space left" in reported["error"]
         assert list((small_disk / "printed").iterdir()) == []
 
-    async def test_when_following_it_fails(self, worker, monkeypatch):
+    async def test_job_is_stopped_if_reading_its_output_fails(self, worker, monkeypatch):
         assignment = worker.make_assignment("sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
         performing = asyncio.create_task(worker.executor.execute(assignment))
@@ -434,10 +436,10 @@ class TestAFullDisk:
 
 
 MODULES = """module() { if [[ $2 = plot* ]]; then export LOADEDMODULES=plot/2 PLOT=1; else echo "no $2" >&2; fi; }"""
-"""Like some sites' own, it succeeds in any case."""
+"""A fake `module` command. Like the real one at some sites, it always exits with 0."""
 
 
-async def test_a_job_and_its_parts_run_with_the_modules_of_their_program(worker):
+async def test_main_before_and_after_commands_run_with_modules_loaded(worker):
     setup = {"init": [MODULES], "modules": ["plot"]}
     parts = {name: {"argv": ["printenv", "PLOT"]} for name in ("before", "after")}
     argv = ["printf", "%s\n", "$(id)", "a b"]
@@ -445,7 +447,7 @@ async def test_a_job_and_its_parts_run_with_the_modules_of_their_program(worker)
     assert worker.output["stdout"] == "1\n$(id)\na b\n1\n"
 
 
-async def test_a_module_that_does_not_load_fails_the_job_with_its_name(worker):
+async def test_module_load_failure_fails_job_and_names_module(worker):
     setup = {"init": [MODULES], "modules": ["plot/2", "gromacs/2024"]}
     failed = await worker.expect_failure(worker.make_assignment("echo it runs", setup=setup))
     assert failed.cause is FailureCause.ERROR
@@ -453,12 +455,12 @@ async def test_a_module_that_does_not_load_fails_the_job_with_its_name(worker):
     assert worker.output["stdout"] == ""
 
 
-async def test_a_host_without_modules_says_which_one_is_missing(worker):
+async def test_host_without_module_command_names_missing_module(worker):
     failed = await worker.expect_failure(worker.make_assignment("echo it runs", setup={"modules": ["gromacs/2024"]}))
     assert str(failed).startswith("the module gromacs/2024 cannot be loaded on this host")
 
 
-async def test_this_host_has_no_partition_to_choose(worker):
+async def test_partition_option_is_rejected_without_batch_system(worker):
     failed = await worker.expect_failure(worker.make_assignment("true", options={"partition": "gpu"}))
     assert failed.cause is FailureCause.REFUSED
     assert str(failed) == "it chooses a partition, and its worker has no batch system; remove `options`"
@@ -467,7 +469,7 @@ async def test_this_host_has_no_partition_to_choose(worker):
 @pytest.mark.parametrize(
     "script", ['mkfifo "o/$X"', 'ln -s "/$X" o/link', f'mkfifo "o/{"a" * 185}$X"'], ids=["pipe", "link", "long name"]
 )
-async def test_secret_in_a_file_name_does_not_reach_the_report(worker, script):
+async def test_secret_in_file_name_does_not_reach_report(worker, script):
     worker.write_secret("db", "canary-of-the-database")
     assignment = worker.make_assignment(f"mkdir o; {script}", secrets={"X": "secret://db"}, outputs=["o"])
     work = ActiveAttempt(assignment, assignment.ref, 0.0, claimed=True)

@@ -1,4 +1,4 @@
-"""Shell scripts fail when one of their commands fails, and find the directories of their outputs."""
+"""A job's shell script fails when any of its commands fails, and the parent directories of its outputs exist."""
 
 from __future__ import annotations
 

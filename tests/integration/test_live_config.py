@@ -1,4 +1,4 @@
-"""What is configured reaches every program with an agent, also when the news gets lost, and nobody else can say it."""
+"""Live configuration reaches every service that has a Serf agent, even if an event is lost, and cannot be forged."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _levels() -> Iterator[None]:
 
 
 class ConfigFollower:
-    """A program that follows."""
+    """Stands in for a service that subscribes to the live configuration, and records each update."""
 
     def __init__(self, gossip: SerfMembership, keys: Path) -> None:
         self.taken: list[Mapping[str, str]] = []
@@ -73,9 +73,7 @@ async def serf_at(settings: Settings) -> AsyncIterator[SerfMembership]:
 
 
 @pytest.mark.serf
-async def test_a_change_reaches_programs_also_when_its_event_is_lost(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.membership.serf.live_config.POLL_INTERVAL_S", 0.3)
     here = f"127.0.0.1:{find_free_port()}"
     keys = tmp_path / "keys"
@@ -122,7 +120,7 @@ async def test_a_change_reaches_programs_also_when_its_event_is_lost(
 
 
 @pytest.mark.serf
-async def test_all_settings_that_can_change_fit_into_one_event(tmp_path: Path) -> None:
+async def test_all_dynamic_settings_fit_in_one_event(tmp_path: Path) -> None:
     create_keys(tmp_path / "keys")
     reported = ConfigBroadcast(version=10**17, values=dict.fromkeys(DYNAMIC_SETTINGS, "365 days"))
     settings = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
@@ -131,7 +129,7 @@ async def test_all_settings_that_can_change_fit_into_one_event(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("changes_before", [0, 2])
-async def test_a_backup_that_comes_back_is_newer_than_all_that_was_told(tmp_path: Path, changes_before: int) -> None:
+async def test_config_version_increases_after_backup_is_restored(tmp_path: Path, changes_before: int) -> None:
     url = Settings(state=tmp_path).store_url
 
     async def told_after(changes: int) -> ConfigBroadcast:
@@ -153,7 +151,7 @@ async def test_a_backup_that_comes_back_is_newer_than_all_that_was_told(tmp_path
 
 
 @pytest.mark.usefixtures("_levels")
-def test_a_value_that_cannot_be_read_takes_no_other_with_it() -> None:
+def test_invalid_value_does_not_block_other_values() -> None:
     settings = Settings()
     with capture_logs() as logs:
         apply_dynamic_config(settings, {"keep_folders": "365d", "memory_full": "of a newer version"})
@@ -163,7 +161,7 @@ def test_a_value_that_cannot_be_read_takes_no_other_with_it() -> None:
 
 
 @pytest.mark.usefixtures("_levels")
-def test_the_level_of_logs_changes_and_comes_back() -> None:
+def test_log_level_can_be_changed_and_reset() -> None:
     settings = Settings(log="warning")
     apply_dynamic_config(settings, {"log": "debug"})
     assert logging.getLogger("warrener").level == logging.DEBUG
@@ -175,7 +173,7 @@ def test_the_level_of_logs_changes_and_comes_back() -> None:
 
 
 @pytest.mark.usefixtures("_levels")
-def test_a_program_is_silent_about_a_configuration_that_changes_nothing() -> None:
+def test_unchanged_configuration_is_not_logged() -> None:
     with capture_logs() as logs:
         for values in ({}, {"log": "error"}, {"log": "error"}, {}):
             apply_dynamic_config(Settings(), values)

@@ -1,4 +1,4 @@
-"""From a real agent to what the scheduler knows: joins, failures, tags and leaves arrive, each in its time."""
+"""Joins, failures, tag changes and leaves reach the scheduler from real Serf agents within their time limits."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ UPDATE_TIMEOUT_S = 8.0
 
 
 class Listener:
-    """Hears what the program `gossip` publishes, as a scheduler and a gateway do."""
+    """Consumes the updates that the gossip service publishes, as a scheduler and a gateway do."""
 
     def __init__(self, broker: MemoryBroker) -> None:
         self.fleet, self.roll = WorkerRegistry(), WorkerDirectory()
@@ -42,7 +42,7 @@ class Listener:
         self._changed = asyncio.Condition()
 
     def beat(self, member: str) -> None:
-        """Have a worker beside this member speak now."""
+        """Record a heartbeat from a worker on this member's host."""
         beat = Heartbeat(
             worker="job-a",
             boot="b1",
@@ -70,7 +70,7 @@ class Listener:
             await listener.ack(deliveries)
 
     async def until(self, condition: Callable[[], object], *, within_s: float) -> float:
-        """Wait for something to become known; return how long that took."""
+        """Wait until the condition holds, and return the elapsed seconds."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async with asyncio.timeout(within_s), self._changed:
@@ -99,7 +99,7 @@ async def listener_at(url: str) -> AsyncIterator[Listener]:
         await gossip.close()
 
 
-async def test_joins_failures_tags_and_leaves_reach_the_scheduler_in_time(
+async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
     tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:
     async with AsyncExitStack() as stack:
@@ -135,7 +135,7 @@ async def test_joins_failures_tags_and_leaves_reach_the_scheduler_in_time(
             lambda: listener.fleet.list_lost() == {"job-a"}, within_s=FAILURE_KNOWN_WITHIN_S
         )
         assert listener.fleet.list_available("job", datetime.now(UTC)) == []
-        listener.beat("doe")  # it lives, whatever gossip says
+        listener.beat("doe")  # A heartbeat proves that the worker is alive, whatever gossip reports.
         assert listener.fleet.list_lost() == set()
         assert listener.status("doe") == "failed"
 
@@ -150,7 +150,7 @@ async def test_joins_failures_tags_and_leaves_reach_the_scheduler_in_time(
             record_property(what, round(seconds, 1))
 
 
-async def test_a_frozen_host_fails_and_comes_back_by_itself(tmp_path: Path) -> None:
+async def test_frozen_host_is_marked_failed_and_recovers_when_resumed(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         first = SerfAgent(tmp_path, "hare")
         stack.push_async_callback(asyncio.to_thread, first.stop)

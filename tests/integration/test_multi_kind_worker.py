@@ -1,4 +1,4 @@
-"""A worker of several kinds on a real RabbitMQ: its slots follow the backlog; and a drained one ends with its work."""
+"""A multi-kind worker on a real RabbitMQ: its slots follow the backlog, and after a drain it exits when idle."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def until(client: Client, good: Callable[[dict[str, WorkerView]], bool], within_
     return wait_until_sync(lambda: {worker.name: worker for worker in client.list_workers()}, good, timeout_s=within_s)
 
 
-def test_slots_follow_the_backlog_and_come_back(fleet: LocalInstallation, client: Client) -> None:
+def test_slots_shift_to_kind_with_backlog(fleet: LocalInstallation, client: Client) -> None:
     serve(fleet, "--kinds", "env,stage:0-2,job")
     until(client, lambda found: len(found) == 3)
     run = client.submit(jobs(30, "0.6"), key="a")
@@ -58,11 +58,11 @@ def test_slots_follow_the_backlog_and_come_back(fleet: LocalInstallation, client
         {"workflow": "s", "tasks": {f"t{n}": {"stage": [{"from": "file:/nowhere", "to": "x"}]} for n in range(3)}},
         key="b",
     )
-    assert staging.wait(timeout=60).state == "failed"  # it was performed, although stage had no slot
+    assert staging.wait(timeout=60).state == "failed"  # The tasks were executed, although the stage kind had no slots.
     assert "slots shift to where the backlog is" in fleet.read_log("several")
 
 
-def test_a_drained_worker_ends_with_what_runs_and_loses_nothing(fleet: LocalInstallation, client: Client) -> None:
+def test_drained_worker_exits_after_running_tasks_finish(fleet: LocalInstallation, client: Client) -> None:
     serve(fleet, "--kinds", "job")
     until(client, lambda found: len(found) == 1)
     run = client.submit(jobs(9, "3"), key="a")

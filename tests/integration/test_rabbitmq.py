@@ -1,4 +1,4 @@
-"""What the connection to RabbitMQ does when the broker is killed, frozen, away, or refuses."""
+"""`RabbitMQBroker` when the server is killed, frozen or unreachable, or rejects the connection."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def order(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE) -> Mes
 
 
 async def take_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> dict[str, Delivery]:
-    """Take until all these texts were seen; return what was seen last of each text."""
+    """Receive messages until all wanted bodies have arrived, and return the latest delivery of each body."""
     seen: dict[str, Delivery] = {}
     async with asyncio.timeout(within_s):
         while not seen.keys() >= set(wanted):
@@ -76,7 +76,7 @@ async def publish_until_taken(broker: RabbitMQBroker, message: Message) -> None:
 
 
 @pytest.mark.slow
-async def test_a_killed_broker_is_used_again_when_it_is_back(node, amqp_url, connect):
+async def test_client_reconnects_after_broker_is_killed(node, amqp_url, connect):
     broker = connect(amqp_url)
     jobs = await broker.subscribe([JOBS], prefetch=2)
     wakes = await broker.subscribe([get_control_queue("me", "wake")], prefetch=10)
@@ -89,23 +89,24 @@ async def test_a_killed_broker_is_used_again_when_it_is_back(node, amqp_url, con
     with pytest.raises(BrokerUnavailableError, match=rf"127\.0\.0\.1:{node.port}") as caught:
         await broker.publish(order("lost"))
     assert "rabbits" not in str(caught.value)
-    await jobs.ack(held)  # of a connection that is gone: does nothing
+    await jobs.ack(held)  # These deliveries belong to a closed connection, so this does nothing.
     await asyncio.to_thread(node.start)
 
     seen = await take_until(jobs, "a", "b")
     assert all(seen[text].redelivered for text in "ab")
     await jobs.ack(held)
     await jobs.ack(seen.values())
-    await take_until(jobs, "c")  # marked redelivered too: after a crash the broker does not know better
+    # Also marked as redelivered, because after a crash the broker cannot know that it was not.
+    await take_until(jobs, "c")
     await publish_until_taken(
         broker, order("w", key="wake", exchange=CONTROL_EXCHANGE)
-    )  # the exclusive queue is there anew
+    )  # The exclusive queue has been declared again.
     await waiting
     await wait_until(broker.is_ready)
 
 
 @pytest.mark.slow
-async def test_what_was_confirmed_survives_a_kill_and_the_rest_is_told(node, amqp_url, connect):
+async def test_confirmed_messages_survive_kill_and_other_publishes_fail(node, amqp_url, connect):
     broker = connect(amqp_url)
     await broker.declare([JOBS])
     confirmed: list[str] = []
@@ -136,7 +137,7 @@ async def test_what_was_confirmed_survives_a_kill_and_the_rest_is_told(node, amq
 
 
 @pytest.mark.slow
-async def test_a_frozen_broker_is_noticed_and_used_again_when_it_thaws(node, amqp_url, connect):
+async def test_frozen_broker_is_detected_and_used_again_after_resuming(node, amqp_url, connect):
     broker = connect(amqp_url, heartbeat_s=1)
     jobs = await broker.subscribe([JOBS], prefetch=10)
     await broker.publish(order("a"))
@@ -146,7 +147,7 @@ async def test_a_frozen_broker_is_noticed_and_used_again_when_it_thaws(node, amq
         with pytest.raises(BrokerUnavailableError, match="no answer in time"):
             await broker.publish(order("b"))
 
-        async def noticed() -> bool:  # by both of its connections, each for itself
+        async def noticed() -> bool:  # Each of the two connections detects the outage separately.
             return not (broker._publish_connection.is_connected or broker._consume_connection.is_connected)
 
         await wait_until(noticed)
@@ -159,7 +160,7 @@ async def test_a_frozen_broker_is_noticed_and_used_again_when_it_thaws(node, amq
 
 
 @pytest.mark.slow
-async def test_a_broker_that_is_away_at_the_start_is_waited_for_and_told_once(node, amqp_url, connect):
+async def test_broker_down_at_startup_is_retried_and_logged_once(node, amqp_url, connect):
     await asyncio.to_thread(node.kill)
     try:
         with capture_logs() as logs:
@@ -178,7 +179,7 @@ async def test_a_broker_that_is_away_at_the_start_is_waited_for_and_told_once(no
     await take_until(subscription, "a")
 
 
-async def test_a_queue_that_was_deleted_is_declared_and_consumed_again(amqp_url, connect):
+async def test_deleted_queue_is_declared_and_consumed_again(amqp_url, connect):
     broker = connect(amqp_url)
     subscription = await broker.subscribe([JOBS], prefetch=10)
     async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
@@ -187,7 +188,7 @@ async def test_a_queue_that_was_deleted_is_declared_and_consumed_again(amqp_url,
     await take_until(subscription, "a")
 
 
-async def test_an_exchange_that_was_deleted_is_declared_again(amqp_url, connect):
+async def test_deleted_exchange_is_declared_again(amqp_url, connect):
     broker = connect(amqp_url)
     await broker.declare([JOBS])
     async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
@@ -206,7 +207,7 @@ async def test_an_exchange_that_was_deleted_is_declared_again(amqp_url, connect)
     await wait_until(routes_again)
 
 
-async def test_a_subscription_whose_queue_changed_under_it_says_so_and_goes_on_later(amqp_url, connect):
+async def test_subscription_recovers_after_queue_is_redeclared_with_other_arguments(amqp_url, connect):
     broker = connect(amqp_url)
     subscription = await broker.subscribe([JOBS], prefetch=10)
     async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
@@ -217,14 +218,14 @@ async def test_a_subscription_whose_queue_changed_under_it_says_so_and_goes_on_l
             async def reported() -> bool:
                 return any("exists with other arguments" in str(line.get("why")) for line in logs)
 
-            with suppress(TimeoutError):  # it may have been quicker than this test and have its queue
+            with suppress(TimeoutError):  # The subscription may have redeclared its queue before this test did.
                 await wait_until(reported, timeout_s=3)
         await channel.queue_delete(JOBS.name)
     await publish_until_taken(broker, order("a"))
     await take_until(subscription, "a")
 
 
-async def test_a_wrong_password_is_told_without_the_password(amqp_url, connect):
+async def test_wrong_password_error_hides_password(amqp_url, connect):
     broker = connect(amqp_url.replace("rabbits", "hares"), timeout_s=1.0)
     for call in (broker.publish(order("a")), broker.declare([JOBS])):
         with pytest.raises(
@@ -235,13 +236,13 @@ async def test_a_wrong_password_is_told_without_the_password(amqp_url, connect):
     assert not await broker.is_ready()
 
 
-async def test_a_wrong_virtual_host_is_told(node, connect):
+async def test_wrong_virtual_host_is_reported(node, connect):
     broker = connect(node.url + "burrow", timeout_s=1.0)
     with pytest.raises(BrokerUnavailableError, match="refused the virtual host"):
         await broker.publish(order("a"))
 
 
-async def test_a_broker_is_chosen_by_its_url(amqp_url):
+async def test_broker_type_is_chosen_by_url(amqp_url):
     broker = open_broker(amqp_url, name="test")
     assert isinstance(broker, RabbitMQBroker)
     await broker.close()
@@ -251,19 +252,19 @@ async def test_a_broker_is_chosen_by_its_url(amqp_url):
 
 
 @pytest.mark.parametrize("url", ["", "localhost", "amqp://", "amqp:///vhost"])
-def test_a_url_that_is_no_brokers_is_refused(url):
+def test_invalid_broker_url_is_rejected(url):
     with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER"):
         open_broker(url, name="test")
 
 
-async def test_in_process_brokers_of_one_url_are_one():
+async def test_memory_brokers_with_same_url_share_queues():
     here, there = open_broker("memory://", name="here"), open_broker("memory://", name="there")
     subscription = await here.subscribe([JOBS], prefetch=1)
     await there.publish(order("a"))
     assert len(await subscription.receive(1)) == 1
 
 
-async def test_a_connection_can_be_closed_at_any_moment_of_its_making(node: RabbitMQNode, amqp_url: str) -> None:
+async def test_broker_can_be_closed_at_any_stage_of_connecting(node: RabbitMQNode, amqp_url: str) -> None:
     for number in range(60):
         broker = RabbitMQBroker.connect(amqp_url, name="test")
         subscribing = asyncio.create_task(broker.subscribe([JOBS], prefetch=1))
@@ -276,9 +277,7 @@ async def test_a_connection_can_be_closed_at_any_moment_of_its_making(node: Rabb
             subscribing.exception()
 
 
-async def test_a_question_that_is_given_up_leaves_no_channel_open(
-    amqp_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_cancelled_rebind_leaves_no_channel_open(amqp_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait_for_ever(*_: object, **__: object) -> None:
         await asyncio.Event().wait()
 
@@ -293,8 +292,8 @@ async def test_a_question_that_is_given_up_leaves_no_channel_open(
         assert [one for one in transport.connection.channels.values() if one is not None and not one.is_closed] == []
 
 
-async def test_a_policy_bounds_what_is_parked_in_the_queue_that_is_there(node, amqp_url, connect):
-    """As docs/operating/deploying.md says: arguments of a queue that exists cannot change."""
+async def test_policy_limits_existing_dead_letter_queue(node, amqp_url, connect):
+    """docs/operating/deploying.md recommends a policy, because the arguments of an existing queue cannot change."""
     vhost = amqp_url.rpartition("/")[2]
     text = (Path(warrener.__file__).parents[2] / "docs/operating/deploying.md").read_text()
     [command] = [line for line in text.splitlines() if "rabbitmqctl set_policy" in line]

@@ -1,4 +1,4 @@
-"""The files of jobs on a host behind a real sshd: what travels, and what does not."""
+"""Files of jobs on a host behind a real SSH server: which transfers happen, and which are avoided."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MIB = 1024 * 1024
 
 
 def worker_at(directory: Path, root: Path, **params: Any) -> JobExecutorHarness:
-    """Return a life of a worker whose jobs have this root behind SSH."""
+    """Return a new worker instance whose jobs run over SSH, under this root directory."""
     server, there = get_shared_sshd(), SiteLayout("there", root)
     target = make_remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **params})
     worker = JobExecutorHarness(directory, target=target)
@@ -53,7 +53,7 @@ async def worker(sshd: SshServer, tmp_path: Path) -> AsyncIterator[JobExecutorHa
 
 @pytest.fixture
 def travelled(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """Count the pieces of files that are written there, and fetched from there."""
+    """Provide a counter of the file chunks that are uploaded ("write") and downloaded ("fetch")."""
     count, make_request = Counter[str](), RpcChannel.call
 
     async def counted(channel: RpcChannel, method: str, **params: Any) -> Any:
@@ -65,7 +65,7 @@ def travelled(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return count
 
 
-async def test_a_file_travels_once_for_many_jobs_at_a_time(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_input_is_uploaded_once_for_concurrent_jobs(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
     (worker.run_dir / "data").write_bytes(os.urandom(3 * MIB))
     jobs = [
         worker.make_assignment(
@@ -80,9 +80,7 @@ async def test_a_file_travels_once_for_many_jobs_at_a_time(worker: JobExecutorHa
     assert {path.read_bytes() for path in worker.run_dir.glob("end-*")} == {(worker.run_dir / "data").read_bytes()[-5:]}
 
 
-async def test_what_a_job_has_made_there_is_there_for_the_next_one(
-    worker: JobExecutorHarness, travelled: Counter[str]
-) -> None:
+async def test_output_stays_cached_on_host_for_next_job(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
     first = worker.make_assignment(f"head -c {2 * MIB} /dev/urandom > big", outputs=["big"])
     await worker.executor.execute(first)
     await worker.executor.clean_up(first.ref)
@@ -92,9 +90,7 @@ async def test_what_a_job_has_made_there_is_there_for_the_next_one(
     assert travelled == {"fetch": 2}
 
 
-async def test_what_others_have_damaged_there_travels_again(
-    worker: JobExecutorHarness, travelled: Counter[str]
-) -> None:
+async def test_corrupted_cached_input_is_uploaded_again(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
     (worker.run_dir / "data").write_text("right")
     for attempt in (1, 2):
         job = worker.make_assignment("cat data", attempt=attempt, inputs=["data"])
@@ -105,9 +101,7 @@ async def test_what_others_have_damaged_there_travels_again(
     assert travelled == {"write": 2}
 
 
-async def test_a_cut_connection_costs_a_file_nothing_but_time(
-    worker: JobExecutorHarness, travelled: Counter[str]
-) -> None:
+async def test_transfer_resumes_after_disconnect(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
     data = os.urandom(20 * MIB)
     (worker.run_dir / "data").write_bytes(data)
     job = worker.make_assignment("cat data data > twice", inputs=["data"], outputs=["twice"])
@@ -121,7 +115,7 @@ async def test_a_cut_connection_costs_a_file_nothing_but_time(
 
 
 @pytest.mark.parametrize("query", ["read", "read_progress", "skip_to_tail", "read_result"])
-async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
+async def test_job_survives_host_outage_while_its_output_is_read(
     sshd: SshServer, worker: JobExecutorHarness, query: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server, make_request = sshd, RpcChannel.call
@@ -146,7 +140,7 @@ async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
     assert (worker.output["stdout"], job.progress.message, counts_from_s) == ("last\n", "half", float("inf"))
 
 
-async def test_a_job_says_that_its_host_is_down_until_it_has_started(
+async def test_job_reports_target_down_until_it_starts(
     sshd: SshServer, worker: JobExecutorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener.targets.remote.target._RETRY_DELAY_S", 0.1)
@@ -161,7 +155,7 @@ async def test_a_job_says_that_its_host_is_down_until_it_has_started(
     assert not job.progress.is_target_down
 
 
-async def test_another_run_finds_its_file_in_the_cache(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
+async def test_cached_input_is_reused_by_other_run(worker: JobExecutorHarness, travelled: Counter[str]) -> None:
     for run in ("000000000000000a", "000000000000000b"):
         job = worker.make_assignment(f"cat {run}", inputs=[run])
         job.dispatch = job.dispatch.model_copy(update={"run": run})
@@ -173,7 +167,7 @@ async def test_another_run_finds_its_file_in_the_cache(worker: JobExecutorHarnes
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-async def test_the_next_life_goes_on_with_half_a_file(
+async def test_restarted_worker_resumes_partial_upload(
     worker: JobExecutorHarness, travelled: Counter[str], is_damaged: bool
 ) -> None:
     data, there = os.urandom(4 * MIB), worker.directory / "there"
@@ -197,7 +191,7 @@ async def test_the_next_life_goes_on_with_half_a_file(
     assert travelled == {"write": 5 if is_damaged else 1}
 
 
-async def test_a_job_waits_for_room_and_says_so(worker: JobExecutorHarness, small_disk: Path) -> None:
+async def test_job_waits_for_disk_space_and_reports_it(worker: JobExecutorHarness, small_disk: Path) -> None:
     subprocess.run(["mount", "-o", "remount,size=8m", small_disk], check=True)
     tight = worker_at(worker.directory, small_disk)
     (small_disk / "of others").write_bytes(bytes(4 * MIB))
@@ -216,7 +210,7 @@ async def test_a_job_waits_for_room_and_says_so(worker: JobExecutorHarness, smal
     assert not list(small_disk.glob("work/*"))
 
 
-async def test_modules_that_were_purged_or_changed_there_come_again(worker: JobExecutorHarness) -> None:
+async def test_deleted_or_modified_remote_modules_are_uploaded_again(worker: JobExecutorHarness) -> None:
     await worker.target.list_jobs()
     (program,) = (worker.directory / "there/bin").iterdir()
     (program / "warrener/core/ids.py").unlink()
@@ -225,7 +219,7 @@ async def test_modules_that_were_purged_or_changed_there_come_again(worker: JobE
     assert await asyncio.wait_for(worker.executor.execute(worker.make_assignment()), 60) == {"exit_code": 0}
 
 
-async def test_readers_leave_the_threads_free_that_a_new_login_needs(
+async def test_output_readers_do_not_occupy_threads_needed_to_reconnect(
     sshd: SshServer, worker: JobExecutorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
@@ -233,7 +227,7 @@ async def test_readers_leave_the_threads_free_that_a_new_login_needs(
 
     async def cutting(channel: RpcChannel, method: str, **params: Any) -> Any:
         answer = await make_request(channel, method, **params)
-        if method == "skip_to_tail":  # its thread goes on to read
+        if method == "skip_to_tail":  # The same thread then calls `read`.
             monkeypatch.setattr(RpcChannel, "call", make_request)
             server.drop_connections()
             server.start()
@@ -244,7 +238,7 @@ async def test_readers_leave_the_threads_free_that_a_new_login_needs(
     assert await asyncio.wait_for(worker.executor.execute(worker.make_assignment()), 45) == {"exit_code": 0}
 
 
-async def test_a_job_has_all_inputs_though_its_folder_was_given_back_unheard(worker: JobExecutorHarness) -> None:
+async def test_all_inputs_are_staged_even_if_work_directory_is_removed_meanwhile(worker: JobExecutorHarness) -> None:
     there = SiteLayout("there", worker.directory / "there")
     carried, (first, second) = (
         JobFileStager(worker.target, worker.site, there),
@@ -258,14 +252,14 @@ async def test_a_job_has_all_inputs_though_its_folder_was_given_back_unheard(wor
     assert sorted(path.name for path in directory.iterdir()) == ["cached", "new"]
 
 
-async def test_a_job_goes_on_from_the_state_that_it_has_saved_there(worker: JobExecutorHarness) -> None:
+async def test_job_resumes_from_remote_checkpoint(worker: JobExecutorHarness) -> None:
     script = 'cd "$WARRENER_CHECKPOINT"; [ -z "$WARRENER_RESUME" ] || exec cat state; echo half > state; exit 85'
     assert (await worker.expect_failure(worker.make_assignment(script, checkpoint={"exit": 85}))).exit_code == 85
     await worker.executor.execute(worker.make_assignment(script, checkpoint={"exit": 85}, attempt=2))
     assert worker.output["stdout"] == "half\n"
 
 
-async def test_new_work_finds_no_checkpoint_and_the_old_one_is_removed(worker: JobExecutorHarness) -> None:
+async def test_fresh_start_sees_no_checkpoint_and_old_one_is_removed(worker: JobExecutorHarness) -> None:
     script = 'cd "$WARRENER_CHECKPOINT"; echo "resume=${WARRENER_RESUME:-}" $(ls -A . ..); echo old > state'
     await worker.executor.execute(worker.make_assignment(script, checkpoint={"exit": 85}))
     worker.output["stdout"] = ""

@@ -1,4 +1,4 @@
-"""The runner as a program: what it imports, how quickly it starts, how small it stays."""
+"""The job runner as a standalone script: its imports, startup and resource use."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def launch(directory: Path) -> subprocess.Popen[bytes]:
     )
 
 
-def test_it_imports_the_standard_library_only_and_nothing_slow():
+def test_runner_imports_only_fast_standard_library_modules():
     imported = set()
     for node in ast.walk(ast.parse(SOURCE.read_text())):
         if isinstance(node, ast.Import):
@@ -49,14 +49,14 @@ def test_it_imports_the_standard_library_only_and_nothing_slow():
     assert imported <= sys.stdlib_module_names
 
 
-def test_it_says_that_it_holds_the_attempt(directory):
+def test_runner_prints_its_pid_after_claiming_attempt(directory):
     process = launch(directory)
     assert process.stdout.readline().startswith(b"%d " % process.pid)
     assert process.communicate(timeout=20) == (b"", b"")
     assert process.returncode == 0
 
 
-def test_it_stays_small(tmp_path):
+def test_runner_memory_stays_small_with_large_output(tmp_path):
     directory = describe(tmp_path / "attempt", ["sh", "-c", "head -c 50000000 /dev/zero; sleep 30"])
     process = launch(directory)
     try:
@@ -70,7 +70,7 @@ def test_it_stays_small(tmp_path):
         process.communicate(timeout=20)
 
 
-def test_a_second_runner_leaves_at_once(tmp_path):
+def test_second_runner_for_same_attempt_exits_immediately(tmp_path):
     directory = describe(tmp_path / "attempt", ["sleep", "60"])
     first = launch(directory)
     assert first.stdout.readline()
@@ -81,17 +81,17 @@ def test_a_second_runner_leaves_at_once(tmp_path):
     first.communicate(timeout=20)
 
 
-def test_it_does_nothing_while_the_command_does_nothing(tmp_path):
+def test_runner_is_idle_while_command_is_idle(tmp_path):
     process = launch(describe(tmp_path / "attempt", ["sleep", "1"]))
     assert process.stdout.readline()
     process.stdout.close()
     process.stderr.close()
     _, _, used = os.wait4(process.pid, 0)
     process.returncode = 0
-    assert used.ru_nvcsw < 60  # it waits; polling would switch hundreds of times
+    assert used.ru_nvcsw < 60  # The runner blocks. Polling would cause hundreds of context switches.
 
 
-def test_what_it_reads_wrongly_is_told_in_the_end(directory):
+def test_malformed_lease_file_makes_runner_exit_with_traceback(directory):
     (directory / "lease").write_text("")
     process = launch(directory)
     assert b"IndexError" in process.communicate(timeout=20)[1]
@@ -101,14 +101,14 @@ def test_what_it_reads_wrongly_is_told_in_the_end(directory):
 @pytest.mark.parametrize(
     "text", ["plain", 'a "quoted" \\ word', "tab\tand\nnewline", "ünïcode €", "beyond \U0001f407", ""]
 )
-def test_its_own_json_is_json(text):
+def test_quote_json_produces_valid_json(text):
     import json
 
     assert json.loads(runner._quote_json(text)) == (text or None)
 
 
-def test_a_lower_limit_of_the_host_stays() -> None:
-    """A user without rights could not raise it, and for root it is meant as well."""
+def test_lower_rlimit_of_host_is_kept() -> None:
+    """An unprivileged user could not raise the limit, and root should respect it too."""
     program = (
         "import resource; from warrener.targets.runner import set_rlimit; what = resource.RLIMIT_FSIZE;"
         "resource.setrlimit(what, (1000, 1000)); set_rlimit(what, 5000); print(resource.getrlimit(what));"

@@ -1,4 +1,4 @@
-"""The scheduler as a program: what comes and goes around it, with brokers and databases."""
+"""`SchedulerService` with real and in-process brokers and databases, including outages and shard handovers."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ WITHIN_S = 30
 
 
 class Cuttable:
-    """A store or broker with a cable that a test can pull."""
+    """Wraps a store or broker so that the given methods raise an error while `cut` is set."""
 
     def __init__(self, part: Any, error: type[Exception], *methods: str) -> None:
         self._part, self._error, self._methods = part, error, methods
@@ -85,7 +85,7 @@ class Cuttable:
 
 
 class SchedulerTestbed:
-    """A broker and a database, schedulers between them, and one client."""
+    """A broker, a database and one client, against which tests start schedulers."""
 
     def __init__(self, connect: Callable[[], Broker], store_url: str) -> None:
         self._connect, self._store_url = connect, store_url
@@ -144,7 +144,7 @@ class SchedulerTestbed:
         await self.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key=key)]))
 
     async def accepted(self, *keys: str) -> dict[str, str]:
-        """Wait until these were accepted."""
+        """Wait until the submissions with these keys are accepted, and return the run IDs by key."""
         runs: dict[str, str] = {}
         async with asyncio.timeout(WITHIN_S):
             while not runs.keys() >= set(keys):
@@ -156,11 +156,11 @@ class SchedulerTestbed:
         return runs
 
     async def known(self, keys: Sequence[str]) -> int:
-        """Count the keys that have a run."""
+        """Return how many of the keys have a run."""
         return len(await self.store.read(lambda tx: tx.runs.get_by_keys([RunKey("me", key) for key in keys])))
 
     async def ordered(self, run: str) -> Any:
-        """Wait for the order of a run, and return it."""
+        """Wait for a dispatch of the run, and return it."""
         async with asyncio.timeout(WITHIN_S):
             while True:
                 deliveries = await self.dispatches.receive(100)
@@ -172,7 +172,7 @@ class SchedulerTestbed:
                             return dispatch
 
     async def ended(self, run: str) -> str:
-        """Wait until a run is final."""
+        """Wait until the run finishes, and return its final state."""
         async with asyncio.timeout(WITHIN_S):
             while True:
                 deliveries = await self.events.receive(100)
@@ -183,13 +183,16 @@ class SchedulerTestbed:
                             return event.state
 
     async def beats(self, worker: FakeWorker) -> None:
-        """Be heard also by a scheduler that listens only now, as a worker is when it hears the roll call."""
+        """Send heartbeats repeatedly, so that a scheduler that starts listening later receives one too.
+
+        A real worker achieves this by answering the scheduler's heartbeat request.
+        """
         while True:
             await self.send("heartbeat", worker.heartbeat(), topology.CONTROL_EXCHANGE)
             await asyncio.sleep(0.5)
 
     async def work(self, key: str) -> None:
-        """Submit a run and do its work."""
+        """Submit a run, act as its worker, and wait until it succeeds."""
         await self.submit(key)
         run = (await self.accepted(key))[key]
         worker = FakeWorker("call-a")
@@ -220,15 +223,15 @@ async def world(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         await world.end()
 
 
-async def test_a_run_goes_its_way(world: SchedulerTestbed) -> None:
+async def test_run_is_accepted_dispatched_and_completed(world: SchedulerTestbed) -> None:
     async with world.scheduler():
         await world.work("a")
         await world.work("b")
     assert [row.owner for row in await world.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
 
 
-async def test_what_was_ordered_through_a_broker_that_is_no_more_is_ordered_anew_at_once(tmp_path: Path) -> None:
-    """As in `warrener up`: the broker ends with the scheduler, and begins with it, empty."""
+async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_path: Path) -> None:
+    """As in `warrener up`, the broker stops with the scheduler and restarts empty."""
 
     @asynccontextmanager
     async def instance() -> AsyncIterator[SchedulerTestbed]:
@@ -252,8 +255,8 @@ async def test_what_was_ordered_through_a_broker_that_is_no_more_is_ordered_anew
 
 
 @pytest.mark.parametrize("world", ["light"], indirect=True)
-async def test_its_terms_can_change_while_it_runs(world: SchedulerTestbed) -> None:
-    """With those that it began with, nobody would see the second order."""
+async def test_config_can_change_while_scheduler_runs(world: SchedulerTestbed) -> None:
+    """With the initial dispatch timeout, the second dispatch would not arrive before the test times out."""
     async with world.scheduler(as_now=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
         await world.submit("k")
         run = (await world.accepted("k"))["k"]
@@ -263,7 +266,9 @@ async def test_its_terms_can_change_while_it_runs(world: SchedulerTestbed) -> No
         beating.cancel()
 
 
-async def test_a_large_run_is_planned_beside_the_loop(world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_run_is_planned_outside_scheduler_loop(
+    world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for module in (parts, commands):
         monkeypatch.setattr(module, "LARGE_RUN_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
@@ -291,7 +296,7 @@ async def test_a_large_run_is_planned_beside_the_loop(world: SchedulerTestbed, m
 
 
 @pytest.mark.parametrize("unavailable", ["store", "broker"])
-async def test_scheduling_goes_on_when_what_was_away_is_back(world: SchedulerTestbed, unavailable: str) -> None:
+async def test_scheduling_resumes_after_database_or_broker_outage(world: SchedulerTestbed, unavailable: str) -> None:
     store = Cuttable(world.open(), StoreUnavailableError, "transact", "read")
     broker = Cuttable(world.connect(), BrokerUnavailableError, "publish", "subscribe", "declare")
     async with world.scheduler(store=store, broker=broker):
@@ -310,7 +315,7 @@ async def test_scheduling_goes_on_when_what_was_away_is_back(world: SchedulerTes
     assert len(runs) == 3
 
 
-async def test_a_bad_message_is_parked_and_its_neighbours_are_applied(
+async def test_failing_message_is_dead_lettered_and_others_are_applied(
     world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     strikes = itertools.count(1)
@@ -333,7 +338,7 @@ async def test_a_bad_message_is_parked_and_its_neighbours_are_applied(
     assert len(await world.store.read(lambda tx: tx.runs.load(list(runs.values())))) == 2
 
 
-async def test_a_scheduler_that_knows_nobody_yet_grants_what_workers_have_in_hand_at_once(
+async def test_new_scheduler_grants_pending_claims_of_unknown_worker_immediately(
     world: SchedulerTestbed, tmp_path: Path
 ) -> None:
     executor, count = ScriptedExecutor(TaskKind.JOB), 20
@@ -358,14 +363,14 @@ async def test_a_scheduler_that_knows_nobody_yet_grants_what_workers_have_in_han
     working = asyncio.create_task(worker.run())
     await wait_until(lambda: len(worker._claims._pending) >= count, timeout_s=WITHIN_S)
     async with world.scheduler("two"):
-        async with asyncio.timeout(8):  # before anybody claims a second time
+        async with asyncio.timeout(8):  # Before the worker would repeat its claims.
             await executor.wait_until(lambda: len(executor.started) == count)
         worker.stop()
         await working
     assert {ref.attempt for ref in executor.started} == {1}
 
 
-async def test_a_hint_that_fails_is_dropped_at_once_and_the_book_is_not_read_for_each(
+async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
     world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loads: list[None] = []
@@ -391,7 +396,7 @@ async def test_a_hint_that_fails_is_dropped_at_once_and_the_book_is_not_read_for
 
 
 @pytest.mark.parametrize("archiving", [True, False])
-async def test_finished_runs_leave_by_the_policy(
+async def test_finished_runs_are_deleted_by_retention_policy(
     world: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
 ) -> None:
     monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
@@ -404,7 +409,7 @@ async def test_finished_runs_leave_by_the_policy(
         await world.submit("open")
         open_run = (await world.accepted("open"))["open"]
         await wait_for_runs(world, {open_run})
-        await world.work("a")  # its key is free again
+        await world.work("a")  # The idempotency key can be used again.
         await wait_for_runs(world, {open_run})
     archived = {run for run, _ in ArchiveReader(directory).iter_runs()}
     assert len(archived) == (2 if archiving else 0)
@@ -412,7 +417,7 @@ async def test_finished_runs_leave_by_the_policy(
         assert [row["table"] for row in ArchiveReader(directory).read_run(run)] == ["tasks", "runs", "workflows"]
 
 
-async def test_what_cannot_be_archived_stays(
+async def test_runs_are_kept_if_archiving_fails(
     world: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
@@ -426,12 +431,12 @@ async def test_what_cannot_be_archived_stays(
             await wait_until(
                 lambda: any(line["event"].startswith("cannot archive") for line in text), timeout_s=WITHIN_S
             )
-            await world.work("b")  # scheduling goes on
+            await world.work("b")  # Scheduling continues.
     assert len(await world.store.read(lambda tx: tx.runs.list(RunFilter()))) == 2
 
 
 class SkewedClock(SystemClock):
-    """The clock of a host that is a day off."""
+    """A host clock that is off by the given number of days."""
 
     def __init__(self, days: int) -> None:
         super().__init__()
@@ -439,9 +444,7 @@ class SkewedClock(SystemClock):
 
 
 @pytest.mark.parametrize("days", [-1, 1])
-async def test_a_scheduler_whose_host_has_a_wrong_clock_goes_by_the_database(
-    world: SchedulerTestbed, days: int
-) -> None:
+async def test_scheduler_with_skewed_clock_uses_database_time(world: SchedulerTestbed, days: int) -> None:
     async with world.scheduler(clock=SkewedClock(days)):
         await world.work("a")
     (run,) = await world.store.read(lambda tx: tx.runs.list(RunFilter()))
@@ -452,7 +455,7 @@ async def test_a_scheduler_whose_host_has_a_wrong_clock_goes_by_the_database(
 
 
 async def wait_for_runs(world: SchedulerTestbed, runs: set[str]) -> None:
-    """Wait until the store has these runs and no others."""
+    """Wait until the database contains exactly these runs."""
     await wait_until(
         lambda: world.store.read(lambda tx: tx.runs.list(RunFilter())),
         lambda found: {run.id for run in found} == runs, timeout_s=WITHIN_S,
@@ -471,14 +474,14 @@ async def wait_for_owners(world: SchedulerTestbed, names: set[str]) -> None:
     await wait_until(lambda: owners(world), lambda found: found == names, timeout_s=WITHIN_S)
 
 
-async def test_a_second_scheduler_gets_its_share_and_takes_over_the_rest(world: SchedulerTestbed) -> None:
+async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(world: SchedulerTestbed) -> None:
     async with world.scheduler("one"):
         await world.work("a")
         second = world.scheduler("two")
         await second.__aenter__()
         try:
             await wait_for_owners(world, {"one", "two"})
-            for n in range(5):  # of both shards
+            for n in range(5):  # Enough runs to cover both shards.
                 await world.work(f"b{n}")
         except BaseException:
             await second.__aexit__(None, None, None)
@@ -491,28 +494,28 @@ async def test_a_second_scheduler_gets_its_share_and_takes_over_the_rest(world: 
     assert await world.store.read(lambda tx: tx.schedulers.list_all()) == []
 
 
-async def test_what_one_accepts_for_another_is_ordered_at_once(
+async def test_run_accepted_for_other_scheduler_is_dispatched_immediately(
     world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(polling, "POLL_INTERVAL", timedelta(seconds=20))  # nobody finds it by looking
+    monkeypatch.setattr(polling, "POLL_INTERVAL", timedelta(seconds=20))  # Too long for polling to find the run.
     async with world.scheduler("one"), world.scheduler("two"):
         await wait_for_owners(world, {"one", "two"})
         for n in range(6):
             await asyncio.wait_for(world.work(f"r{n}"), 10)
 
 
-async def test_the_shards_of_a_dead_scheduler_are_taken_after_the_lease(world: SchedulerTestbed) -> None:
+async def test_shards_of_dead_scheduler_are_taken_over_after_lease_expires(world: SchedulerTestbed) -> None:
     store = Cuttable(world.open(), StoreUnavailableError, "transact", "read")
     async with world.scheduler("one", store=store):
         await world.work("a")
-        store.cut = True  # it cannot give its shards up either
+        store.cut = True  # The scheduler cannot release its shards either.
     assert await owners(world) == {"one"}
     async with world.scheduler("two"):
         await wait_for_owner(world, "two")
         await world.work("b")
 
 
-async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: SchedulerTestbed) -> None:
+async def test_slowly_starting_scheduler_is_not_considered_dead(world: SchedulerTestbed) -> None:
     there = asyncio.Event()
 
     class Slow(Cuttable):
@@ -524,22 +527,22 @@ async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: Sc
         await wait_for_owner(world, "one")
         async with world.scheduler("two"):
             beats = lambda tx: {row.name: row.beat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
-            await wait_until(lambda: world.store.read(beats), lambda beat: beat > 12)  # three leases
+            await wait_until(lambda: world.store.read(beats), lambda beat: beat > 12)  # Three lease periods.
             assert await owners(world) == {"one"}
             there.set()
             await wait_for_owners(world, {"one", "two"})
 
 
-async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(world: SchedulerTestbed) -> None:
+async def test_fenced_scheduler_reacquires_shards_with_new_epoch(world: SchedulerTestbed) -> None:
     async with world.scheduler("one"):
         await world.work("a")
         rows = await world.store.read(lambda tx: tx.shards.list_all())
-        await wait_until(  # a beat of their owner between reading and taking foils the theft
+        await wait_until(  # Retry, because taking the shards fails if the leader renews them after they were read.
             lambda: world.store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "thief")),
             lambda taken: len(taken) == SHARDS,
         )
         await world.submit("b")
-        await wait_for_owner(world, "one")  # the thief never beats: its lease runs out
+        await wait_for_owner(world, "one")  # The "thief" never renews its lease, so the lease expires.
         await world.accepted("b")
         await world.work("c")
         assert (
@@ -551,7 +554,7 @@ async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(worl
 @pytest.mark.rabbitmq
 @pytest.mark.postgresql
 @pytest.mark.parametrize("world", [REAL], indirect=True)
-async def test_a_killed_database_loses_nothing_accepted(world: SchedulerTestbed, postgresql: PostgreSQLServer) -> None:
+async def test_database_crash_loses_no_submission(world: SchedulerTestbed, postgresql: PostgreSQLServer) -> None:
     async with world.scheduler():
         await world.work("a")
         postgresql.kill()
@@ -563,14 +566,14 @@ async def test_a_killed_database_loses_nothing_accepted(world: SchedulerTestbed,
         await world.work("c")
 
 
-async def test_what_was_learned_of_run_times_is_kept_when_a_scheduler_stops(world: SchedulerTestbed) -> None:
+async def test_run_time_statistics_are_saved_on_shutdown(world: SchedulerTestbed) -> None:
     async with world.scheduler():
         await world.work("one")
         assert await world.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {}
     assert await world.store.read(lambda tx: tx.run_times.get_means("w", 10)) == {"a": MIN_RUN_TIME_S}
 
 
-async def test_a_large_outbox_is_sent_a_part_at_a_time_and_whole(
+async def test_large_outbox_is_sent_completely_in_batches(
     world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (engine, service):
@@ -593,7 +596,7 @@ async def test_a_large_outbox_is_sent_a_part_at_a_time_and_whole(
         await world.work("a")
 
 
-async def test_a_broker_that_takes_nothing_for_a_while_stops_the_ticks_and_loses_nothing(
+async def test_unavailable_broker_pauses_ticks_and_loses_nothing(
     world: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publisher, "MAX_UNSENT", 1)
@@ -607,7 +610,7 @@ async def test_a_broker_that_takes_nothing_for_a_while_stops_the_ticks_and_loses
         keys = [f"k{number}" for number in range(40)]
         for key in keys:
             await world.submit(key)
-        await asyncio.sleep(0.5)  # time enough to tick, which it must not
+        await asyncio.sleep(0.5)  # Long enough for a tick, which must not happen.
         assert await world.known(keys) == 0
         broker.cut = False
         await wait_until(lambda: world.known(keys), lambda known: known == len(keys), timeout_s=WITHIN_S)

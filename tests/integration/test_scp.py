@@ -1,4 +1,4 @@
-"""`scp:` beyond the contract, on a real sshd that has no SFTP and a noisy shell."""
+"""`scp:` transfers beyond the contract suite, on a real SSH server that has no SFTP and a noisy login shell."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RUN = RunId("0123456789abcdef")
 
 
 class ScpTestbed:
-    """A host with the file `archive/a`, and a run with the file `b`."""
+    """An SSH host with the file `archive/a`, and a run directory with the file `b`."""
 
     def __init__(self, directory: Path) -> None:
         self.server, self.site = get_noisy_sshd("old", with_sftp=False), SiteLayout("here", directory / "site")
@@ -58,7 +58,7 @@ async def testbed(sshd: SshServer, tmp_path: Path) -> AsyncIterator[ScpTestbed]:
         yield place
 
 
-async def test_a_large_script_goes_there_and_back_without_sftp(testbed: ScpTestbed) -> None:
+async def test_large_executable_is_uploaded_and_downloaded_without_sftp(testbed: ScpTestbed) -> None:
     with pytest.raises(UnavailableError, match="no SFTP session"):
         await testbed.hosts.get_sftp(("127.0.0.1", testbed.server.port))
     data = os.urandom(9_000_000)
@@ -69,7 +69,7 @@ async def test_a_large_script_goes_there_and_back_without_sftp(testbed: ScpTestb
     assert ((testbed.run / "a").read_bytes(), (testbed.archive / "deep/er/b").stat().st_mode & 0o777) == (data, 0o755)
 
 
-async def test_a_name_is_never_a_command(testbed: ScpTestbed) -> None:
+async def test_file_name_is_never_interpreted_by_shell(testbed: ScpTestbed) -> None:
     odd = "-rf $(echo x) `echo y`;'\" * \\n é "
     await testbed.deliver(f"{odd}/{odd}")
     await testbed.fetch(f"{odd}/{odd}")
@@ -78,7 +78,7 @@ async def test_a_name_is_never_a_command(testbed: ScpTestbed) -> None:
         await testbed.fetch("a\n")
 
 
-async def test_links_do_not_lead_out_of_the_root(testbed: ScpTestbed, tmp_path: Path) -> None:
+async def test_symlinks_cannot_escape_root(testbed: ScpTestbed, tmp_path: Path) -> None:
     secret = tmp_path / "archive2"
     secret.write_text("secret")
     (testbed.archive / "link\n").write_text("harmless")
@@ -94,7 +94,7 @@ async def test_links_do_not_lead_out_of_the_root(testbed: ScpTestbed, tmp_path: 
     assert not (tmp_path / "new").exists()
 
 
-async def test_more_copies_than_the_host_has_sessions_all_arrive(testbed: ScpTestbed) -> None:
+async def test_more_concurrent_copies_than_ssh_sessions_all_succeed(testbed: ScpTestbed) -> None:
     async def copy(number: int) -> None:
         dispatch = Dispatch(
             run=RUN, n=number, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
@@ -107,7 +107,7 @@ async def test_more_copies_than_the_host_has_sessions_all_arrive(testbed: ScpTes
     assert [file.read_text() for file in testbed.archive.iterdir()] == ["there"] * 12
 
 
-async def test_a_cut_leaves_the_old_file_and_no_rest(testbed: ScpTestbed) -> None:
+async def test_disconnect_keeps_old_file_and_leaves_no_partial_file(testbed: ScpTestbed) -> None:
     async def pieces(_start: int) -> AsyncIterator[bytes]:
         yield b"half"
         await wait_until(lambda: any(part.stat().st_size for part in testbed.archive.glob(".*.part")))
@@ -118,7 +118,7 @@ async def test_a_cut_leaves_the_old_file_and_no_rest(testbed: ScpTestbed) -> Non
     await wait_until(testbed.is_untouched)
 
 
-async def test_a_disk_that_fills_up_there_is_named(testbed: ScpTestbed) -> None:
+async def test_full_remote_disk_is_reported(testbed: ScpTestbed) -> None:
     (testbed.run / "b").write_bytes(bytes(9_000_000))
     with (
         replace_program(testbed.server, "head", 'head "$@" >/dev/full'),
@@ -139,7 +139,7 @@ async def test_a_disk_that_fills_up_there_is_named(testbed: ScpTestbed) -> None:
         ("stat", "echo -1 644 0", "strange answer"),
     ],
 )
-async def test_a_hostile_host_gets_a_sentence_and_changes_nothing(
+async def test_hostile_host_causes_clear_error_and_changes_no_files(
     testbed: ScpTestbed, monkeypatch: pytest.MonkeyPatch, program: str, script: str, text: str
 ) -> None:
     if text == "too slow":

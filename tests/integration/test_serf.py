@@ -1,4 +1,4 @@
-"""Real Serf agents: what the client, the gossip and the program `gossip` make of joins, deaths and absences."""
+"""`SerfClient`, `SerfMembership` and `MembershipPublisher` with real Serf agents that join, die and restart."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def serf(serf_agent: SerfAgent) -> AsyncIterator[SerfClient]:
         yield client
 
 
-# ── the client ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── SerfClient ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 async def test_members_can_be_filtered(serf, serf_agent):
@@ -72,17 +72,17 @@ async def test_members_can_be_filtered(serf, serf_agent):
     await serf.set_tags({}, delete=["role"])
 
 
-async def test_the_agent_tells_its_own_name(serf):
+async def test_stats_contain_agent_name(serf):
     assert (await serf.get_stats())["agent"]["name"] == "warren-1"
 
 
-async def test_many_calls_at_once_each_get_their_own_answer(serf):
+async def test_concurrent_requests_each_get_their_own_response(serf):
     calls = [serf.list_members() if n % 2 else serf.get_stats() for n in range(60)]
     for n, answer in enumerate(await asyncio.gather(*calls)):
         assert isinstance(answer, tuple if n % 2 else dict)
 
 
-async def test_user_events_arrive_as_they_were_sent(serf):
+async def test_user_events_arrive_unchanged(serf):
     async with asyncio.timeout(10):
         stream = await serf.stream("user")
         await serf.send_event("deploy", b"\xff\x00payload")
@@ -91,7 +91,7 @@ async def test_user_events_arrive_as_they_were_sent(serf):
     assert (event.name, event.payload, event.coalesce) == ("deploy", b"\xff\x00payload", False)
 
 
-async def test_streams_get_their_own_types_and_end_when_stopped(serf):
+async def test_streams_filter_by_event_type_and_end_when_stopped(serf):
     async with asyncio.timeout(10):
         users, members = await serf.stream("user:b"), await serf.stream("member-update")
         await serf.send_event("a")
@@ -107,7 +107,7 @@ async def test_streams_get_their_own_types_and_end_when_stopped(serf):
         assert isinstance(await anext(members), MemberEvent)
 
 
-async def test_a_query_is_heard_answered_and_over(serf_agent, serf):
+async def test_query_is_received_answered_and_completed(serf_agent, serf):
     async with asyncio.timeout(20), await client_of(serf_agent) as other:
         received = await other.stream("query")
         answers = await serf.query("where", b"\x00carrots", ack=True, within=timedelta(seconds=2))
@@ -121,7 +121,7 @@ async def test_a_query_is_heard_answered_and_over(serf_agent, serf):
         assert [answer async for answer in answers] == []
 
 
-async def test_a_query_can_be_meant_for_some_and_end_without_an_answer(serf):
+async def test_filtered_query_can_end_without_responses(serf):
     async with asyncio.timeout(20):
         soon = timedelta(milliseconds=300)
         assert await (await serf.query("where", nodes=["nobody"], within=soon)).collect() == ((), ())
@@ -131,7 +131,7 @@ async def test_a_query_can_be_meant_for_some_and_end_without_an_answer(serf):
     assert len(await serf.list_members()) == 1
 
 
-async def test_the_log_can_be_followed(serf_agent, serf):
+async def test_agent_log_can_be_streamed(serf_agent, serf):
     async with asyncio.timeout(20):
         lines = await serf.monitor("DEBUG")
         await serf.send_event("thump")
@@ -145,7 +145,7 @@ async def test_the_log_can_be_followed(serf_agent, serf):
             pass
 
 
-async def test_coordinates_of_members_are_told_where_agents_keep_them(tmp_path):
+async def test_coordinates_are_returned_when_enabled(tmp_path):
     async with run_server(SerfAgent(tmp_path, "there", coordinates=True)) as agent, await client_of(agent) as client:
         own = await client.get_coordinate("there")
         assert own is not None
@@ -171,13 +171,13 @@ async def test_keys_are_installed_used_and_removed(tmp_path):
                 await client.use_key(first)
 
 
-async def test_keys_of_a_pool_without_encryption_are_refused_in_the_agents_words(serf):
+async def test_key_command_without_encryption_is_rejected(serf):
     with pytest.raises(CommandRejectedError):
         await serf.list_keys()
     assert len(await serf.list_members()) == 1
 
 
-async def test_waiting_for_an_event_can_be_given_up_without_losing_one(serf):
+async def test_cancelled_wait_for_event_loses_no_event(serf):
     stream = await serf.stream("user")
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
@@ -187,7 +187,7 @@ async def test_waiting_for_an_event_can_be_given_up_without_losing_one(serf):
         assert (await anext(stream)).name == "late"
 
 
-async def test_a_refusal_is_told_in_the_agents_words_and_the_connection_goes_on(serf):
+async def test_rejection_includes_agent_error_and_connection_stays_usable(serf):
     with pytest.raises(CommandRejectedError, match="refused tags: Encoded length of tags exceeds limit of 512"):
         await serf.set_tags({"role": "x" * 600})
     with pytest.raises(CommandRejectedError, match=r"refused join: .*connection refused$"):
@@ -195,7 +195,7 @@ async def test_a_refusal_is_told_in_the_agents_words_and_the_connection_goes_on(
     assert len(await serf.list_members()) == 1
 
 
-async def test_a_command_that_the_agent_does_not_know_ends_in_an_error_and_not_in_silence(serf):
+async def test_unknown_command_raises_error_instead_of_hanging(serf):
     with pytest.raises(CommandRejectedError, match="Unsupported command"):
         await serf._request("dig")
     with pytest.raises((SerfConnectionError, CommandRejectedError)):
@@ -203,14 +203,14 @@ async def test_a_command_that_the_agent_does_not_know_ends_in_an_error_and_not_i
 
 
 @pytest.mark.parametrize("key", ["wrong", "", None])
-async def test_a_wrong_key_is_refused_and_not_shown(serf_agent, key):
+async def test_wrong_key_is_rejected_and_not_shown(serf_agent, key):
     with pytest.raises(KeyRejectedError) as caught:
         async with await SerfClient.connect("127.0.0.1", serf_agent.rpc_port, auth_key=key) as client:
             await client.list_members()
     assert "wrong" not in str(caught.value)
 
 
-async def test_the_key_is_in_no_log_and_no_repr(serf_agent, caplog):
+async def test_key_appears_in_no_log_or_repr(serf_agent, caplog):
     caplog.set_level(logging.DEBUG)
     gossip = open_membership(serf_agent.rpc_url)
     async with await client_of(serf_agent) as client:
@@ -220,7 +220,7 @@ async def test_the_key_is_in_no_log_and_no_repr(serf_agent, caplog):
     assert serf_agent.rpc_auth not in displayed
 
 
-async def test_closing_fails_what_is_pending_and_ends_streams(serf_agent):
+async def test_close_fails_pending_reads_and_later_requests(serf_agent):
     client = await client_of(serf_agent)
     stream = await client.stream("user")
     waiting = asyncio.create_task(anext(stream))
@@ -233,7 +233,7 @@ async def test_closing_fails_what_is_pending_and_ends_streams(serf_agent):
     await client.close()
 
 
-async def test_an_agent_that_dies_fails_calls_and_streams(tmp_path):
+async def test_agent_death_fails_requests_and_streams(tmp_path):
     async with run_server(SerfAgent(tmp_path, "mortal")) as agent, await client_of(agent) as client:
         stream = await client.stream()
         agent.kill()
@@ -246,7 +246,7 @@ async def test_an_agent_that_dies_fails_calls_and_streams(tmp_path):
         assert client.is_closed
 
 
-async def test_a_frozen_agent_is_an_error_in_time(tmp_path):
+async def test_frozen_agent_causes_timeout_error(tmp_path):
     async with run_server(SerfAgent(tmp_path, "frozen")) as agent:
         timeouts = timedelta(milliseconds=200)
         async with await client_of(agent, response_timeout=timeouts) as client:
@@ -258,7 +258,7 @@ async def test_a_frozen_agent_is_an_error_in_time(tmp_path):
             agent.unpause()
 
 
-async def test_an_answer_that_comes_too_late_is_dropped():
+async def test_late_response_is_dropped():
     async with odd_agent(late_answers) as port:
         timeouts = timedelta(milliseconds=100)
         async with await SerfClient.connect("127.0.0.1", port, response_timeout=timeouts) as client:
@@ -267,18 +267,18 @@ async def test_an_answer_that_comes_too_late_is_dropped():
             assert await client.get_stats() == {"agent": {"name": "odd"}}
 
 
-async def test_what_is_no_serf_agent_is_an_error_and_not_silence():
+async def test_non_serf_server_raises_error_instead_of_hanging():
     async with odd_agent(speaks_http) as port:
         with pytest.raises((SerfProtocolError, SerfConnectionError)):
             await SerfClient.connect("127.0.0.1", port)
 
 
-async def test_nobody_listening_is_an_error():
+async def test_refused_connection_raises_error():
     with pytest.raises(SerfConnectionError, match="cannot be reached"):
         await SerfClient.connect("127.0.0.1", find_free_port())
 
 
-async def test_a_reader_that_is_too_slow_is_told_so_after_what_has_come(monkeypatch):
+async def test_slow_reader_gets_buffered_events_then_overflow_error(monkeypatch):
     monkeypatch.setattr("warrener.membership.serf.rpc.client._MAX_BUFFERED_RECORDS", 2)
     stream = EventStream(seq=1)
     for n in range(4):
@@ -289,11 +289,11 @@ async def test_a_reader_that_is_too_slow_is_told_so_after_what_has_come(monkeypa
             await anext(stream)
 
 
-# ── the gossip ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── SerfMembership ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class MembershipObserver:
-    """Follows a gossip as the program does, and lets a test wait for news."""
+    """Watches membership changes as the gossip service does, and lets a test wait for events."""
 
     def __init__(self, gossip: SerfMembership) -> None:
         self.picture = MembershipSnapshot()
@@ -346,7 +346,7 @@ async def observe_membership(url: str) -> AsyncIterator[MembershipObserver]:
 
 
 @pytest.mark.slow
-async def test_a_pool_is_seen_as_it_grows_changes_and_shrinks(tmp_path):
+async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(run_server(SerfAgent(tmp_path, "first")))
         listener = await stack.enter_async_context(observe_membership(first.rpc_url))
@@ -386,7 +386,7 @@ async def test_a_pool_is_seen_as_it_grows_changes_and_shrinks(tmp_path):
         assert back.status is MemberStatus.ALIVE
 
 
-async def test_an_agent_that_is_away_at_start_is_heard_when_it_comes(tmp_path):
+async def test_agent_down_at_startup_is_used_once_it_starts(tmp_path):
     agent = SerfAgent(tmp_path, "late")
     async with observe_membership(agent.rpc_url) as listener:
         gossip = open_membership(agent.rpc_url)
@@ -401,7 +401,7 @@ async def test_an_agent_that_is_away_at_start_is_heard_when_it_comes(tmp_path):
             await asyncio.to_thread(agent.stop)
 
 
-async def test_an_agent_that_comes_back_gives_the_full_picture_anew(tmp_path):
+async def test_restarted_agent_sends_new_snapshot(tmp_path):
     async with run_server(SerfAgent(tmp_path, "again")) as agent, observe_membership(agent.rpc_url) as listener:
         beside = open_membership(agent.rpc_url)
         await beside.set_tags({"free": "3"})
@@ -417,7 +417,7 @@ async def test_an_agent_that_comes_back_gives_the_full_picture_anew(tmp_path):
         await beside.close()
 
 
-async def test_a_frozen_agent_ends_the_changes_when_the_picture_is_due(tmp_path):
+async def test_frozen_agent_fails_watch_at_next_snapshot(tmp_path):
     async with run_server(SerfAgent(tmp_path, "frozen")) as agent:
         soon = timedelta(milliseconds=200)
         gossip = SerfMembership(
@@ -434,7 +434,7 @@ async def test_a_frozen_agent_ends_the_changes_when_the_picture_is_due(tmp_path)
         await gossip.close()
 
 
-async def test_a_wrong_key_says_which_setting_to_correct(serf_agent):
+async def test_wrong_key_error_names_setting(serf_agent):
     gossip = SerfMembership("127.0.0.1", serf_agent.rpc_port, auth_key="wrong")
     for requester in (gossip.list_members(), gossip.set_tags({"a": "b"}), anext(gossip.watch_changes())):
         with pytest.raises(MembershipUnavailableError, match=r"refused the key: .*WARRENER_GOSSIP") as caught:
@@ -450,10 +450,10 @@ async def are_there(gossip: SerfMembership) -> bool:
         return False
 
 
-# ── the program ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── MembershipPublisher ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_the_program_publishes_what_the_agent_says_through_its_restart(tmp_path):
+async def test_publisher_continues_across_agent_restart(tmp_path):
     agent = SerfAgent(tmp_path, "lonely")
     gossip, broker = open_membership(agent.rpc_url), MemoryBroker()
     listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=1000)
@@ -492,7 +492,7 @@ async def test_the_program_publishes_what_the_agent_says_through_its_restart(tmp
         await asyncio.to_thread(agent.stop)
 
 
-# ── agents that behave oddly ─────────────────────────────────────────────────────────────────────────────────────
+# ── misbehaving agents ───────────────────────────────────────────────────────────────────────────────────────────
 
 
 @asynccontextmanager
@@ -513,7 +513,7 @@ async def speaks_http(reader, writer) -> None:
 
 
 async def late_answers(reader, writer) -> None:
-    """Answer the handshake; then the members only when the stats are asked for."""
+    """Answer the handshake, then delay the `members` response until the `stats` request arrives."""
     await reader.read(1000)
     writer.write(packed({"Seq": 1, "Error": ""}))
     await reader.read(1000)

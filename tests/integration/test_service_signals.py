@@ -1,4 +1,4 @@
-"""A program under real signals, seen from outside."""
+"""Black-box tests of how a service process handles signals, errors and crash points."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def started(body: str, seconds: float = 20) -> subprocess.Popen[str]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_the_first_signal_stops_as_planned(number: signal.Signals) -> None:
+def test_first_signal_stops_service_gracefully(number: signal.Signals) -> None:
     program = started("await asyncio.Event().wait()")
     program.send_signal(number)
     assert ended(program)[0] == 0
@@ -71,7 +71,7 @@ FORKING = """
 """
 
 
-def test_a_signal_to_what_a_function_forks_ends_that_and_not_the_program() -> None:
+def test_signal_to_forked_child_does_not_stop_service() -> None:
     output, errors = start(FORKING.strip()).communicate(timeout=30)
     assert output == "up\n-15\nstill up\n", errors
 
@@ -85,7 +85,7 @@ STUBBORN = """
 """
 
 
-def test_the_second_signal_ends_it_at_once_unless_it_is_the_first_that_came_twice() -> None:
+def test_second_signal_forces_exit_unless_it_immediately_follows_first() -> None:
     program = started(STUBBORN.strip())
     program.send_signal(signal.SIGTERM)
     assert program.stdout is not None
@@ -99,7 +99,7 @@ def test_the_second_signal_ends_it_at_once_unless_it_is_the_first_that_came_twic
     assert "a second signal came" in errors
 
 
-def test_a_stop_that_takes_too_long_ends_it() -> None:
+def test_service_exits_when_stop_timeout_expires() -> None:
     program = started(STUBBORN.strip(), seconds=0.2)
     program.send_signal(signal.SIGTERM)
     code, errors = ended(program)
@@ -114,11 +114,11 @@ def test_a_stop_that_takes_too_long_ends_it() -> None:
         ('raise BrokerUnavailable("WARRENER_KEYS: no such folder")', 1),
     ],
 )
-def test_a_deliberate_error_is_one_line(body: str, code: int) -> None:
+def test_expected_error_is_printed_as_one_line(body: str, code: int) -> None:
     assert ended(start(body)) == (code, "program: WARRENER_KEYS: no such folder\n")
 
 
-def test_a_bug_is_logged_with_its_traceback_as_one_line_of_json_without_passwords() -> None:
+def test_unexpected_error_is_logged_as_json_with_traceback_without_passwords() -> None:
     code, errors = ended(start('raise ZeroDivisionError("amqp://me:secret@host/")'))
     assert code == 1
     [line] = errors.splitlines()
@@ -128,7 +128,7 @@ def test_a_bug_is_logged_with_its_traceback_as_one_line_of_json_without_password
     assert "secret" not in line
 
 
-def test_an_armed_crash_point_kills_at_the_pass_asked_for() -> None:
+def test_armed_crash_point_kills_process_on_requested_pass() -> None:
     body = 'for n in range(3): print(n, flush=True); crash_point("worker.spooled")'
     program = start(body, WARRENER_CRASH_AT="worker.spooled:2")
     output, _ = program.communicate(timeout=30)
@@ -138,7 +138,7 @@ def test_an_armed_crash_point_kills_at_the_pass_asked_for() -> None:
     assert "no crash point 'worker.spoiled'" in errors
 
 
-def test_every_crash_point_of_the_worker_is_in_its_code() -> None:
+def test_every_registered_worker_crash_point_is_used_in_code() -> None:
     places = Path(crash_points.__file__).parents[1] / "worker", Path(job_submission.__file__).parent
     source = "".join(path.read_text() for place in places for path in place.rglob("*.py"))
     for name in crash_points.CRASH_POINTS:
