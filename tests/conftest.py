@@ -1,4 +1,4 @@
-"""The real servers of the tests, private and ended with the session; and a scheduler on a rig, without any."""
+"""Shared fixtures: private servers that stop at the end of the session, and a scheduler harness that needs none."""
 
 from __future__ import annotations
 
@@ -33,10 +33,11 @@ from tests.support.ssh import get_shared_sshd
 from warrener.core.kinds import TaskKind
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # So it is for what a shell runs in the background, and so it would be for every program that a test interrupts.
+    # A shell makes its background jobs ignore SIGINT. Every process that a test interrupts would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# What logs inside a test without being set up prints plain tracebacks: with every local variable they take seconds.
+# Code that logs in a test without configuring logging prints plain tracebacks. Rendering them with all local variables
+# takes seconds.
 structlog.configure(
     processors=[
         *structlog.get_config()["processors"][:-1],
@@ -47,12 +48,12 @@ structlog.configure(
 typer.testing._get_command = cache(typer.testing._get_command)
 
 _UNIT_DIR = Path(__file__).with_name("unit")
-os.environ.pop("COLUMNS", None)  # of pytest-xdist; the lines of commands would be cut
-os.environ.setdefault("WARRENER_HONOUR_LOAD", "false")  # the machine of the tests may be as busy as it likes
+os.environ.pop("COLUMNS", None)  # pytest-xdist sets it, and commands would truncate their output lines.
+os.environ.setdefault("WARRENER_HONOUR_LOAD", "false")  # Workers must not throttle themselves on a busy test machine.
 
 
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Let Hypothesis use the suite's seed, so that a run of the tests can be repeated."""
+    """Make Hypothesis use the suite's seed, so that a test run is reproducible."""
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = sampling.SEED
 
@@ -63,13 +64,13 @@ def pytest_configure(config: pytest.Config) -> None:
     soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft_limit, min(hard_limit, 8192)), hard_limit))
     sampling.is_lower_tier = config.getoption("tier") != "all"
-    # No deadline: benchmarks measure speed, and a busy machine must not fail a property.
+    # Disable the deadline: the benchmarks measure speed, and a busy machine must not fail a property test.
     settings.register_profile("warrener", deadline=None, database=None, max_examples=sampling.case_count(100))
     settings.load_profile("warrener")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let files that wait for servers alternate with those that compute: several run at once, on few cores."""
+    """Interleave CPU-bound test files with those that wait for servers, so that parallel runs use few cores well."""
     files: dict[bool, dict[Path, float]] = {True: {}, False: {}}
     for item in items:
         files[_UNIT_DIR in item.path.parents].setdefault(item.path, 0.0)
@@ -80,7 +81,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Spare each collection of garbage its look through all modules and thousands of tests."""
+    """Freeze existing objects, so that the garbage collector does not rescan all modules and thousands of tests."""
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
 
@@ -94,7 +95,7 @@ def _fast_migrations(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]:
-    """Lend one RabbitMQ node to all tests; who kills or freezes it brings it back."""
+    """Provide one RabbitMQ node for all tests. A test that kills or freezes it must restore it."""
     node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq"))
     try:
         node.start()
@@ -105,7 +106,7 @@ def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]
 
 @pytest.fixture
 def amqp_url(request: pytest.FixtureRequest) -> Iterator[str]:
-    """Give the test its own empty virtual host, on the user's server if there is one and the test can do with it."""
+    """Provide an empty virtual host, on the user's server if one is configured and the test needs no private node."""
     external_url = os.environ.get(RABBITMQ_URL)
     if external_url and "rabbitmq" not in request.fixturenames:
         with temporary_vhost(external_url) as url:
@@ -116,7 +117,7 @@ def amqp_url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]:
-    """Lend one node of RabbitMQ 4.0 to all tests."""
+    """Provide one RabbitMQ 4.0 node for all tests."""
     node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq4"), RABBITMQ_4)
     try:
         node.start()
@@ -127,14 +128,14 @@ def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode
 
 @pytest.fixture
 def amqp4_url(rabbitmq4: RabbitMQNode) -> str:
-    """Give the test a virtual host of its own, on RabbitMQ 4.0."""
+    """Provide an empty virtual host on RabbitMQ 4.0."""
     return rabbitmq4.create_vhost()
 
 
 @pytest.fixture(scope="session")
 def postgresql() -> Iterator[PostgreSQLServer]:
-    """Lend one PostgreSQL server to all tests."""
-    # Not under pytest's own folder, which only this user may enter: PostgreSQL does not run as root.
+    """Provide one PostgreSQL server for all tests."""
+    # PostgreSQL does not run as root, and only the current user can enter pytest's temporary directory.
     with tempfile.TemporaryDirectory(prefix="warrener-postgresql-") as directory:
         server = PostgreSQLServer(Path(directory))
         try:
@@ -146,7 +147,7 @@ def postgresql() -> Iterator[PostgreSQLServer]:
 
 @pytest.fixture
 def postgresql_url(request: pytest.FixtureRequest) -> Iterator[str]:
-    """Give the test its own empty database, on the user's server if there is one and the test can do with it."""
+    """Provide an empty database, on the user's server if one is configured and the test needs no private server."""
     external_url = os.environ.get(POSTGRESQL_URL)
     if external_url and "postgresql" not in request.fixturenames:
         with temporary_database(external_url) as url:
@@ -160,7 +161,7 @@ def postgresql_url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def serf_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SerfAgent]:
-    """Lend one Serf agent, alone in its cluster, to all tests; who changes its tags changes them back."""
+    """Provide a single-node Serf cluster for all tests. A test that changes the agent's tags must restore them."""
     agent = SerfAgent(tmp_path_factory.mktemp("serf"), "warren-1", profile="local")
     try:
         agent.start()
@@ -183,7 +184,7 @@ def sshd() -> SshServer:
 
 @pytest.fixture
 def harness() -> Iterator[SchedulerHarness]:
-    """Lend a scheduler without a broker; what must always hold is looked at when the test is over."""
+    """Provide a scheduler without a broker, and check its invariants after the test."""
     harness = SchedulerHarness()
     yield harness
     harness.check_invariants()
@@ -191,7 +192,7 @@ def harness() -> Iterator[SchedulerHarness]:
 
 @pytest.fixture
 def call_worker(harness: SchedulerHarness) -> FakeWorker:
-    """Hire a worker of calls."""
+    """Provide a fake worker for function calls that is registered with the scheduler."""
     worker = FakeWorker("call-a")
     harness.add_workers(worker)
     return worker
@@ -199,7 +200,7 @@ def call_worker(harness: SchedulerHarness) -> FakeWorker:
 
 @pytest.fixture
 def worker(harness: SchedulerHarness) -> FakeWorker:
-    """Hire a worker of jobs."""
+    """Provide a fake job worker that is registered with the scheduler."""
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.add_workers(worker)
     return worker
@@ -207,7 +208,7 @@ def worker(harness: SchedulerHarness) -> FakeWorker:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """Lend a disk of 1 MiB."""
+    """Provide a directory on a file system of 1 MiB."""
     directory = tmp_path / "disk"
     directory.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(directory)]
@@ -221,7 +222,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture(params=[800, -800], ids=["ahead", "behind"])
 def wrong_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let this host's clock be two years off that of its disks, as it can be with a file server."""
+    """Skew the host's clock by about two years against the file timestamps, as can happen with a file server."""
     now_ns = time.time_ns
     monkeypatch.setattr(time, "time_ns", lambda: now_ns() + request.param * 86_400 * 10**9)
     monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)

@@ -40,7 +40,7 @@ def run_scenario(seed: int, ignored: frozenset[str]) -> Outcome:
         scenario.run()
     except ViolationError as violation:
         rule, message = violation.rule, str(violation)
-    except Exception:  # noqa: BLE001 - a crash of the scheduler is a finding like any other
+    except Exception:  # noqa: BLE001 - A crash of the scheduler is reported like any other violation.
         rule, message = "crash", traceback.format_exc(limit=-6)
     return Outcome(seed, rule, message, scenario.log, scenario.counts, time.process_time() - started_s)
 
@@ -49,7 +49,7 @@ def main() -> int:
     options = _parse_options()
     seeds = options.seed or range(options.first, options.first + options.seeds)
     run = partial(run_scenario, ignored=frozenset(options.ignore))
-    gc.freeze()  # full collections would otherwise scan the imported modules again and again
+    gc.freeze()  # Full collections would otherwise rescan the imported modules again and again.
     gc.set_threshold(50_000)
     violations: Counter[str] = Counter()
     counts: Counter[str] = Counter()

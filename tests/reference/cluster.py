@@ -1,4 +1,4 @@
-"""The real gateway, scheduler engine and dispatcher on one in-memory database, with a manual clock."""
+"""The real gateway, scheduler engine and event processor on one in-memory database, with a manual clock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _FIRST_POLL_S = 0.03
 
 
 class BusyLoopError(Exception):
-    """The scheduler or the dispatcher never becomes idle."""
+    """The scheduler or the event processor never becomes idle."""
 
 
 class _VirtualTimeLoop(InlineExecutorLoop):
@@ -54,7 +54,7 @@ class _VirtualTimeLoop(InlineExecutorLoop):
         return []
 
     def _process_events(self, events: list[Any]) -> None:
-        """There are no sockets."""
+        """Do nothing, because this loop has no sockets."""
 
 
 class _CurrentGateway:
@@ -74,7 +74,7 @@ def _get_transport() -> httpx.ASGITransport:
 
 
 class Cluster(SchedulerHarness):
-    """Everything except the workers. `after_tick` is called after each tick of the scheduler."""
+    """All services except the workers. `after_tick` is called after each tick of the scheduler."""
 
     def __init__(self, seed: int, after_tick: Callable[[], None]) -> None:
         super().__init__(seed=seed, shards=2)
@@ -95,7 +95,7 @@ class Cluster(SchedulerHarness):
                 writer.cancel()
 
         _CurrentGateway.gateway = self._gateway
-        # The gateway draws run ids from the system's random source, and ids decide ties between runs.
+        # The gateway normally generates run IDs from the system's random source, and IDs break ties between runs.
         with (
             patch.object(validation, "_rng", self._gateway.rng),
             asyncio.Runner(loop_factory=_VirtualTimeLoop) as runner,
@@ -121,7 +121,7 @@ class Cluster(SchedulerHarness):
         return response
 
     def settle(self, *messages: MessageBody) -> None:
-        """Deliver messages, and let the scheduler and the dispatcher work until both are idle."""
+        """Deliver messages, and run the scheduler and the event processor until both are idle."""
         for _ in range(_MAX_TICKS_AT_ONE_TIME):
             self.deliver(*messages)
             messages = ()
@@ -141,7 +141,7 @@ class Cluster(SchedulerHarness):
 
     def restart_scheduler(self) -> None:
         self.crash()
-        self.events.clear()  # the new scheduler publishes the last events again
+        self.events.clear()  # The new scheduler publishes the most recent events again.
         self._event_processor = EventProcessor(self.store, lambda: self.now, self.config.shards, self.config.rng)
         self._event_processor_has_work = True
 

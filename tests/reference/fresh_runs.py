@@ -1,9 +1,9 @@
 """Compare a run that was disturbed by faults and commands with an undisturbed run of the same workflow.
 
-This covers the features that the reference interpreter lacks: `repeat`, `adds`, `awaits`, `approve` and `join: any`.
-What a call returns, and whether it fails, depends only on its name, its arguments and the version of its task. The
-operator raises the version of a task and reruns from it, as after repairing an input. The undisturbed run has the final
-versions from the start.
+This covers the features that the reference interpreter lacks: `repeat`, `adds`, `awaits`, `approve` and `join: any`. A
+call's result, and whether it fails, depend only on its name, its arguments and the version of its task. The operator
+increments the version of a task and reruns from that task, as after repairing an input. The undisturbed run has the
+final versions from the start.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def _without_run_ids(value: Any) -> Any:
 
 
 class Execution:
-    """One run of a workflow, with its worker and its operator. `log` lists what they did."""
+    """One run of a workflow, with its worker and its operator. `log` lists their actions."""
 
     def __init__(self, seed: int, workflow: dict[str, Any], versions: Counter[str]) -> None:
         self.rng, self.versions, self.log = Random(seed), versions, list[str]()
@@ -116,7 +116,7 @@ class Execution:
         return self.cluster.get_run(self.run).state
 
     def step(self) -> None:
-        """End one running call, or let time pass."""
+        """Finish one running call, or advance the clock if there is none."""
         rows = self.cluster.engine.state.in_flight.values()
         live = {row.attempt_ref for row in rows if row.state is not TaskState.CANCELLING}
         dispatches = [
@@ -148,7 +148,7 @@ class Execution:
                 self.versions[name] += 1
 
     def finish(self) -> None:
-        """Let the run end."""
+        """Step until the run has finished."""
         for _ in range(_MAX_STEPS):
             if self.state in FINAL_RUN_STATES:
                 self.cluster.check_invariants()
@@ -195,7 +195,7 @@ def check_seed(seed: int) -> bool:
     workflow, versions = generate_workflow(Random(seed)), Counter[str]()
     try:
         disturbed = Execution(seed, workflow, versions)
-    except AssertionError:  # the workflow is invalid
+    except AssertionError:  # The workflow is invalid.
         return False
     for _ in range(3):
         for _ in range(disturbed.rng.randrange(12)):

@@ -1,7 +1,7 @@
-"""Draws workflows that combine the features of the language.
+"""Generate workflows that combine the features of the language.
 
-Every drawn workflow is valid and deterministic: a cached task depends on its arguments only, an explicit cache key
-covers those arguments except for the item, and a task reads only the files and resources of tasks that it needs.
+Every generated workflow is valid and deterministic: a cached task depends only on its arguments, an explicit cache key
+covers those arguments except for the item, and a task reads only the files and resources of its dependencies.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ _FEATURES = (
 
 
 def draw_features(rng: Random, count: int) -> set[str]:
-    """Choose the features of one scenario. With few features at a time, each combination occurs more densely."""
+    """Choose the features of one scenario. With few features at a time, they interact more often."""
     return set(rng.sample(_FEATURES, count))
 
 
 def draw_workflow(rng: Random, features: set[str]) -> dict[str, Any]:
-    """Draw a workflow named `alpha`, with the integer parameter `x`."""
+    """Generate a workflow named `alpha`, with the integer parameter `x`."""
     generator = _Generator(rng, features, {})
     workflow = {"workflow": "alpha", **generator.draw_workflow(0, [], [])}
     return workflow | ({"workflows": generator.workflows} if generator.workflows else {})
 
 
 def copy_as_other_workflow(workflow: dict[str, Any]) -> dict[str, Any]:
-    """Return a workflow named `beta` with the same task names and cache keys, whose programs give other results."""
+    """Return a workflow named `beta` with the same task names and cache keys, whose programs give different results."""
     return json.loads(json.dumps(workflow).replace("alpha", "beta"))
 
 
@@ -96,7 +96,7 @@ def _get_args(task: dict[str, Any]) -> Any:
 
 @dataclass
 class _Exports:
-    """What a task offers to the tasks that need it."""
+    """The files and resources that a task makes available to its dependents."""
 
     files: list[str]
     resources: list[str]
@@ -119,7 +119,7 @@ class _Generator:
         return f"t{self.count}"
 
     def draw_workflow(self, depth: int, files: list[str], resources: list[str]) -> dict[str, Any]:
-        """Draw a workflow whose tasks may use the given files and resources of the enclosing workflows."""
+        """Generate a workflow whose tasks may use the given files and resources of the enclosing workflows."""
         tasks: dict[str, Any] = {}
         exports: dict[str, _Exports] = {}
         for _ in range(self.rng.randint(1, 2) if depth else self.rng.randint(2, 4)):
@@ -157,9 +157,9 @@ class _Generator:
         inputs |= {"x": "{{ params.x }}"} | ({"v": "{{ params.v }}"} if depth else {})
         args = {"program": "compute", "label": f"alpha.{name}", **inputs}
         creates = not is_map and self._maybe("cleanup", 0.5)
-        if not creates and self._maybe("shared_cache", 0.6):  # several tasks of a scenario do the same work
+        if not creates and self._maybe("shared_cache", 0.6):  # Several tasks of a scenario do the same work.
             task["cache"], args = {"ttl": "1d"}, {"program": "compute", "label": "shared", "x": args["x"]}
-        elif not creates and self._maybe("cache", 0.5):  # `cache` is rejected on a task that has a cleanup
+        elif not creates and self._maybe("cache", 0.5):  # `cache` is rejected on a task that has a cleanup.
             task["cache"], args = self._draw_cache(args)
         else:
             args |= {"writes": True, "reads": usable.files, "uses": usable.resources}
@@ -244,7 +244,7 @@ class _Generator:
             task["timeout"] = f"{TIMEOUT_S}s"
 
     def _draw_cleanup(self, name: str, uses: list[str]) -> dict[str, Any]:
-        """Draw the cleanup of a task. Destroying a resource needs the resources that it was created with."""
+        """Generate the cleanup of a task. Destroying a resource needs the resources that it was created with."""
         if self.rng.random() < 0.7:
             return {"cleanup": {"of": name}, **self._make_body({"program": "destroy", "of": name, "uses": uses})}
         first, second = self._new_name(), self._new_name()
@@ -257,7 +257,7 @@ class _Generator:
         return {"cleanup": {"of": name}, "workflow": f"cleanup-{name}"}
 
     def _draw_cache(self, args: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Return the `cache` field of a task, and the arguments that suit it."""
+        """Return the `cache` field of a task, and the arguments that match it."""
         if self.rng.random() < 0.5:
             return {"key": "{{ params.x }}"}, {n: args[n] for n in ("program", "label", "x", "item") if n in args}
         return {"ttl": "1d"}, args

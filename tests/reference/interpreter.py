@@ -1,12 +1,12 @@
-"""A reference interpreter: what one fresh, undisturbed run of a workflow gives.
+"""A reference interpreter that computes the results of one fresh, undisturbed run of a workflow.
 
-It is written from the user documentation and imports nothing from Warrener. It runs one task at a time, in the order
-of the file, and has no cache, checkpoints, retries or limits, because none of these may change a result.
+It is written from the user documentation and imports nothing from Warrener. It runs one task at a time, in the order of
+the file, and has no cache, checkpoints, retries or limits, because none of these may change a result.
 
-It knows the part of the language that `generator` uses: `call`, `job`, `workflow`, `switch`, `needs` (with `on`, `case`
-and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
-`allow_failure`, `recovers`, `cleanup` and `finally`. A task must come after the tasks that it needs, and must name all
-of them in `needs`.
+It supports the part of the language that `generator` uses: `call`, `job`, `workflow`, `switch`, `needs` (with `on`,
+`case` and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
+`allow_failure`, `recovers`, `cleanup` and `finally`. A task must come after its dependencies, and must name all of them
+in `needs`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TEMPLATE = re.compile(r"\{\{ (.*) \}\}")
 
 @dataclass
 class Result:
-    """How a task or a workflow ended. A map also has the results of its items, with the items."""
+    """The final state and output of a task or workflow. For a map, `items` pairs each item with its result."""
 
     state: str
     output: Any = None
@@ -49,7 +49,7 @@ class Interpreter:
     state: ExternalState = field(default_factory=ExternalState)
 
     def run_workflow(self, workflow: dict[str, Any], params: dict[str, Any], path: str = "") -> Result:
-        """Run a workflow. The output of the result has the outputs of the tasks that succeeded."""
+        """Run a workflow. The result's output contains the outputs of the tasks that succeeded."""
         tasks, final = workflow["tasks"], workflow.get("finally", [])
         cleanups = [name for name, task in tasks.items() if "cleanup" in task]
         work = [name for name in tasks if name not in cleanups and name not in final]
@@ -57,7 +57,7 @@ class Interpreter:
         context = {"params": {**workflow.get("params", {}), **params}}
         for name in work:
             results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)
-        # What was created last is cleaned up first, and only if the task that creates it has started.
+        # Clean up in the reverse order of creation, and only after tasks that have started.
         for name in sorted(cleanups, key=lambda name: -work.index(tasks[name]["cleanup"]["of"])):
             if results[tasks[name]["cleanup"]["of"]].state in (SUCCEEDED, FAILED):
                 results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)
@@ -122,7 +122,7 @@ def get_needs(task: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def render(value: Any, context: dict[str, Any]) -> Any:
-    """Fill in the templates in a value. A template is always a whole string."""
+    """Render the templates in a value. A template is always a whole string."""
     if isinstance(value, dict):
         return {name: render(one, context) for name, one in value.items()}
     if isinstance(value, list):
@@ -161,7 +161,7 @@ def _check_need(need: dict[str, Any], result: Result) -> str | None:
     """Return None if a dependency is satisfied. Otherwise return whether it skips or fails the dependent task."""
     accepted = (SUCCEEDED, FAILED) if need.get("on") == "done" else (need.get("on", SUCCEEDED),)
     if need.get("each") and result.items:
-        return None  # each item is decided separately
+        return None  # Each item is decided separately.
     if result.state in accepted:
         return None if need.get("case", result.output) == result.output else SKIPPED
     return SKIPPED if result.state == SKIPPED or need.get("on") in (FAILED, SKIPPED) else UPSTREAM_FAILED
@@ -173,7 +173,7 @@ def _finish_map(task: dict[str, Any], items: list[tuple[Any, Result]]) -> Result
 
 
 def _get_run_state(tasks: dict[str, Any], results: dict[str, Result]) -> str:
-    """A run has failed if a task has failed, unless the failure is allowed or another task has recovered from it."""
+    """Return "failed" if a task has failed and the failure is neither allowed nor handled, otherwise "succeeded"."""
     recovered = {
         need["task"]
         for name, result in results.items()

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 MOVED = "moved"
-"""The task name that `generator.move_into_subworkflows` adds. Paths and results leave it out."""
+"""The task name that `generator.move_into_subworkflows` adds. Paths and results omit it."""
 _MAX_RESULT_LENGTH = 200
 _INSTRUCTIONS = ("program", "label", "reads", "uses", "source", "writes", "of")
 
@@ -28,14 +28,14 @@ class MissingResourceError(Exception):
 
 @dataclass
 class ExternalState:
-    """What the tasks of one outermost run have left outside Warrener."""
+    """The files and resources that the tasks of one outermost run have created outside Warrener."""
 
     files: dict[str, Any] = field(default_factory=dict)
     resources: set[str] = field(default_factory=set)
 
 
 def get_program_args(body: dict[str, Any]) -> dict[str, Any]:
-    """Return the arguments in a rendered `call` or `job` section. A job has them as JSON in its environment."""
+    """Return the arguments in a rendered `call` or `job` spec. A job has them as JSON in its environment."""
     if "function" in body:
         return body["args"]
     return {name: json.loads(value) for name, value in body["env"].items() if not name.startswith("WARRENER_")}
@@ -59,7 +59,7 @@ def run_program(args: dict[str, Any], path: str, state: ExternalState, read_sour
     """
     program = args["program"]
     if program == "destroy" and _resolve(args["of"], path) not in state.resources:
-        return "destroyed"  # a cleanup also follows a task that failed before it created anything
+        return "destroyed"  # A cleanup also runs after a task that failed before it created anything.
     for name in args.get("uses", ()):
         if _resolve(name, path) not in state.resources:
             raise MissingResourceError(f"{path} uses the resource {_resolve(name, path)}, which does not exist")
@@ -82,7 +82,7 @@ def run_program(args: dict[str, Any], path: str, state: ExternalState, read_sour
 
 
 def normalize(value: Any) -> Any:
-    """Remove from an output the run ids of sub-workflows, and the levels that `MOVED` tasks add."""
+    """Remove from an output the run IDs of sub-workflows, and the levels that `MOVED` tasks add."""
     if isinstance(value, list):
         return [normalize(one) for one in value]
     if not isinstance(value, dict):

@@ -1,12 +1,12 @@
 """The properties that must hold in every scenario.
 
-`results`: a run that succeeded has the outputs and files that the interpreter computes, and no task uses a resource
+`results`: A run that succeeded has the outputs and files that the interpreter computes, and no task uses a resource
     that was cleaned up.
-`nesting`: limits, `max_parallel`, pauses and cancels apply to a task however deeply it is nested. All checks use the
-    workflow as it was before `move_into_subworkflows`, so moving tasks must change nothing, including the results.
-`termination`: every run ends. `finally` and `cleanup` tasks run to their end, and `finally` runs once.
+`nesting`: Limits, `max_parallel`, pauses and cancellations apply to a task however deeply it is nested. All checks use
+    the workflow as it was before `move_into_subworkflows`, so moving tasks must change nothing, including the results.
+`termination`: Every run ends. `finally` and `cleanup` tasks run to completion, and `finally` runs once.
 `admission`: `concurrency`, `overlap` and the parallelism of a backfill hold however a run starts or restarts, and
-    what the gateway has accepted is carried out.
+    every request that the gateway has accepted is carried out.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def check_results(run: RunModel, outputs: dict[str, Any], tx: Transaction) -> No
     """
     rows = dict(_list_tasks(tx, run.id, ""))
     if run.state != SUCCEEDED and any(row.state == "cancelled" for row in rows.values()):
-        return  # what a cancel interrupts depends on timing
+        return  # Which tasks a cancellation interrupts depends on timing.
     failing = {
         path
         for path, row in rows.items()
@@ -202,7 +202,7 @@ class FinallyMonitor:
         return [f"{self.path}/{name}" for name in (self.run.get_workflow(self.path) or {}).get("finally", ())]
 
     def handle_dispatch(self, path: str, running: Collection[str]) -> None:
-        """Take in the dispatch of a task in or below the run. `running` has the paths of all claimed attempts."""
+        """Check the dispatch of a task in or below the run. `running` has the paths of all claimed attempts."""
         final = self._list_paths()
         if path not in final:
             self._since_last_work.clear()
@@ -220,20 +220,20 @@ class FinallyMonitor:
         self._successes.clear()
         for path in self._list_paths():
             if path in self.run.failed_paths or self.run.is_forced:
-                return  # the next one needs this one
+                return  # The next `finally` task depends on this one.
             if path not in self._since_last_work:
                 raise ViolationError("termination/finally-missing", f"the run ended without {self.run.name}{path}")
 
 
 def check_resources_removed(run: RunModel) -> None:
-    """Check that a run that has ended has left no resource behind, unless a teardown task was made to fail."""
+    """Check that a finished run has left no resource behind, unless a teardown task was made to fail."""
     left, run.leaked = sorted(run.external.resources - run.leaked), {*run.external.resources}
     if left and not run.is_forced and not any(map(run.is_teardown, run.failed_paths)):
         raise ViolationError("termination/leak", f"{run.name} ended and left {left} behind")
 
 
 def check_admission(runs: Collection[RunModel], backfill_parallel: int) -> None:
-    """Check the bounds on the number of active runs."""
+    """Check the limits on the number of active runs."""
     users: dict[tuple[str, int], list[str]] = defaultdict(list)
     for run in (one for one in runs if one.state in ACTIVE):
         if "concurrency" in run.workflow:

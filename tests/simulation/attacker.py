@@ -1,8 +1,8 @@
-"""A stranger: whoever may write to the broker, listens to all that travels, and has no key of this deployment.
+"""An attacker who can read all messages and write to the broker, but has none of the installation's keys.
 
-It repeats what it heard with another content, without a signature, cut, or as another release would write it. None of
-it may change what becomes of any run. What anybody on the broker can do (say that a host failed, invent workers) is
-left to `World._publish_members` and to the tests in tests/security.
+The attacker replays captured messages with altered content, without a signature, truncated, or as another release would
+write them. None of this may change the outcome of any run. Attacks that need no key at all, such as reporting a failed
+host or inventing workers, are covered by `Simulator._publish_members` and by the tests in tests/security.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ MALFORMED_BODIES = (
     b'{"kind":"orders/9"}',
     b"1e999",
 )
-"""Bodies that no program of this deployment would send."""
+"""Message bodies that no Warrener service would send."""
 _FORGED = "0" * 32
 _TOKEN_FIELDS = {ReportBatch.KIND: "reports", LogBatch.KIND: "logs"}
-"""What bears a token for each of its parts."""
+"""The message kinds whose parts each carry a token, and the field that lists those parts."""
 _OPTIONAL = ("withheld", "limit", "digest", "attributes", "folder", "isolates", "lost", "load")
-"""Fields that a heartbeat may leave out."""
+"""The fields that a heartbeat may omit."""
 
 Json = dict[str, Any]
 
 
 class BrokerAttacker:
-    """Hears and speaks. `spoke` tells whether it ever did: its words may stand among what was parked."""
+    """Captures messages and forges new ones. If `has_sent` is true, some dead letters may be its own messages."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
@@ -53,11 +53,11 @@ class BrokerAttacker:
         self.has_sent = False
 
     def capture(self, message: Message) -> None:
-        if message.exchange != DEAD_LETTER_EXCHANGE:  # what is parked may be the stranger's own
+        if message.exchange != DEAD_LETTER_EXCHANGE:  # A dead letter may be one of the attacker's own messages.
             self._captured.append(message)
 
     def forge_message(self) -> Message | None:
-        """Return a message that a stranger could send now."""
+        """Return a message that the attacker could send now, or `None` if it has not captured any yet."""
         if not self._captured:
             return None
         self.has_sent = True
@@ -70,7 +70,7 @@ class BrokerAttacker:
         return replace(forge(captured), message_id=new_token(self._rng), reply_to=None, mandatory=False)
 
     def _forge_report(self, captured: Message) -> Message:
-        """Report in a worker's name what it has only just claimed."""
+        """Forge a success report, in the worker's name, for the attempts that the worker has just claimed."""
         claims = json.loads(captured.body)
         forged = {"outcome": "succeeded", "output": {"v": -1}, "token": _FORGED}
         reports = [{name: claim[name] for name in ("run", "n", "attempt")} | forged for claim in claims["claims"]]
@@ -92,7 +92,7 @@ class BrokerAttacker:
         return replace(captured, headers={}) if signed else self._tamper(captured)
 
     def _tamper(self, captured: Message) -> Message:
-        """Say something else under the same name; the stranger cannot make the proof that belongs to it."""
+        """Alter the content of a message. The attacker cannot produce the matching signature or token."""
 
         def change(body: Json) -> None:
             for part in body.get(_TOKEN_FIELDS.get(captured.kind, ""), ()):
@@ -110,7 +110,7 @@ class BrokerAttacker:
         return self._rewrite(captured, change)
 
     def _change_fields(self, captured: Message) -> Message:
-        """Rewrite an unsigned message with more fields, or with fewer."""
+        """Add an unknown field to a message or remove optional ones, as another release might."""
 
         def change(body: Json) -> None:
             if self._rng.random() < 0.5 and captured.kind == Heartbeat.KIND:

@@ -1,7 +1,8 @@
-"""The in-process broker behind a network: messages get lost, doubled, delayed and reordered, connections break.
+"""The in-process broker behind a simulated network.
 
-What stays true is what `warrener.broker.base` promises: a confirmed durable message is in its queues (or on its way there),
-an unsettled delivery comes back when its connection is gone, a lost connection heals by itself.
+Messages are lost, duplicated, delayed and reordered, and connections break. The guarantees of `warrener.broker.base`
+still hold: a confirmed durable message is in its queues or on its way there, an unacknowledged delivery is requeued
+when its connection closes, and a lost connection is restored automatically.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from warrener.broker.validation import build_unroutable_error, check_publishable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
 NO_PROCESS_CONTEXT = Context()
-"""For timers that belong to no life."""
+"""The context for timers that belong to no simulated process."""
 
 
 class SimBrokerServer:
-    """The broker itself and its network; outlives every life."""
+    """The broker and its network. It outlives all simulated processes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, rng: Random, faults: FaultRates, trace: Trace) -> None:
         self.loop, self.rng, self.faults, self.trace = loop, rng, faults, trace
@@ -42,11 +43,11 @@ class SimBrokerServer:
         return connection
 
     def push(self, message: Message) -> None:
-        """Let a message arrive now."""
+        """Deliver a message to its queues immediately."""
         deliver(self.node.route(message.exchange, message.routing_key), message, self.node.numbers)
 
     def inject_forged_message(self) -> None:
-        """Let in what a stranger says."""
+        """Deliver one message from the attacker."""
         message = self.attacker.forge_message()
         if message is not None and self.up:
             self.trace.add("stranger", "publish", message.kind, message.routing_key, len(message.body))
@@ -57,11 +58,11 @@ class SimBrokerServer:
             self.loop.call_later(delay_s, self._push_unless_full, message, context=NO_PROCESS_CONTEXT)
 
     def _push_unless_full(self, message: Message) -> None:
-        with suppress(QueueFullError):  # its publisher has long gone on
+        with suppress(QueueFullError):  # The publisher is no longer waiting for the result.
             self.push(message)
 
     def crash(self) -> None:
-        """Crash: what is not durable is gone, connections break, nobody can connect."""
+        """Crash the broker. Transient messages are lost, connections break, and new connections are refused."""
         self.trace.add("broker", "outage")
         self.up = False
         for connection in self.connections:
@@ -91,34 +92,34 @@ class SimBrokerServer:
                 connection.cut(self.rng.uniform(0, 2))
 
     def disconnect_later(self, connection: SimBroker, after_s: float) -> None:
-        """Notice, sooner or later, that a client is dead."""
+        """Drop the connection of a dead client after `after_s`, when the broker notices that the client is gone."""
         self.connections.remove(connection)
         self.loop.call_later(after_s, connection.drop, context=NO_PROCESS_CONTEXT)
 
     def count_durable_messages(self) -> dict[str, int]:
-        """Count what waits in the queues that outlive their programs."""
+        """Return the number of messages in each non-empty queue that outlives its consumers."""
         queues = sorted(self.node._queues.items())
         return {name: len(queue) for name, queue in queues if len(queue) and not queue.exclusive}
 
 
 class SimBroker:
-    """One life's connection."""
+    """The broker connection of one simulated process."""
 
     def __init__(self, server: SimBrokerServer, instance: SimProcess) -> None:
         self._server, self._process = server, instance
         self._rng = server.rng
         self._connection: MemoryBroker | None = MemoryBroker(server.node) if server.up else None
         self._context = Context()
-        """For what the program itself does about its connection: nothing while it is frozen."""
+        """The context for the process's own reconnection logic, which must not run while the process is frozen."""
         self._context.run(CURRENT_PROCESS.set, instance)
         self._subscriptions: list[SimSubscription] = []
         self._closed = False
         self._cuts = 0
 
-    # ── what the network does ────────────────────────────────────────────────────────────────────────────────
+    # ── Network faults ───────────────────────────────────────────────────────────────────────────────────────
 
     def cut(self, back_after_s: float | None) -> None:
-        """Break the connection: what is unsettled goes back to its queue."""
+        """Break the connection, which requeues the unacknowledged deliveries. Reconnect after `back_after_s`, if given."""
         if self._connection is None:
             return
         self._server.trace.add(self._process, "cut")
@@ -143,14 +144,14 @@ class SimBroker:
             subscription.renew(self._connection)
 
     def notify_queue_deleted(self, queue: str) -> bool:
-        """Tell those who consume a queue that it was deleted; return whether there are any."""
+        """Notify this connection's consumers of a queue that it was deleted, and return whether there are any."""
         losers = [one for one in self._subscriptions if any(queue == known.name for known in one.queues)]
         for subscription in losers:
             if subscription.lost is not None:
                 self._server.loop.call_soon(subscription.lost, queue, context=self._context)
         return bool(losers)
 
-    # ── what the program sees ────────────────────────────────────────────────────────────────────────────────
+    # ── The Broker interface ─────────────────────────────────────────────────────────────────────────────────
 
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         return await (await self._open()).declare(queues)
@@ -235,7 +236,7 @@ class SimBroker:
 
 
 class SimSubscription:
-    """A subscription that goes on over reconnections."""
+    """A subscription that survives reconnections."""
 
     def __init__(
         self,
@@ -249,7 +250,7 @@ class SimSubscription:
         self.queues, self._prefetch, self.lost = queues, prefetch, lost
         self._inner: MemorySubscription | None = None
         self._replaced = asyncio.Event()
-        """Whether there is another inner one by now, or none will come."""
+        """Set when the inner subscription has been replaced, or when this subscription is closed."""
         self._paused = False
         self._closed = False
 
@@ -266,7 +267,7 @@ class SimSubscription:
             over = self._replaced
             try:
                 return await self._inner.receive(limit)
-            except BrokerUnavailableError:  # its connection broke
+            except BrokerUnavailableError:  # The inner subscription has lost its connection.
                 await over.wait()
         raise BrokerUnavailableError("this simulated subscription was closed")
 

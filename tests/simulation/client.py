@@ -1,4 +1,4 @@
-"""Those who submit and intervene: by message with a reply, by message without one, and through the store."""
+"""The simulated user, who submits runs and sends commands by message (with or without a reply) or via the store."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _REPLIES = QueueDeclaration("replies.client", exclusive=True)
 
 
 class SimClient:
-    """One client; it never crashes, but its connections do."""
+    """The simulated client. It never crashes, but its connections can fail."""
 
     def __init__(
         self, broker: SimBroker, store: SimStore, checks: InvariantChecker,
@@ -59,10 +59,10 @@ class SimClient:
         self._gateway = GatewayContext(store, broker, clock, rng, "gateway", shards=shards, cpu_clock=stopped_cpu_clock)
         self._answered = asyncio.Condition()
         self.confirmed: set[str] = set()
-        """Keys of submissions that the broker confirmed, and that nobody repeats."""
+        """The keys of submissions that the broker confirmed and that the client will not resend."""
 
     async def listen(self) -> None:
-        """Take the replies in, for ever."""
+        """Consume the replies to submissions until cancelled."""
         subscription = None
         while subscription is None:
             try:
@@ -72,7 +72,7 @@ class SimClient:
         while True:
             deliveries = await subscription.receive(10)
             for delivery in deliveries:
-                with suppress(InvalidMessageError):  # a stranger's
+                with suppress(InvalidMessageError):  # The attacker sends invalid messages.
                     for result in decode(delivery.kind, delivery.body, SubmitReply).results:
                         assert result.run is not None, result.problems
                         self._checks.record_acceptance(OWNER, result.key, result.run)
@@ -80,10 +80,10 @@ class SimClient:
             async with self._answered:
                 self._answered.notify_all()
 
-    # ── submitting ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── Submissions ──────────────────────────────────────────────────────────────────────────────────────────
 
     async def submit(self, workflow: dict[str, Any], keys: list[str], way: str) -> None:
-        """Submit until accepted."""
+        """Submit one run for each key, and retry until the submission is accepted."""
         self._trace.add("client", "submit", way, *keys)
         if way == "store":
             for key in keys:
@@ -112,7 +112,7 @@ class SimClient:
         return self._message(REPORTS_EXCHANGE, "submissions", body, reply_to=_REPLIES.name if reply else None)
 
     async def _insert(self, definition: WorkflowDefinition, key: str) -> None:
-        """Accept a run as the gateway does."""
+        """Accept a run by writing it to the store, as the gateway does."""
 
         def add(tx: Transaction) -> RunId:
             known = tx.runs.get_by_keys([RunKey(OWNER, key)])
@@ -131,10 +131,10 @@ class SimClient:
             self._message(CONTROL_EXCHANGE, "wake", WakeupMessage(shards=list(range(self._shards))), durable=False)
         )
 
-    # ── changing one's mind ──────────────────────────────────────────────────────────────────────────────────
+    # ── Operator commands ────────────────────────────────────────────────────────────────────────────────────
 
     async def cancel(self, key: str, way: str) -> None:
-        """Ask until the run is final."""
+        """Cancel a run. A cancellation by message is repeated until the run has finished."""
         run = self._checks.accepted.get((OWNER, key))
         if run is None:
             return
@@ -149,7 +149,7 @@ class SimClient:
             await asyncio.sleep(5)
 
     async def retry(self, key: str) -> None:
-        """Give a run that ended badly another go."""
+        """Retry a run if it has failed or was cancelled."""
         run = self._checks.accepted.get((OWNER, key))
         if run is not None and self._checks.get_run_state(run) in ("failed", "cancelled"):
             self._trace.add("client", "retry", run)
@@ -157,7 +157,7 @@ class SimClient:
             await self.send_command(run, "retry")
 
     async def intervene(self, key: str, action: Literal["rerun", "pause"]) -> None:
-        """Run a task of a run again, and all that follows it; or let the run rest for a while."""
+        """Rerun the first task of a run and its downstream tasks, or pause the run for a few seconds."""
         run = self._checks.accepted.get((OWNER, key))
         if run is None:
             return
@@ -171,7 +171,7 @@ class SimClient:
             await self.send_command(run, "rerun", dump_json({"tasks": ["t0"], "cancel": self._rng.random() < 0.5}))
 
     async def revise(self, key: str, action: Literal["change", "add", "skip"], task: str) -> None:
-        """Change the parameter of a run, add a task behind this one, or pass this one over."""
+        """Change the run's parameter, add a task that depends on `task`, or skip `task`."""
         run, number = self._checks.accepted.get((OWNER, key)), self._rng.randrange(1, 10**6)
         if run is None:
             return
@@ -182,7 +182,8 @@ class SimClient:
                 run, "skip", dump_json({"tasks": [task], "succeeded": number % 2 == 0, "output": MANUAL_OUTPUT})
             )
             return
-        # The run may be over; nothing can follow a closing task; a person gives up when the store is away.
+        # The run may have finished, no task may depend on a `finally` task, and a user gives up if the store is
+        # unavailable.
         with suppress(ConflictError, InvalidWorkflowError, StoreUnavailableError):
             if action == "change":
                 await revisions.change(run, ChangeRunRequest(params={"p": number}), TOKEN_HOLDER, self._gateway)
@@ -193,7 +194,7 @@ class SimClient:
                 )
 
     async def rescue(self, key: str, workflow: dict[str, Any]) -> None:
-        """Let a new run do the rest of one that ended badly."""
+        """Submit a rescue run that does the remaining work of a failed or cancelled run."""
         run, name = self._checks.accepted.get((OWNER, key)), RunKey(OWNER, f"{key}-rescued")
         if run is None or self._checks.get_run_state(run) not in ("failed", "cancelled"):
             return
@@ -207,7 +208,7 @@ class SimClient:
             self._checks.record_acceptance(OWNER, name.key, new.rows[0].id)
 
     async def answer_approvals(self) -> None:
-        """Approve or reject the tasks that wait for a person, for ever; some answers come late, or twice."""
+        """Approve or reject the tasks that wait for approval, until cancelled. Some answers arrive late or twice."""
         while True:
             await asyncio.sleep(self._rng.uniform(2, 12))
             for run, task in self._checks.list_pending_approvals():
@@ -246,7 +247,7 @@ class SimClient:
             except (StoreUnavailableError, StoreRejectedError):
                 await asyncio.sleep(1)
 
-    # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Publishing ───────────────────────────────────────────────────────────────────────────────────────────
 
     def _message(
         self, exchange: str, key: str, body: MessageBody, *, durable: bool = True, reply_to: str | None = None

@@ -1,6 +1,10 @@
-"""Rows that a disk or a hand has spoiled: a task is left aside, all others go on; once it is repaired, so does it.
+"""Corrupt database rows, as a disk fault or a manual edit would.
 
-The simulation has no files. Damaged ones are met by `scripts/chaos mixed`, hostile jobs and the tests of the spool.
+The scheduler must quarantine the corrupted task and continue with all the others. The task must continue once its row
+is repaired.
+
+The simulation has no files. Corrupted files are covered by `scripts/chaos mixed`, by the hostile jobs and by the tests
+of the spool.
 """
 
 from __future__ import annotations
@@ -21,26 +25,27 @@ _CORRUPT_VALUES: dict[str, tuple[Any, ...]] = {
 
 
 class RowCorruptor:
-    """What was spoiled, and how it was before."""
+    """Corrupts task rows, and remembers the original values so that it can repair them."""
 
     def __init__(self, disk: SimDatabase, rng: Random, trace: Trace) -> None:
         self._disk, self._rng, self._trace = disk, rng, trace
-        self._before: dict[tuple[str, int], tuple[str, Any, Any]] = {}  # the column, its value, and the damaged one
+        # The column, its original value, and the corrupted value.
+        self._before: dict[tuple[str, int], tuple[str, Any, Any]] = {}
         self.tasks: set[tuple[str, int]] = set()
-        """Those that were ever spoiled."""
+        """All tasks that have been corrupted at any time."""
 
     @property
     def runs(self) -> set[str]:
-        """Those that cannot come to their end."""
+        """The runs that cannot finish because they currently have a corrupted task."""
         return {run for run, _ in self._before}
 
     def explains_log_event(self, event: Mapping[str, Any]) -> bool:
-        """Tell whether a program speaks of a damaged row; it may know one for a while after the repair."""
+        """Return whether a log event is about a corrupted row. A service may still report one shortly after the repair."""
         about = ("a row of the store cannot be worked with", "cannot work with a row")
         return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run, _ in self.tasks)
 
     def corrupt_one(self) -> None:
-        """Spoil a value of a task that is not final, if there is one."""
+        """Corrupt one column of a random unfinished task, if there is such a task."""
         query = "SELECT run, n FROM tasks WHERE finished_at IS NULL ORDER BY run, n"
         open_ = [task for task in self._disk.connection.execute(query).fetchall() if task not in self._before]
         if not open_:
@@ -55,7 +60,7 @@ class RowCorruptor:
         self._replace(run, n, column, was, damaged)
 
     def repair(self) -> None:
-        """Write everything as it was, unless a scheduler has written it anew since."""
+        """Restore the original values, except where a scheduler has overwritten the corrupted value since."""
         for (run, n), (column, was, damaged) in self._before.items():
             self._replace(run, n, column, damaged, was)
         self._before.clear()

@@ -1,7 +1,7 @@
-"""What simulated workers do, and the ledger of it: which attempt began and ended where and when.
+"""The task executors of simulated workers, and a log of where and when each attempt started and ended.
 
-Jobs run under runners, which survive the crash and the freeze of their worker and enforce the lease, as
-`warrener.targets.runner` does. Everything else runs inside its worker: it dies and freezes with it.
+Jobs run under simulated runners. Like `warrener.targets.runner`, a runner survives a crash or freeze of its worker, and
+enforces the lease. All other tasks run inside the worker, and die or freeze with it.
 """
 
 from __future__ import annotations
@@ -28,23 +28,24 @@ from warrener.worker.persistence.spool import MemorySpool, SpoolEntry
 FAILING_EXIT, CONTINUE_EXIT = 3, 85
 
 THAW_GRACE_S = 4.0
-"""How long what is done inside a worker may go on after the worker was thawed.
+"""How long a task that runs inside a worker may continue after the worker is thawed.
 
-Its fence looks every second, and what it stops may tidy up; nothing inside a frozen process can be ended.
+Nothing inside a frozen process can be stopped. Afterwards, the worker checks its leases once per second, and a task
+that it stops may need time to clean up.
 """
 
 
 @dataclass(eq=False)
 class Execution:
-    """One performance under way."""
+    """One execution of an attempt that is in progress."""
 
     ref: AttemptRef
     worker: str
     process: SimProcess | None
-    """None: a runner does it."""
+    """The process that executes the attempt, or `None` if a job runner does."""
     assignment: Assignment | None
     key: str | None = None
-    """Of the cache. None also if the attempt may outlive its lease, by `on_lost`."""
+    """The cache key, if any. It is also `None` if `on_lost` allows the attempt to outlive its lease."""
 
     @property
     def claimed(self) -> bool:
@@ -52,7 +53,7 @@ class Execution:
 
 
 class ExecutionLog:
-    """Who performed what."""
+    """Records which worker executed which attempt, and checks that executions do not overlap."""
 
     def __init__(self, loop: SimLoop, trace: Trace) -> None:
         self._loop, self._trace = loop, trace
@@ -60,12 +61,12 @@ class ExecutionLog:
         self.claimed_starts: dict[AttemptRef, str] = {}
         self.outputs: dict[AttemptRef, list[Any]] = {}
         self.results: list[Any] = []
-        """The outputs that the cache may have."""
+        """The outputs that may be in the result cache."""
         self.tokens: list[str] = []
-        """Those of deferred tasks that have no answer yet."""
+        """The tokens of the deferred tasks that have not received a callback yet."""
         self.numbers = 0
         self.on_dispatch: Callable[[Dispatch], None] = lambda dispatch: None
-        """Hears of each order whose work begins."""
+        """Called with each dispatch when its execution begins."""
 
     def begin(
         self, dispatch: Dispatch, worker: str, process: SimProcess | None, assignment: Assignment | None
@@ -94,20 +95,20 @@ class ExecutionLog:
 
     def end(self, execution: Execution, what: str) -> None:
         self._trace.add(execution.worker, "end", execution.ref, what)
-        if what != "died":  # it may have been frozen until then
+        if what != "died":  # A process that died may have been frozen until its death.
             self._check_lease(execution)
         self.active[execution.ref.task].remove(execution)
         if not self.active[execution.ref.task]:
             del self.active[execution.ref.task]
 
     def make_output(self, dispatch: Dispatch) -> dict[str, Any]:
-        """Make an output that tells which performance it is of."""
+        """Create an output that identifies this execution uniquely."""
         self.numbers += 1
         if "read" in dispatch.body:
             return make_item_page(dispatch)
         if token := dispatch.body.get("args", {}).get("token"):
             self.tokens.append(token)
-            self.outputs[dispatch.ref] = [token]  # the task may succeed only with its answer
+            self.outputs[dispatch.ref] = [token]  # The task may succeed only with the output of its callback.
             return {"deferred": True}
         output: dict[str, Any] = {"attempt": str(dispatch.ref), "v": self.numbers}
         if "adds" in dispatch.body.get("args", ()):
@@ -125,7 +126,7 @@ class ExecutionLog:
                     self.end(execution, "died")
 
     def check(self, task: TaskRef) -> None:
-        """See that one claimed attempt of a task is at work at most, as far as leases can give that."""
+        """Check that at most one claimed attempt of a task is executing, as far as leases can guarantee it."""
         at_work = [
             execution
             for execution in self.active.get(task, ())
@@ -136,7 +137,7 @@ class ExecutionLog:
             self._loop.violate(f"two claimed attempts of one task are at work: {who}")
 
     def _check_lease(self, execution: Execution) -> None:
-        """See that what a worker does itself ends with its lease, whether or not a copy has begun."""
+        """Check that an execution inside a worker ends with its lease, even if no other attempt has started."""
         mine = execution.assignment
         if (
             mine is None
@@ -160,7 +161,7 @@ def _get_cache_key(dispatch: Dispatch) -> str | None:
 
 
 class _CustomBaseError(BaseException):
-    """What a library of somebody's own raises."""
+    """An exception of a third-party library that does not derive from `Exception`."""
 
 
 class _UnprintableError(Exception):
@@ -169,12 +170,12 @@ class _UnprintableError(Exception):
 
 
 _UNUSUAL_EXCEPTIONS = (_CustomBaseError, _UnprintableError, MemoryError, SystemExit, KeyboardInterrupt, GeneratorExit)
-"""What functions raise and `except Exception` does not always catch."""
+"""Exceptions that task functions can raise and that are hard to handle. `except Exception` misses several of them."""
 
 
 @dataclass(frozen=True)
 class TaskBehavior:
-    """What one performance will do."""
+    """The duration and the outcome of one execution, chosen at random in advance."""
 
     seconds: float
     outcome: str
@@ -185,7 +186,7 @@ class TaskBehavior:
         seconds = rng.choice((0.0, 0.02, 0.3, 0.3, 1.5, 1.5, 5.0, 14.0, 40.0, 40.0)) * rng.uniform(0.5, 1.0)
         ends = rng.choices(("well", "exit", "error", "hang", "wide"), (77, 10, 5, 5, 3))[0]
         if ends == "wide" and dispatch.task_kind is TaskKind.JOB:
-            ends = "error"  # no exception of a job reaches its worker
+            ends = "error"  # A job's exceptions never reach its worker.
         if ends == "hang" and dispatch.timeout_s is None:
             ends = "well"
         if dispatch.body.get("checkpoint") and rng.random() < 0.4:
@@ -194,7 +195,7 @@ class TaskBehavior:
 
 
 class SimInProcessExecutor:
-    """Performs calls and staging, inside the worker."""
+    """Executes calls and staging tasks inside the worker."""
 
     enforces_lease = True
 
@@ -236,7 +237,7 @@ class SimInProcessExecutor:
 
 @dataclass(eq=False)
 class SimJob:
-    """A job under its runner."""
+    """A simulated job and the state of its runner."""
 
     dispatch: Dispatch
     token: str
@@ -250,7 +251,7 @@ class SimJob:
 
 
 class SimJobRunners:
-    """The jobs of one worker's host."""
+    """The job runners on one worker's host."""
 
     def __init__(self, worker: str, loop: SimLoop, executions: ExecutionLog, rng: Random) -> None:
         self._worker, self._loop, self._executions, self._rng = worker, loop, executions, rng
@@ -258,13 +259,14 @@ class SimJobRunners:
         self._waiters: list[asyncio.Future[None]] = []
 
     def start(self, assignment: Assignment) -> SimJob:
-        """Start a job, or join it."""
+        """Start the job for an assignment, or return the existing job."""
         ref, dispatch = assignment.ref, assignment.dispatch
         job = self.jobs.get(ref)
         if job is not None:
             return job
         behavior = TaskBehavior.draw(self._rng, dispatch)
-        if self._lease(assignment) <= self._loop.now_s:  # its worker was frozen: the runner does not begin
+        # The worker was frozen and the lease has expired, so the runner does not start the job.
+        if self._lease(assignment) <= self._loop.now_s:
             job = SimJob(
                 dispatch,
                 assignment.token,
@@ -306,7 +308,7 @@ class SimJobRunners:
         return assignment.lease_until_s
 
     def _watch(self, job: SimJob) -> None:
-        """Enforce the lease, read anew whenever the one that is known runs out."""
+        """Enforce the lease. Whenever the known expiry time passes, check whether the lease has been extended."""
         if job.ended is not None or job.lease_until_s == float("inf"):
             return
         left_s = job.lease_until_s - self._loop.now_s
@@ -337,7 +339,7 @@ class SimJobRunners:
 
 
 class SimJobExecutor:
-    """Performs jobs under runners, as `job_submission` does."""
+    """Executes jobs under runners, as `job_submission` does."""
 
     kind = TaskKind.JOB
     enforces_lease = True
@@ -346,7 +348,7 @@ class SimJobExecutor:
         self._runners, self._site, self._loop, self._rng = runners, site, loop, rng
 
     async def execute(self, assignment: Assignment) -> Any:
-        job = self._runners.jobs.get(assignment.ref)  # what an earlier life left
+        job = self._runners.jobs.get(assignment.ref)  # A previous worker instance may have started the job.
         try:
             await self._disk()
             job = self._runners.start(assignment)
@@ -397,7 +399,7 @@ class SimJobExecutor:
 
 
 class SimSpool(MemorySpool):
-    """A spool on a disk that takes its time and sometimes refuses."""
+    """A spool on a simulated disk that is slow and sometimes full."""
 
     def __init__(self, rng: Random, faults: FaultRates) -> None:
         super().__init__()
@@ -412,7 +414,7 @@ class SimSpool(MemorySpool):
 
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
         await self._disk()
-        await super().delete(refs)  # if this fails, the reports are sent again at the next start
+        await super().delete(refs)  # If this fails, the worker sends the reports again when it next starts.
 
     async def _disk(self) -> None:
         await asyncio.sleep(self._rng.choice((0.0, 0.001, 0.02)))

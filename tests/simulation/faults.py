@@ -1,4 +1,4 @@
-"""How badly one seed's world behaves."""
+"""The fault rates of one seed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from random import Random
 
 @dataclass(slots=True)
 class FaultRates:
-    """Probabilities of one operation or step; all zero once the faults have stopped."""
+    """The probability of each fault per operation or step. All of them are zero once the faults have stopped."""
 
     publish_lost: float = 0.0
     publish_unsure: float = 0.0
@@ -20,9 +20,9 @@ class FaultRates:
     store_after: float = 0.0
     spool: float = 0.0
     block: float = 0.0
-    """That a program is blocked for long after it has read the clock."""
+    """The probability that a process blocks for a long time just after it has read the clock."""
     per_step: float = 0.0
-    """That the nemesis acts after a step."""
+    """The probability that the simulator injects a fault after a step."""
 
     @classmethod
     def draw(cls, rng: Random) -> FaultRates:

@@ -1,4 +1,7 @@
-"""What must be true after every commit, and at the end. Looks into the database without the code under test."""
+"""The invariants that must hold after every commit and at the end.
+
+They are checked with plain SQL, independently of the code under test.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +27,15 @@ from warrener.worker.models import WorkerIdentity
 from warrener_services.scheduler.lifecycle.successors import AWAITING_APPROVAL_MESSAGE
 
 MANUAL_OUTPUT = {"v": 0}
-"""The output that a person gives a task which is passed over."""
+"""The output that the operator supplies when skipping a task."""
 _EXTRA_QUERIES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
 _MAPS = "SELECT n, first, size, made, ended, failed, is_open FROM maps WHERE run = ?"
 _WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (made > 0 OR is_open)"
-"""The maps whose file is still being read, could not be read, or was empty."""
+"""Selects the maps whose item file is still being read, could not be read, or was empty."""
 
 
 def _compute_reachable_states() -> dict[TaskState, set[TaskState]]:
-    """Say which states one commit may lead to: one or more moves, none of them a reopening."""
+    """Return the states that each state can reach within one commit, through any transitions except reopening."""
     reached: dict[TaskState, set[TaskState]] = {state: {state} for state in TaskState}
     for _ in TaskState:
         for (state, what), after in TRANSITIONS.items():
@@ -47,12 +50,12 @@ _REACHABLE = _compute_reachable_states()
 
 
 class InvariantChecker:
-    """The promises."""
+    """Checks the invariants of runs and tasks, and reports violations to the event loop."""
 
     def __init__(
         self, loop: SimLoop, disk: SimDatabase, executions: ExecutionLog, trace: Trace, corruption: RowCorruptor
     ) -> None:
-        """What is damaged is judged again once it is repaired."""
+        """Create a checker. Runs with corrupted rows are not checked until the rows are repaired."""
         self._corruption = corruption
         self._loop, self._disk, self._executions, self._trace = loop, disk, executions, trace
         self._changes = -1
@@ -62,24 +65,27 @@ class InvariantChecker:
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
         self._overtaken: dict[str, set[int]] = defaultdict(set)
         self.accepted: dict[tuple[str, str], str] = {}
-        """What clients were told: the run of each owner and key."""
+        """The run ID that the client received for each owner and key."""
         self.reopened: set[str] = set()
-        """Runs that a person gave another go."""
+        """The runs whose finished tasks may start again, for example after a retry or a rerun."""
         self._semantics = WorkflowSemanticsChecker(disk.connection, self.reopened, loop.violate)
         self.data: EventInvariantChecker | None = None
         executions.on_dispatch = self._semantics.check_dispatch
 
-    # ── what clients see ─────────────────────────────────────────────────────────────────────────────────────
+    # ── What clients observe ─────────────────────────────────────────────────────────────────────────────────
 
     def record_acceptance(self, owner: str, key: str, run: str) -> None:
-        """Hear that a client was told so: it must be committed, and always be the same run."""
+        """Record that a client received a run ID.
+
+        Check that the run is committed, and that a key never changes its run.
+        """
         known = self.accepted.setdefault((owner, key), run)
         if known != run:
             self._violate(f"the key {key} was given the runs {known} and {run}")
         if self._query_scalar("SELECT count(*) FROM runs WHERE id = ? AND owner = ? AND key = ?", run, owner, key) != 1:
             self._violate(f"the run {run} was accepted, but it is not in the store")
 
-    # ── after every commit ───────────────────────────────────────────────────────────────────────────────────
+    # ── Checks after every commit ────────────────────────────────────────────────────────────────────────────
 
     def check_commit(self) -> None:
         changes = self._disk.connection.total_changes
@@ -92,7 +98,7 @@ class InvariantChecker:
             self._executions.check(ref)
         rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS_QUERY, TASKS_QUERY, *_EXTRA_QUERIES)]
         if (rows, self._corruption.runs) == self._rows:
-            return  # most commits only extend leases
+            return  # Most commits only extend leases.
         self._rows = rows, self._corruption.runs
         runs = {row[0]: RunSnapshot(*row) for row in rows[0]}
         tasks = {(row[0], row[1]): _to_snapshot(row) for row in rows[1]}
@@ -109,7 +115,7 @@ class InvariantChecker:
         self._runs, self._tasks = runs, tasks
 
     def _detect_reopened_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
-        """Notice runs whose tasks may begin again: inner ones of a further attempt, and revised ones that closed."""
+        """Mark as reopened the child runs of retried tasks, and the runs that were revised after `finally` had begun."""
         closing = {
             task.run
             for task in self._tasks.values()
@@ -121,11 +127,11 @@ class InvariantChecker:
                 self.reopened.add(run.id)
 
     def _check_limits(self, limited: list[TaskSnapshot]) -> None:
-        """See that no more goes on under a name than its limit says."""
+        """Check that the in-flight tasks do not exceed any limit."""
         taken = Counter[str]()
         for task in limited:
             if (task.run, task.n) in self._corruption.tasks:
-                continue  # a scheduler does not count a row that it has left aside
+                continue  # The scheduler does not count a quarantined row.
             for token in task.lane.split("@")[0].split(","):
                 name, _, weight = token.partition("!")[0].partition("*")
                 taken[name] += int(weight or 1)
@@ -186,10 +192,10 @@ class InvariantChecker:
         self._check_concurrency(runs.values())
         for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at, *_ in runs.values():
             if state in FINAL_RUN_STATES and paused_at is not None:
-                continue  # it is about to go on, in parts
+                continue  # The run is being resumed in chunks.
             own = by_run[run]
             if state == "accepted" and len(own) < count:
-                continue  # it is being written, in parts
+                continue  # The run is being expanded in chunks.
             wanted = (
                 len(own),
                 sum(task.state not in FINAL_TASK_STATES for task in own.values()),
@@ -214,7 +220,7 @@ class InvariantChecker:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
-        """Read the edges of a run. A task that has begun stays as it is when a revision gives it other needs."""
+        """Load the dependencies of a run. A task that has started is unaffected if a revision changes its dependencies."""
         query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
         needs = self._disk.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
@@ -229,12 +235,14 @@ class InvariantChecker:
         reading = {n for (n,) in self._disk.connection.execute(_WITHOUT_LIST, (run,))}
         maps = {n: items for n, items in lists.items() if n not in reading}
         edges: dict[int, list[str | None]] = defaultdict(list)
-        chained: dict[int, str | None] = {}  # what a map says that another one follows, if it never had items
+        # For each chained map, the edge from its upstream map if that one failed or never had items.
+        chained: dict[int, str | None] = {}
         for upstream, n, condition in self._needs.get(run, ()):
             need = own[upstream]
-            if condition == "each" and upstream in maps and need.state is not TaskState.WAITING:  # else it finds others
+            # A map that is waiting again will get other items.
+            if condition == "each" and upstream in maps and need.state is not TaskState.WAITING:
                 edges[n].append("kept")
-                if not maps[upstream]:  # its items are forgotten
+                if not maps[upstream]:  # The upstream map has no recorded items.
                     chained[n] = {TaskState.SKIPPED: "void", TaskState.UPSTREAM_FAILED: "broken"}.get(need.state)
                 elif (
                     need.state in FINAL_TASK_STATES - {TaskState.SUCCEEDED, TaskState.SKIPPED}
@@ -242,14 +250,15 @@ class InvariantChecker:
                 ):
                     chained[n] = "broken"
                 continue
-            # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
+            # A cancellation does not propagate along edges, because each task is cancelled individually. The exceptions
+            # are cleanup tasks and the successors of a map item.
             is_propagated = own[n].is_cleanup or need.parent is not None
             is_propagated |= (
                 own[n].is_finally and (run, upstream) in self._corruption.tasks
-            )  # a cancel spares no damaged task
+            )  # A cancellation does not spare a corrupted task.
             over = need.state in FINAL_TASK_STATES and (need.state is not TaskState.CANCELLED or is_propagated)
             has_begun = need.attempt > 0 or upstream in maps or need.state is TaskState.SUCCEEDED
-            # A map that had items is cleaned up, even if a failure upstream ends it.
+            # A map that had items is cleaned up, even if an upstream failure ends it.
             state = TaskState.FAILED if condition == "began" and maps.get(upstream) else need.state
             edges[n].append(
                 reference_joins.evaluate_edge(condition, state, need.case, has_begun=has_begun) if over else None
@@ -259,20 +268,23 @@ class InvariantChecker:
         halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is TaskState.CANCELLED}
         for task in own.values():
             if run in self.reopened and task.n in halted:
-                continue  # what was cancelled before counts for what runs again, and what is being cancelled does not
-            left_out = task.parent in lists and task.n not in lists[task.parent]  # its map has other items by now
+                # For a task that runs again, an earlier cancellation counts but one in progress does not, so this case
+                # cannot be checked.
+                continue
+            # The task's map has a different list of items by now.
+            left_out = task.parent in lists and task.n not in lists[task.parent]
             is_free = left_out or task.n in self._overtaken[run] or self._semantics.is_marked_succeeded(task)
-            # The map that it follows may have run again since.
+            # The upstream map may have run again since.
             is_free |= run in self.reopened and task.state is TaskState.UPSTREAM_FAILED and bool(maps.get(task.n))
             if task.state is not TaskState.CANCELLED and not is_free:
                 self._check_join(task, edges[task.n], chained.get(task.n))
 
     def _check_maps(self, run: str, own: dict[int, TaskSnapshot]) -> dict[int, range]:
-        """See that a map ends with its last item, and as its failures allow; return the numbers of their items."""
+        """Check that each map ends with its last item and counts its items correctly. Return the item numbers by map."""
         chained = {n for _, n, condition in self._needs.get(run, ()) if condition == "each"}
         rows = self._disk.connection.execute(_MAPS, (run,)).fetchall()
         for n, first, size, made, ended, failed, is_open in rows:
-            # Until it has a list, a map counts its reader.
+            # Until a map has its list of items, it counts the task that reads the list.
             items = [task for task in own.values() if task.parent == n and first <= task.n < first + (size or made)]
             over = [task for task in items if task.state in FINAL_TASK_STATES]
             own_ends = [task for task in over if task.state is not TaskState.UPSTREAM_FAILED or task.cause == "awaits"]
@@ -280,7 +292,7 @@ class InvariantChecker:
             name, state = f"{run}/{n}", own[n].state
             may_need_approval = (
                 '"approve"' in own[n].policy and own[n].cause != "approved"
-            )  # again, before it has a new list
+            )  # A map that runs again needs a new approval before it gets a new list.
             if is_open != (state is TaskState.DEFERRED) and (
                 is_open or not (may_need_approval or own[n].cause == "awaits")
             ):
@@ -288,27 +300,28 @@ class InvariantChecker:
             if is_open and (made, ended, failed) != (len(items), len(over), len(bad)):
                 found = (len(items), len(over), len(bad))
                 self._violate(f"the map {name} counts {(made, ended, failed)} of its items, and has {found}")
-            # What follows a map that fails fast gets as many items as that one has begun.
+            # A map that is chained to a `fail_fast` map gets only as many items as that map has started.
             is_done = state is TaskState.SUCCEEDED and not self._semantics.is_marked_succeeded(own[n])
             if is_done and len(over) != (made if n in chained else size):
                 self._violate(f"the map {name} succeeded with {len(over)} of {size} items")
         return {n: range(first, first + size) for n, first, size, *_ in rows}
 
     def _check_join(self, task: TaskSnapshot, edges: list[str | None], chained: str | None) -> None:
-        """See that the ends of its needs allow the state of a task.
+        """Check that the state of a task is consistent with the outcomes of its dependencies.
 
-        `chained`: a map that could run ends like the one that it follows, if that has failed or has no items.
+        `chained` is the edge from the upstream map of a chained map. If that map failed or has no items, the chained
+        map ends in the same way even though its join would allow it to run.
         """
         name, left = f"{task.run}/{task.n}", edges.count(None)
         join = json.loads(task.policy).get("join", "all_succeeded")
         if task.state is TaskState.WAITING and task.unmet:
-            if task.unmet != left and not task.is_finally:  # such a task waits for all others, too
+            if task.unmet != left and not task.is_finally:  # A `finally` task also waits for all other tasks.
                 self._violate(f"the task {name} counts {task.unmet} needs unmet; {left} are")
             return
         if task.state is TaskState.FAILED and task.cause == "error" and not task.attempt:
-            return  # its row was damaged while it waited
+            return  # The task's row was corrupted while it waited.
         if task.state is TaskState.SKIPPED and task.cause == "asked":
-            return  # a person, or its map, does without it
+            return  # The operator or the task's map has skipped it.
         known = [edge for edge in edges if edge is not None]
         decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
         if left and not decided_eagerly:
@@ -316,7 +329,7 @@ class InvariantChecker:
         fate = reference_joins.evaluate_join(join, known)
         is_decided = task.state in FINAL_TASK_STATES - {
             TaskState.FAILED
-        }  # a delay comes first, and a person, who may reject it
+        }  # A delay or an approval comes first, and the approval may be rejected.
         if fate == "run" and chained in ("void", "broken") and is_decided:
             fate = "skip" if chained == "void" else "fail"
         allowed = {
@@ -326,10 +339,10 @@ class InvariantChecker:
         if fate != ("run" if task.cause == "awaits" else allowed.get(task.state, "run")):
             self._violate(f"the task {name} is {task.state} ({task.cause}), and its needs ({join}) say: {fate} {edges}")
 
-    # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Final checks ─────────────────────────────────────────────────────────────────────────────────────────
 
     def list_unfinished(self) -> list[str]:
-        """Name the accepted runs that are not final, with their tasks."""
+        """Describe each accepted run that has not finished, including its tasks."""
         found = []
         for run in sorted(set(self._runs) | set(self.accepted.values())):
             row = self._runs.get(run)
@@ -339,17 +352,17 @@ class InvariantChecker:
         return found
 
     def list_held(self) -> list[str]:
-        """Name the runs with tasks that wait for a person."""
+        """Return the runs with lost tasks that are held until an operator decides."""
         return sorted(
             {task.run for task in self._tasks.values() if task.state is TaskState.UNREACHABLE and task.due_at is None}
         )
 
     def list_cache_followers(self) -> set[str]:
-        """Name the runs with tasks that wait for the leader of a key."""
+        """Return the runs with tasks that wait for the leader of a cache key."""
         return {task.run for task in self._tasks.values() if (task.state, task.cause) == ("deferred", "cache")}
 
     def list_pending_approvals(self) -> list[tuple[str, str]]:
-        """Name the tasks that wait for an answer, each with its run."""
+        """Return the run and the name of each task that waits for approval."""
         return [
             (one.run, one.name)
             for one in self._tasks.values()
@@ -357,12 +370,12 @@ class InvariantChecker:
         ]
 
     def add_related_runs(self, runs: set[str]) -> set[str]:
-        """Return these runs, those that they work for, and all that work for one of them."""
+        """Return these runs, their parent runs, and all child runs of either."""
         tops = {self._runs[run].parent or run for run in runs}
         return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
 
     def list_runs_awaiting(self, runs: set[str]) -> set[str]:
-        """Return the runs that wait for one of these that has not ended, also through others."""
+        """Return the runs that wait, directly or transitively, for an unfinished run among `runs`."""
         behind: dict[str, list[str]] = defaultdict(list)
         for topic, run, wait in self._disk.connection.execute("SELECT topic, key, wait FROM interests"):
             if topic == "loan" and self.get_run_state(run) not in FINAL_RUN_STATES:
@@ -370,14 +383,14 @@ class InvariantChecker:
         return find_downstream(runs, behind.__getitem__) - runs
 
     def list_queued_behind(self, runs: set[str]) -> set[str]:
-        """Return the runs that cannot begin because these fill their key of `concurrency`."""
+        """Return the runs that cannot start because `runs` have exhausted their `concurrency` key."""
         active = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
         keys = [run.concurrency for run in active]
         waiting = [run for run in self._runs.values() if run.state == "accepted"]
         return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
 
     def list_starved_runs(self, workers: Iterable[WorkerIdentity]) -> set[str]:
-        """Name the runs with a ready task for whose weight damaged tasks leave no worker enough slots."""
+        """Return the runs with a ready task that fits on no worker, because corrupted tasks occupy too many slots."""
         weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, weight FROM tasks")}
         held, max_free = Counter[str | None](), Counter[str]()
         for key in self._corruption.tasks & self._tasks.keys():
@@ -393,12 +406,12 @@ class InvariantChecker:
         return None if row is None else row[3]
 
     def count_leftovers(self) -> dict[str, int]:
-        """Count what should be empty in the end."""
+        """Return the row count of each table that should be empty at the end but is not."""
         tables = ("outbox", "intents", "parked")
         return {table: count for table in tables if (count := self._query_scalar(f"SELECT count(*) FROM {table}"))}
 
     def find_shard_imbalance(self, schedulers: list[str]) -> dict[str | None, int]:
-        """Count the shards of each owner, unless these own all of them, each as many as the others."""
+        """Return the number of shards per leader, or an empty dict if these schedulers share all shards evenly."""
         rows = self._disk.connection.execute("SELECT owner, count(*) FROM shards GROUP BY owner").fetchall()
         owned = dict.fromkeys(schedulers, 0) | dict(rows)
         even = owned.keys() == set(schedulers) and max(owned.values()) - min(owned.values()) <= 1

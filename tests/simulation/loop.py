@@ -1,10 +1,15 @@
-"""An event loop whose time is virtual, whose order is drawn from a seed, and whose programs can be killed or frozen.
+"""An event loop with virtual time and a seeded callback order, whose simulated processes can be killed or frozen.
 
-Every program of the simulation is a `Life`; whatever it starts carries it along in its context. The loop runs one
-callback at a time: between two of them a life may be ended as kill -9 would (none of its callbacks runs any more, not
-even a `finally`), or frozen as SIGSTOP would (its callbacks wait, time goes on). Callbacks of one life keep their
-order, as asyncio promises; which life comes next is chance, and with `shuffled` so is the order within a life.
-A life can also be blocked within a callback, as by a function that does not await: it goes on as if nothing was.
+Each service in the simulation runs as a `SimProcess`. Every task and callback that it creates inherits the process
+through a context variable. The loop runs one callback at a time. Between any two callbacks, a process can be killed as
+by SIGKILL (none of its code runs any more, not even `finally` blocks), or frozen as by SIGSTOP (its callbacks wait
+while time advances).
+
+The process that runs next is chosen at random. The callbacks of one process keep their order, as asyncio guarantees,
+unless `shuffled` is set.
+
+A process can also block inside a callback, as it would in a function that never awaits. Afterwards it continues without
+noticing that time has passed.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ START_S = 1000.0
 
 
 class SimProcess:
-    """One life of one simulated program."""
+    """One simulated process, which is one instance of a service from its start to its exit."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -43,11 +48,11 @@ CURRENT_PROCESS: ContextVar[SimProcess | None] = ContextVar("life", default=None
 
 
 class InvariantViolation(BaseException):
-    """A promise was broken. Not an Exception: no program may catch it."""
+    """An invariant was violated. This is not an `Exception`, so that the code under test cannot catch it."""
 
 
 class SimFuture(asyncio.Future):  # type: ignore[type-arg]
-    """A future whose place in a set does not depend on its address."""
+    """A future with a deterministic hash, so that the iteration order of sets does not depend on memory addresses."""
 
     def __init__(self, *, loop: SimLoop) -> None:
         super().__init__(loop=loop)
@@ -58,7 +63,7 @@ class SimFuture(asyncio.Future):  # type: ignore[type-arg]
 
 
 class SimTask(asyncio.Task):  # type: ignore[type-arg]
-    """A task whose place in a set does not depend on its address."""
+    """A task with a deterministic hash, so that the iteration order of sets does not depend on memory addresses."""
 
     def __init__(self, coro: Any, *, loop: SimLoop, context: Context | None = None) -> None:
         self._serial = next(loop.serials)
@@ -69,7 +74,7 @@ class SimTask(asyncio.Task):  # type: ignore[type-arg]
 
 
 class SimLoop(InlineExecutorLoop):
-    """The loop."""
+    """The simulation's event loop. It calls `on_step` after each callback."""
 
     def __init__(self, rng: Random, *, shuffled: bool = False) -> None:
         super().__init__()
@@ -92,18 +97,18 @@ class SimLoop(InlineExecutorLoop):
         return SimFuture(loop=self)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        """Do the work of a thread at once: a seed could not replay it."""
+        """Run the function inline, because the timing of a thread could not be replayed from a seed."""
         done = self.create_future()
         done.set_result(func(*args))
         return done
 
     def violate(self, message: str) -> None:
-        """Note a broken promise; the loop ends before its next step."""
+        """Record a violation. The loop raises it before its next step."""
         if self.violation is None:
             self.violation = InvariantViolation(message)
 
     def spawn(self, process: SimProcess, main: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        """Begin a life."""
+        """Start `main` as the main task of a simulated process."""
         context = Context()
         context.run(CURRENT_PROCESS.set, process)
         return self.create_task(main, name=process.name, context=context)
@@ -118,9 +123,10 @@ class SimLoop(InlineExecutorLoop):
         process.held.clear()
 
     def block(self, for_s: float) -> None:
-        """Keep the life that runs now within its callback, while time and everybody else go on."""
+        """Block the current process inside its callback for `for_s`, while time and all other processes continue."""
         process, task, until_s = CURRENT_PROCESS.get(), asyncio.current_task(self), self.now_s + for_s
-        if process is None or self._blocks:  # one at a time: who was blocked first could not go on before the last
+        # Only one process can block at a time. Blocks would nest, so the first could not resume before the last.
+        if process is None or self._blocks:
             return
         self._blocks = True
         process.blocked = process.frozen = True
@@ -142,7 +148,7 @@ class SimLoop(InlineExecutorLoop):
         process.held.clear()
 
     def close_abandoned_tasks(self) -> None:
-        """Finish, after the simulation, the coroutines that nobody will ever run."""
+        """Close the coroutines that will never run again. Call this after the simulation has ended."""
         for task in self._every_task:
             if not task.done():
                 task._log_destroy_pending = False
@@ -151,7 +157,8 @@ class SimLoop(InlineExecutorLoop):
 
     def _new_task(self, loop: Any, coro: Any, context: Context | None = None) -> SimTask:
         task = SimTask(coro, loop=loop, context=context)
-        self._every_task.append(task)  # an ended life's coroutines must not be finalized while the others live on
+        # Keep a reference, so that a dead process's coroutines are not finalized during the simulation.
+        self._every_task.append(task)
         return task
 
     def _run_once(self) -> None:
@@ -177,7 +184,8 @@ class SimLoop(InlineExecutorLoop):
         except (SystemExit, KeyboardInterrupt) as error:
             self.violate(f"{error!r} ended {process}")
         self.steps += 1
-        Context().run(self.on_step, process)  # within a blocked life, what it plans would die with that life
+        # Use an empty context. Inside a blocked process, anything that the hook schedules would die with that process.
+        Context().run(self.on_step, process)
 
     def _choose_next(self) -> int:
         ready = self._ready
@@ -198,21 +206,21 @@ class SimLoop(InlineExecutorLoop):
                 self._ready.append(handle)
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Nothing to count: cancelled timers are dropped when met."""
+        """Do nothing. Cancelled timers are dropped when they reach the front of the heap."""
 
     def _asyncgen_finalizer_hook(self, agen: object) -> None:
-        """Leave what a dead life had open as it is: kill -9 runs no `finally`."""
+        """Leave the async generators of a dead process open, because SIGKILL runs no `finally` blocks."""
 
     async def shutdown_asyncgens(self) -> None:
-        """No simulated program leaves one open."""
+        """Do nothing. No simulated service leaves an async generator open."""
 
 
 def _close(coro: Any) -> None:
     for _ in range(50):
         try:
             coro.close()
-        except RuntimeError:  # it awaits in a finally
+        except RuntimeError:  # The coroutine awaits inside a `finally` block.
             continue
-        except BaseException:  # noqa: BLE001 - it is dead, its last words do not matter
+        except BaseException:  # noqa: BLE001 - The process is dead, so its errors do not matter.
             pass
         return

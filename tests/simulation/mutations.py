@@ -1,4 +1,4 @@
-"""Rules broken on purpose: the checks must find each within a few hundred seeds, or they are worth little."""
+"""Deliberate bugs that test the simulation itself. The checks must detect each one within a few hundred seeds."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Patch = tuple[Any, str, Any]
 
 @contextmanager
 def apply_mutation(name: str | None) -> Iterator[None]:
-    """Break one rule for a while; None breaks nothing."""
+    """Apply the named mutation until the context exits. `None` applies no mutation."""
     patches = MUTATIONS[name]() if name is not None else []
     before = [(owner, attribute, _get_attribute(owner, attribute)) for owner, attribute, _ in patches]
     try:
@@ -44,7 +44,7 @@ def apply_mutation(name: str | None) -> Iterator[None]:
 
 
 def _grant_twice() -> Sequence[Patch]:
-    """Grant a running attempt to whoever asks for it next."""
+    """Grant an attempt that is already running to any worker that claims it."""
     original = claims._check_claim
 
     def refusal(tick: Any, worker: Any, message: Any, claim: Any) -> str | None:
@@ -57,7 +57,7 @@ def _grant_twice() -> Sequence[Patch]:
 
 
 def _apply_late_reports() -> Sequence[Patch]:
-    """Apply a report to whatever attempt of its task is in flight."""
+    """Apply a report to the task's in-flight attempt, whichever attempt it was sent for."""
     original = reports.handle_reports
 
     def on_reports(tick: Any, message: Any) -> None:
@@ -71,18 +71,18 @@ def _apply_late_reports() -> Sequence[Patch]:
 
 
 def _skip_the_workers_fence() -> Sequence[Patch]:
-    """Work on although nobody extends the lease."""
+    """Make workers continue attempts whose leases have expired."""
     return [(LeaseTracker, "_expire_leases", lambda self, lose: None)]
 
 
 def _requeue_before_lease_ends() -> Sequence[Patch]:
-    """Let the owner's end of a lease come before the worker's."""
+    """Make a lease expire on the scheduler before it expires on the worker."""
     margin = -timedelta(seconds=7)
     return [(module, "LEASE_MARGIN", margin) for module in (claims, heartbeats, engine)]
 
 
 def _settle_before_the_commit() -> Sequence[Patch]:
-    """Acknowledge what the scheduler takes as soon as it has it."""
+    """Make the scheduler acknowledge messages on receipt, before it commits their effects."""
     original = SimSubscription.receive
 
     async def take(self: Any, limit: int) -> Any:
@@ -96,7 +96,7 @@ def _settle_before_the_commit() -> Sequence[Patch]:
 
 
 def _keep_state_after_failed_commit() -> Sequence[Patch]:
-    """Go on with a book that is ahead of the store."""
+    """Keep the scheduler's in-memory state after a failed commit, so that it is ahead of the store."""
     original = TickLoop._tick
 
     async def tick(self: Any, deliveries: Any, computed: Any = None, **how: Any) -> None:
@@ -109,7 +109,7 @@ def _keep_state_after_failed_commit() -> Sequence[Patch]:
 
 
 def _finish_what_is_lost() -> Sequence[Patch]:
-    """Call an attempt succeeded when its lease runs out."""
+    """Mark an attempt as succeeded when its lease expires."""
     from warrener_services.scheduler.handlers import timers as due
 
     def lease(tick: Any, row: Any) -> None:
@@ -120,26 +120,26 @@ def _finish_what_is_lost() -> Sequence[Patch]:
 
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
-    """Write for shards that another scheduler took while this one was blocked."""
+    """Allow a scheduler to write to shards that another scheduler acquired while it was blocked."""
     from warrener.db.queries.shards import SqlShardQueries
 
     return [(SqlShardQueries, "fence", lambda self, epochs: None)]
 
 
 def _accept_forged_reports() -> Sequence[Patch]:
-    """Apply reports whose tokens prove nothing."""
+    """Apply reports without verifying their tokens."""
     return [(reports, "verify_attempt_token", lambda *_: True)]
 
 
 def _trust_every_row() -> Sequence[Patch]:
-    """Work with whatever the store has."""
+    """Use the rows in the store without validating them."""
     from warrener_services.scheduler.state import validation as soundness
 
     return [(soundness, "find_row_fault", lambda row: None)]
 
 
 def _catch_exceptions_only() -> Sequence[Patch]:
-    """Let out of a worker's task what a function raises, unless it is an Exception."""
+    """Let an error that is not an `Exception` propagate from a task function into the worker."""
     original = results.build_failure_from_error
 
     def failed_by(error: BaseException, seconds: float) -> results.AttemptResult:
@@ -151,44 +151,44 @@ def _catch_exceptions_only() -> Sequence[Patch]:
 
 
 def _add_nothing() -> Sequence[Patch]:
-    """Let a task succeed without the tasks that it adds."""
+    """Mark a task as succeeded without adding the tasks that it generated."""
     return [(reports, "insert_generated_tasks", lambda *_: "")]
 
 
 def _skip_approvals() -> Sequence[Patch]:
-    """Begin tasks that wait for a person."""
+    """Start tasks without waiting for their approval."""
     return [(successors, "check_delay_and_approval", lambda *_: True)]
 
 
 def _throttle_nothing() -> Sequence[Patch]:
-    """Let all tasks of a run, and of a group, go on at once."""
+    """Ignore the concurrency limits of runs and groups."""
     return [(RunThrottle, "get_capacity", lambda self, row: float("inf"))]
 
 
 def _fail_at_checkpoints() -> Sequence[Patch]:
-    """Take it for a failure when a job asks to be continued."""
+    """Treat a job's request to resume from a checkpoint as a failure."""
     return [(reports, "continue_if_requested", lambda *_: False)]
 
 
 def _grow_nothing() -> Sequence[Patch]:
-    """Give every try the timeout of the first one."""
+    """Give every retry the timeout of the first attempt instead of increasing it."""
     return [(attempt_specs, "_can_grow", lambda *_: False)]
 
 
 def _ignore_skip_commands() -> Sequence[Patch]:
-    """Call a skip, or a rescue, done, and leave its tasks as they are."""
+    """Mark a skip or rescue command as done without changing its tasks."""
     return [(commands, "_skip_task", lambda *_: None)]
 
 
 def _disable_single_flight() -> Sequence[Patch]:
-    """Give each run keys of its own in the cache."""
+    """Give each run its own cache keys, so that runs never share an execution."""
     return [
         (waits, "compute_cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])
     ]
 
 
 def _wake_no_wait() -> Sequence[Patch]:
-    """Keep the news of a turn from the waits."""
+    """Do not wake the waits whose conditions the event processor has just changed."""
     original = EventJournal.flush
 
     def close(journal: EventJournal) -> None:
@@ -199,18 +199,18 @@ def _wake_no_wait() -> Sequence[Patch]:
 
 
 def _drop_watched_events() -> Sequence[Patch]:
-    """Keep only the first three events of a tick for a subscription."""
+    """Deliver only the first three events of each tick to a subscription."""
     original = processor.append_subscription_events
     return [(processor, "append_subscription_events", lambda journal, name, lines: original(journal, name, lines[:3]))]
 
 
 def _take_the_retracted() -> Sequence[Patch]:
-    """Let triggers take a version in any state."""
+    """Allow triggers to consume a data set version in any state, including retracted."""
     return [(consumer, "rank_version_state", lambda state: 1)]
 
 
 def _disable_debounce() -> Sequence[Patch]:
-    """Let a gathering go on at its beginning."""
+    """Release a pending batch as soon as it is created, without debouncing."""
     original = PendingBatches.hold
 
     def hold(held: PendingBatches, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
@@ -220,13 +220,13 @@ def _disable_debounce() -> Sequence[Patch]:
 
 
 def _meet_every_window() -> Sequence[Patch]:
-    """Judge a window without its members."""
+    """Evaluate a window of runs as if it had no members."""
     original = run_windows._decide_window
     return [(run_windows, "_decide_window", lambda request, standing: original(request, {}))]
 
 
 def _ignore_callbacks() -> Sequence[Patch]:
-    """Keep an answer, and wake no wait for it."""
+    """Store a callback without waking the task that waits for it."""
     original = callbacks._store_callback
 
     def keep(token: str, body: str, journal: EventJournal) -> Any:

@@ -1,4 +1,4 @@
-"""A deployed workflow with a few fires and a backfill, and what its ledger must say in the end."""
+"""A deployed workflow with a few occurrences and a backfill, and the checks on its final history."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 from warrener.workflow.spec.schedule import serialize_schedule
 
-_START = START_TIME + timedelta(seconds=START_S - 1)  # a multiple of the step
+_START = START_TIME + timedelta(seconds=START_S - 1)  # This is a multiple of the schedule's interval.
 _NAME, _STEP, _OCCURRENCES = "default/timed", timedelta(seconds=9), 5
 _AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}", "skipped": "ok"}]}
 _FORBIDDEN_ROWS = {
@@ -37,7 +37,7 @@ _FORBIDDEN_ROWS = {
 
 
 def deploy(seed: int, shards: int, tx: Transaction) -> None:
-    """Deploy the workflow of a seed, unless that is done; its backfill competes with the clock."""
+    """Deploy the seed's workflow unless it exists. Its backfill overlaps with the regular occurrences."""
     rng = Random(f"schedule {seed}")
     schedule = {
         "every": _STEP.seconds,
@@ -51,7 +51,8 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
     top = {"workflow": "timed", "schedule": schedule, **rng.choice(({}, {"concurrency": {"key": "timed"}}))}
     if schedule["overlap"] == "queue":
         schedule |= rng.choice(({}, {"order": "newest_first"}, {"misfire": "all", "max_waiting": 1}))
-    if "concurrency" not in top and "order" not in schedule:  # else a run may hold the place of the one that it awaits
+    # Otherwise a run could occupy the place that the run it waits for needs.
+    if "concurrency" not in top and "order" not in schedule:
         top |= rng.choice(({}, _AFTER_THE_LAST, _AFTER_THE_LAST))
     definition = WorkflowDefinition.parse(
         {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
@@ -68,7 +69,7 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
 
 
 def list_schedule_violations(disk: SimDatabase) -> list[str]:
-    """Say what is wrong, or not done yet."""
+    """Return a description of everything that is wrong or still incomplete."""
     return [
         description
         for description, rows in _FORBIDDEN_ROWS.items()

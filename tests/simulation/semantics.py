@@ -1,6 +1,6 @@
-"""What the words of a workflow, and the wishes of people, promise about the course of a run.
+"""Check that runs follow their workflow definitions and the operator's commands.
 
-Runs are held against their definitions as these were written, and not against what the planner has made of them.
+Runs are compared with their definitions as written, and not with the planner's interpretation of them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _ATTEMPTS = "SELECT cause, exit_code FROM attempts WHERE run = ? AND n = ? AND a
 
 
 class WorkflowSemanticsChecker:
-    """Judges each commit, and each order whose work begins."""
+    """Checks each commit, and each dispatch when its execution begins."""
 
     def __init__(self, connection: sqlite3.Connection, reopened: set[str], violate: Callable[[str], None]) -> None:
         self._connection, self._reopened, self._violate = connection, reopened, violate
@@ -34,19 +34,22 @@ class WorkflowSemanticsChecker:
         self._corrupted: set[str] = set()
         self._last_audit_id = 0
         self._named: dict[str, set[tuple[str, str]]] = defaultdict(set)
-        """The tasks that each kind of intervention has named, with their runs."""
+        """For each kind of operator command, the runs and tasks that it has named."""
         self._changed: dict[tuple[str, int], int] = {}
-        """The parameter of tasks that had not begun when a person changed it."""
+        """The new parameter value for each task that had not started when the operator changed the parameter."""
 
     def is_marked_succeeded(self, task: TaskSnapshot) -> bool:
-        """Tell whether a person, or a rescue file, says that a task has succeeded."""
+        """Return whether the operator or a rescue file has marked the task as succeeded."""
         is_named = any((task.run, task.name) in self._named[subject] for subject in ("skip", "rescue"))
         return is_named and task.state is TaskState.SUCCEEDED
 
     def check_commit(
         self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot], corrupted: set[str]
     ) -> None:
-        """Judge a commit. A run that ever had a damaged row may not have known what its tasks say."""
+        """Check one commit.
+
+        Skip runs that ever had a corrupted row, because the scheduler may have misread their tasks.
+        """
         before, self._runs, self._tasks = self._tasks, runs, tasks
         self._corrupted |= corrupted
         own: dict[str, dict[str, TaskSnapshot]] = defaultdict(dict)
@@ -59,7 +62,7 @@ class WorkflowSemanticsChecker:
                 for task in own[run.id].values():
                     self._check_task(before.get((run.id, task.n)), task, own[run.id])
 
-    # ── what people wanted ───────────────────────────────────────────────────────────────────────────────────
+    # ── Operator commands ────────────────────────────────────────────────────────────────────────────────────
 
     def _read_audit_entries(self, own: dict[str, dict[str, TaskSnapshot]]) -> None:
         done = self._connection.execute(_AUDIT_QUERY, (self._last_audit_id,)).fetchall()
@@ -85,10 +88,10 @@ class WorkflowSemanticsChecker:
             if task.state in (TaskState.WAITING, TaskState.READY) and not task.attempt and task.parent is None:
                 self._changed[task.run, task.n] = value
 
-    # ── what definitions say ─────────────────────────────────────────────────────────────────────────────────
+    # ── Workflow definitions ─────────────────────────────────────────────────────────────────────────────────
 
     def _check_bounds(self, run: RunSnapshot, own: dict[str, TaskSnapshot]) -> None:
-        """See that no more tasks are at work than the run, each group and each map allow."""
+        """Check that no more tasks are active than the run, each group and each map allow."""
         top, active = self._get_definition(run.id), Counter[tuple[str, int | None]]()
         for task in own.values():
             has_child = any(one.state not in FINAL_RUN_STATES for one in self._list_child_runs(task))
@@ -128,7 +131,7 @@ class WorkflowSemanticsChecker:
                 self._violate(f"the task {name} asked to be continued, and that counts as a failure")
 
     def _check_children(self, name: str, task: TaskSnapshot) -> None:
-        """See that one inner run works for a task at a time, and that the task ends with it."""
+        """Check that a task has at most one active child run, and that the task ends together with it."""
         children = self._list_child_runs(task)
         active = [one.id for one in children if one.state not in FINAL_RUN_STATES]
         if len(children) > task.attempt or len(active) > (task.state is TaskState.DEFERRED):
@@ -140,12 +143,13 @@ class WorkflowSemanticsChecker:
     def _check_added(
         self, name: str, previous: TaskSnapshot | None, task: TaskSnapshot, own: dict[str, TaskSnapshot]
     ) -> None:
-        """See that a run has the tasks that one of its tasks has added, and none that an earlier attempt added."""
+        """Check that a run has exactly the tasks that a task generated, and none from the task's earlier attempts."""
         if (previous and previous.state is TaskState.CANCELLING) or self._runs[task.run].state in (
             "cancelling",
             "cancelled",
         ):
-            self._named["cancel"].add((task.run, task.name))  # too late to stop it, and too late to add
+            # The cancellation came too late to stop the task, but the run no longer accepts new tasks.
+            self._named["cancel"].add((task.run, task.name))
         wanted = json.loads(task.output).get("tasks")
         if wanted is None or (task.run, task.name) in self._named["cancel"]:
             return
@@ -158,7 +162,7 @@ class WorkflowSemanticsChecker:
             self._violate(f"the task {name} added {sorted(wanted)}, and its run has {sorted(there & own.keys())}")
 
     def _check_abort(self, name: str, task: TaskSnapshot, abort_on: dict[str, Any]) -> None:
-        """See that the exit code ends the run, before any retry, and as the task says."""
+        """Check that an `abort_on` exit code ends the run in the configured state, without any retry."""
         if task.exit_code != abort_on["exit"] or task.state is TaskState.CANCELLED:
             return
         if task.state not in FINAL_TASK_STATES and task.exit_code:
@@ -171,10 +175,10 @@ class WorkflowSemanticsChecker:
         if (state := self._runs[task.run].state) in {"succeeded", "failed"} - ends:
             self._violate(f"the task {name} aborted its run as {abort_on['as']}, and that has {state}")
 
-    # ── what workers are told ────────────────────────────────────────────────────────────────────────────────
+    # ── Dispatches ───────────────────────────────────────────────────────────────────────────────────────────
 
     def check_dispatch(self, dispatch: Dispatch) -> None:
-        """See that an order has the right parameter, the right items, and the time that it has grown to."""
+        """Check that a dispatch has the correct parameter, the correct map item, and the correctly increased timeout."""
         task = self._tasks[dispatch.run, dispatch.n]
         if task.run in self._corrupted:
             return
@@ -197,7 +201,7 @@ class WorkflowSemanticsChecker:
             if actual[subject] != value:
                 self._violate(f"the order of {dispatch.ref} has the {subject} {actual[subject]}; {value} is right")
 
-    # ── looking up ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── Lookups ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def _get_definition(self, run: str) -> dict[str, Any]:
         digest = self._runs[run].digest
@@ -207,7 +211,7 @@ class WorkflowSemanticsChecker:
         return self._definitions[digest]
 
     def _get_map_or_task(self, task: TaskSnapshot) -> TaskSnapshot:
-        """Return the map of an item, or else the task itself."""
+        """Return the map that the task is an item of, or the task itself if it is not an item."""
         return task if task.parent is None else self._tasks[task.run, task.parent]
 
     def _get_task_spec(self, task: TaskSnapshot) -> dict[str, Any]:

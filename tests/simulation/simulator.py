@@ -1,7 +1,8 @@
-"""One seed: its fleet, its work, its faults, and its end.
+"""Run the simulation of one seed: create the services, submit work, inject faults, and check the final state.
 
-Everything that happens is drawn from the seed. For a while the nemesis does its worst; then the faults stop, whoever is
-down is started again, and within a bounded time every accepted run must be final and nothing may be left over.
+Everything that happens is derived from the seed. For a while, the simulator injects random faults. Then the faults stop
+and all services that are down are restarted. Within a bounded time after that, every accepted run must finish and
+nothing may be left over.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ _VERIFIER = _SIGNER.get_verifier()
 
 @dataclass(frozen=True)
 class SimulationResult:
-    """What became of one seed."""
+    """The outcome of simulating one seed."""
 
     seed: int
     violation: str | None
@@ -78,10 +79,10 @@ class SimulationResult:
 
 
 class SimClock:
-    """A host's clocks: its wall clock may be wrong, its boot clock counts as all do."""
+    """The clocks of one host. Its wall clock may be skewed, but its uptime advances like that of all other hosts."""
 
     def __init__(self, loop: SimLoop, ahead: timedelta, read: Callable[[], None] = lambda: None) -> None:
-        """`read` is called when a clock was read: what happens then is not in the time that was read."""
+        """Create a clock. `read` is called after each reading and may block, which makes that reading out of date."""
         self._loop, self._ahead, self._read = loop, ahead, read
 
     def now(self) -> datetime:
@@ -97,7 +98,7 @@ class SimClock:
 
 @dataclass(eq=False)
 class SimService:
-    """A program of the fleet, through its lives."""
+    """A simulated service, across all of its restarts."""
 
     name: str
     main: Callable[[SimService, SimBroker, SimStore, Random], Coroutine[Any, Any, None]]
@@ -138,7 +139,7 @@ class Simulator:
         self._background_jobs: list[Coroutine[Any, Any, None]] = []
         self._background_tasks: list[asyncio.Task[Any]] = []
 
-    # ── a whole seed ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── The phases of a simulation ───────────────────────────────────────────────────────────────────────────
 
     def run(self) -> SimulationResult:
         structlog.configure(processors=[self._handle_log_event], cache_logger_on_first_use=False)
@@ -222,7 +223,7 @@ class Simulator:
             await asyncio.sleep(5)
 
     def _list_unfinished_intact_runs(self) -> list[str]:
-        """Name what is not final although no row of it is damaged."""
+        """Describe the unfinished runs that no corrupted row or held task can be blocking."""
         waiting = {
             *self.checks.list_held(),
             *self.checks.list_cache_followers(),
@@ -238,7 +239,7 @@ class Simulator:
     def _ensure_final(self, client: SimClient) -> list[str]:
         left = self.checks.list_unfinished()
         for run in self.checks.list_held():
-            # `on_lost: hold` waits for a person: here is one. Only a second cancel ends a task that cleans up.
+            # Act as the operator that `on_lost: hold` waits for. Only a second cancellation ends a cleanup task.
             again = CANCEL_ALL_DETAIL if run in self._helped else None
             self._helped.add(run)
             self._background_tasks.append(asyncio.ensure_future(client.send_command(run, "cancel", again)))
@@ -248,7 +249,7 @@ class Simulator:
         left: dict[str, Any] = dict(self.checks.count_leftovers())
         left |= self.broker_server.count_durable_messages()
         if self.broker_server.attacker.has_sent:
-            left.pop("parked", None)  # for people: nobody else knows what a stranger meant
+            left.pop("parked", None)  # The attacker's messages remain as dead letters for an operator to inspect.
         schedulers = [service.name for service in self.services if service.name.startswith("scheduler-")]
         if uneven := self.checks.find_shard_imbalance(schedulers):
             left["shards"] = uneven
@@ -258,7 +259,7 @@ class Simulator:
             left["doing"] = [str(ref) for ref in self.executions.active]
         return left
 
-    # ── who is there ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── Services ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _create_services(self) -> None:
         rng = self.rng
@@ -282,10 +283,11 @@ class Simulator:
             rng = Random(f"jobs {name} {self.seed}")
             self.runners[name] = SimJobRunners(name, self.loop, self.executions, rng)
         first = not any(service.name.startswith(f"{kind}-") for service in self.services) or len(apps) == 0
-        slots = self.rng.choice((2, 3, 4) if first else (1, 2, 4))  # something must be able to take two slots
+        # Some worker must be able to run the tasks that need two slots.
+        slots = self.rng.choice((2, 3, 4) if first else (1, 2, 4))
 
         async def main(service: SimService, broker: SimBroker, store: SimStore, rng: Random) -> None:
-            place = SiteLayout(site, Path("/dev/null/nowhere"))  # no file can be made there
+            place = SiteLayout(site, Path("/dev/null/nowhere"))  # No file can be created below this path.
             executor = (
                 SimJobExecutor(self.runners[name], place, self.loop, rng)
                 if kind is TaskKind.JOB
@@ -331,7 +333,7 @@ class Simulator:
     def _make_store(self, rng: Random) -> SimStore:
         return SimStore(self.database, rng, self.faults, self.trace, self.checks.check_commit)
 
-    # ── the work ─────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Workload ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _plan_work(self, client: SimClient) -> None:
         rng = self.rng
@@ -375,10 +377,10 @@ class Simulator:
                 case _:
                     await client.revise(keys[0], "skip", rng.choice([*workflow["tasks"]]))
 
-    # ── the nemesis ──────────────────────────────────────────────────────────────────────────────────────────
+    # ── Fault injection ──────────────────────────────────────────────────────────────────────────────────────
 
     def _maybe_inject_fault(self, process: SimProcess | None) -> None:
-        """Act, with a small chance, after a step; whoever made the step is the likeliest victim."""
+        """Inject a fault with a small probability after a step. The process that ran the step is the likeliest victim."""
         if self.rng.random() >= self.faults.per_step:
             return
         rng = self.rng
@@ -407,7 +409,7 @@ class Simulator:
             self._inject_infrastructure_fault(fault)
 
     def _inject_service_fault(self, service: SimService, fault: str) -> None:
-        """Do something to one program."""
+        """Inject a fault into one service."""
         rng = self.rng
         match fault:
             case "crash":
@@ -424,7 +426,7 @@ class Simulator:
                 self._run_in_background(self._drain(service.name, rng.uniform(0, 30)))
 
     def _inject_infrastructure_fault(self, fault: str) -> None:
-        """Do something to what all programs stand on."""
+        """Inject a fault into the broker, the store or the membership updates."""
         rng = self.rng
         match fault:
             case "outage" if self.broker_server.up:
@@ -443,7 +445,7 @@ class Simulator:
                 self.corruption.corrupt_one()
 
     def _run_in_background(self, background_job: Coroutine[Any, Any, None]) -> None:
-        """Let something go on that does not die with the program at whose step it began."""
+        """Run a coroutine outside of any simulated process, so that it survives the process whose step started it."""
         self._background_tasks.append(self.loop.create_task(background_job, context=NO_PROCESS_CONTEXT.copy()))
 
     async def _drain(self, worker: str, for_s: float) -> None:
@@ -465,7 +467,7 @@ class Simulator:
         service.task.add_done_callback(lambda task: self._handle_exit(service, process, task))
 
     def _handle_exit(self, service: SimService, process: SimProcess, task: asyncio.Task[Any]) -> None:
-        """Hear that a program ended by itself: right if it was asked to."""
+        """Handle the exit of a service. It is a violation unless the service was asked to stop and raised no error."""
         if service.process is not process:
             return
         error = None if task.cancelled() else task.exception()
@@ -475,7 +477,7 @@ class Simulator:
         self._schedule_restart(service, 0.0)
 
     def _maybe_block(self) -> None:
-        """Block, with a small chance, the program that has just read the clock, perhaps for longer than its lease."""
+        """With a small probability, block the process that has just read the clock, possibly for longer than a lease."""
         if self._blocks.random() < self.faults.block and not self.database.in_transaction:
             for_s = self._blocks.choice((2.0, 15.0, 60.0)) * self._blocks.random()
             self.trace.add(CURRENT_PROCESS.get(), "blocks", f"{for_s:.1f} s")
@@ -505,7 +507,7 @@ class Simulator:
         self.loop.freeze(process)
         for_s = self.rng.choice((1.0, 12.0, 45.0, 90.0)) * self.rng.random()
         self.loop.call_later(for_s, self._thaw, process)
-        if for_s > 20 and self.rng.random() < 0.5:  # the broker misses its heartbeats
+        if for_s > 20 and self.rng.random() < 0.5:  # The broker closes the connection because of missed heartbeats.
             self.loop.call_later(20, self._miss_heartbeats, process, service.broker)
 
     def _miss_heartbeats(self, process: SimProcess, broker: SimBroker) -> None:
@@ -532,7 +534,7 @@ class Simulator:
         self.database.up = True
 
     def _stop_faults(self) -> None:
-        """Stop the faults and repair what is broken."""
+        """Stop injecting faults, and restore the store, the broker and all services."""
         self.trace.add("world", "calms")
         self.faults.stop()
         self.load.clear()
@@ -544,7 +546,7 @@ class Simulator:
         if not self.broker_server.up:
             self.broker_server.restart()
 
-    # ── gossip ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Membership ───────────────────────────────────────────────────────────────────────────────────────────
 
     async def _run_gossip(self) -> None:
         while True:
@@ -552,7 +554,7 @@ class Simulator:
             await asyncio.sleep(10)
 
     async def _publish_members(self, truth: bool) -> None:
-        """Say who is alive; or anything."""
+        """Publish a membership update, with random statuses unless `truth` is set."""
         members = [
             MemberInfo(
                 name=f"host-{service.name}",
@@ -570,7 +572,7 @@ class Simulator:
         with contextlib.suppress(BrokerUnavailableError):
             await self._gossip_link.publish(message)
 
-    # ── what the programs say ────────────────────────────────────────────────────────────────────────────────
+    # ── Logging ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def _handle_log_event(self, _logger: Any, method: str, event: MutableMapping[str, Any]) -> Mapping[str, Any]:
         process = CURRENT_PROCESS.get()
@@ -590,7 +592,7 @@ class Simulator:
 
 @contextmanager
 def _maybe_force_chunking(rng: Random) -> Iterator[None]:
-    """Perhaps write every run as if it were a large one, in parts of one or two tasks: new, or when it goes on."""
+    """In some seeds, treat every run as large, so that it is expanded or resumed in chunks of one or two tasks."""
     with contextlib.ExitStack() as patches:
         if rng.random() < 0.5:
             patches.enter_context(patch.object(commands, "LARGE_RUN_TASKS", 0))

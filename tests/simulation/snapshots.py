@@ -1,4 +1,4 @@
-"""Runs and tasks as the checks see them: read from the database without the code under test."""
+"""Snapshots of runs and tasks for the checks. They are read with plain SQL, independently of the code under test."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.core.task_states import TaskState
 
 
 class RunSnapshot(NamedTuple):
-    """A run as it stood after a commit."""
+    """The state of a run after a commit."""
 
     id: str
     owner: str
@@ -34,7 +34,7 @@ class RunSnapshot(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TaskSnapshot:
-    """A task as it stood after a commit."""
+    """The state of a task after a commit."""
 
     run: str
     n: int
@@ -46,11 +46,11 @@ class TaskSnapshot:
     output: str | None
     cause: str | None
     tries: int
-    policy: str = field(compare=False)  # it may be mended once the task is final
+    policy: str = field(compare=False)  # It may be repaired after the task has finished.
     started_at: int | None
     due_at: int | None
     lane: str
-    excused: int | None = field(compare=False)  # another task may make up for a failure later
+    excused: int | None = field(compare=False)  # Another task may handle the failure later.
     parent: int | None
     name: str
     kind: str
@@ -59,27 +59,27 @@ class TaskSnapshot:
 
     @property
     def has_failed(self) -> bool:
-        """Whether the task fails its run: by itself, or by another run that it awaits."""
+        """Whether the task makes its run fail, either because it failed itself or because a run that it awaits failed."""
         return self.state in COUNTS_AS_FAILED or (self.state is TaskState.UPSTREAM_FAILED and self.cause == "awaits")
 
     @property
     def is_finally(self) -> bool:
-        """Whether the task begins once all others have ended."""
+        """Whether this is a `finally` task, which starts once all other tasks have finished."""
         return '"closes"' in self.policy
 
     @property
     def is_cleanup(self) -> bool:
-        """Whether the task cleans up after another one."""
+        """Whether this is the cleanup task of another task."""
         return '"cleans"' in self.policy
 
     @property
     def is_item_reader(self) -> bool:
-        """Whether the task reads the file of a map."""
+        """Whether this task reads the item file of a map."""
         return self.name.endswith("[]")
 
     @property
     def case(self) -> str | None:
-        """The case that a switch has chosen."""
+        """The case that was chosen, if this task is a switch."""
         return json.loads(self.output) if self.lane == "switch" and self.output else None
 
 

@@ -1,4 +1,4 @@
-"""The store in memory: it outlives every life, and its transactions may fail at each of their ends."""
+"""An in-memory store that outlives all simulated processes. A transaction can fail before, in or after its commit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _SCHEDULING = {"shares": {}, "classes": {"quick": {"priority": 8, "reserve": {"s
 
 
 class SimDatabase:
-    """The database itself. `connection` looks into it without going through the code under test."""
+    """The shared database. `connection` gives access to it without going through the code under test."""
 
     def __init__(self, shards: int) -> None:
         self.engine = migrated_engine(shards)
@@ -39,10 +39,10 @@ class SimDatabase:
         self.connection = connection
         self.up = True
         self.in_transaction = False
-        """Whether a transaction is open. All use one connection, so none may be kept waiting within it."""
+        """Whether a transaction is open. All processes share one connection, so none may block inside a transaction."""
 
     def set_limits(self) -> None:
-        """Let the work of a simulation have its limits, classes and shares."""
+        """Insert the limits, classes and shares that the simulated workflows use."""
         rows = [(name, maximum, "tester", "", 0) for name, maximum in LIMITS.items()]
         self.connection.executemany("INSERT INTO limits (name, most, by, reason, at) VALUES (?, ?, ?, ?, ?)", rows)
         self.connection.execute("UPDATE limits SET starts = 1, per_s = 1, burst = 1 WHERE name = 'api'")
@@ -54,7 +54,7 @@ class SimDatabase:
 
 
 class SimStore:
-    """One life's way to the database."""
+    """The store of one simulated process, which adds latency and failures to the shared database."""
 
     def __init__(
         self, disk: SimDatabase, rng: Random, faults: FaultRates, trace: Trace, committed: Callable[[], None]
@@ -112,7 +112,7 @@ class SimStore:
         return alone
 
     async def close(self) -> None:
-        """The database outlives whoever uses it."""
+        """Do nothing, because the database outlives its users."""
 
     async def _simulate_latency(self) -> None:
         if not self._disk.up:

@@ -1,4 +1,4 @@
-"""What only a network can do to a simulated broker; all else is in tests/contract/test_broker.py."""
+"""Tests of the simulated broker's network faults. Its other behaviour is tested in tests/contract/test_broker.py."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def broker_server() -> SimBrokerServer:
     return SimBrokerServer(loop, Random(1), FaultRates(), Trace(loop.time))
 
 
-async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(broker_server: SimBrokerServer) -> None:
+async def test_consumer_is_notified_when_its_queue_is_deleted(broker_server: SimBrokerServer) -> None:
     broker, lost = broker_server.connect(SimProcess("worker")), []
     await broker.declare([JOBS])
     await broker.subscribe([JOBS], prefetch=1, on_queue_lost=lost.append)
@@ -34,7 +34,7 @@ async def test_who_consumes_hears_of_a_queue_that_is_deleted_under_it(broker_ser
     await broker.close()
 
 
-async def test_a_take_ends_with_its_subscription_also_while_the_connection_is_cut(
+async def test_closing_subscription_ends_receive_while_connection_is_cut(
     broker_server: SimBrokerServer,
 ) -> None:
     broker = broker_server.connect(SimProcess("worker"))

@@ -1,6 +1,6 @@
-"""The deterministic simulation in CI: some seeds, the replay of one, and that broken rules are found.
+"""Run the deterministic simulation on a few seeds, and check that replays are exact and that mutations are detected.
 
-`scripts/simulate --seeds 1000` runs more of them; `scripts/simulate --seed N --trace` shows what happened in one.
+`scripts/simulate --seeds 1000` runs more seeds. `scripts/simulate --seed N --trace` shows what happens in one of them.
 """
 
 from __future__ import annotations
@@ -21,20 +21,21 @@ SEEDS = int(os.environ.get("SIMULATIONS", "4"))
 FIRST = int(os.environ.get("FIRST_SEED", "0"))
 MUTATION_SEEDS = 400
 _MEASURE = "COVERAGE_PROCESS_START"
-"""Every line of a simulation runs many thousand times; measured, it takes twice as long and shows nothing new."""
+"""The variable that enables coverage in subprocesses. Coverage doubles a simulation's run time and shows nothing new.
+"""
 
 _WITH_A_RACING_CLOCK = """
 import itertools, runpy, time
 time.monotonic = itertools.count(1000.0, 1000.0).__next__
 runpy.run_module("tests.simulation", run_name="__main__")
 """
-"""The real clock of a machine that is far too busy: a replay must not depend on it."""
+"""Runs the simulation with a real clock that jumps, as on an overloaded machine. A replay must not depend on it."""
 
 
 def simulate(
     *arguments: object, program: Sequence[str] = ("-m", "tests.simulation")
 ) -> subprocess.CompletedProcess[str]:
-    """Run the simulation as `scripts/simulate` does: the order of sets of text must not depend on the process."""
+    """Run the simulation as `scripts/simulate` does, with a fixed hash seed so that sets of strings keep their order."""
     root = Path(__file__).parents[2]
     process = subprocess.Popen(
         [sys.executable, *program, *map(str, arguments)],
@@ -46,20 +47,21 @@ def simulate(
         out, err = process.communicate()
     finally:
         with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)  # one process per core, which outlive a test that is ended early
+            # The simulation starts one process per core, and they would outlive an interrupted test.
+            os.killpg(process.pid, signal.SIGKILL)
         process.wait()
     return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
 
 @pytest.mark.timeout(300 + 5 * SEEDS)
-def test_every_promise_holds_under_every_fault():
+def test_invariants_hold_under_all_faults():
     done = simulate("--first", FIRST, "--seeds", SEEDS)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("seed", [7, 11])
 @pytest.mark.slow
-def test_a_seed_replays_step_by_step(seed):
+def test_seed_replays_identically(seed):
     once, again = simulate("--seed", seed), simulate("--seed", seed, program=("-c", _WITH_A_RACING_CLOCK))
     assert "trace" in once.stdout, once.stderr
     assert once.stdout == again.stdout
@@ -68,7 +70,7 @@ def test_a_seed_replays_step_by_step(seed):
 @pytest.mark.mutation
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("mutation", MUTATIONS)
-def test_a_broken_rule_is_found(mutation):
+def test_mutation_is_detected(mutation):
     done = simulate("--mutation", mutation, "--seeds", MUTATION_SEEDS, "--stop-at", 1)
     assert done.returncode == 1, f"{MUTATION_SEEDS} seeds did not find it\n{done.stdout}{done.stderr}"
     assert "replay" in done.stdout, done.stderr
@@ -89,5 +91,5 @@ _REGRESSION_SEEDS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", _REGRESSION_SEEDS.values(), ids=list(_REGRESSION_SEEDS))
-def test_a_seed_that_once_found_a_fault_finds_none(seed: int) -> None:
+def test_regression_seed_has_no_violation(seed: int) -> None:
     assert "no violation" in simulate("--seed", seed).stdout

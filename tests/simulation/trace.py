@@ -1,4 +1,4 @@
-"""What happened, line by line: shown when asked for, hashed always, so that two runs of a seed can be compared."""
+"""The log of a simulation. It is printed on request, and always hashed so that two runs of a seed can be compared."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Trace:
-    """The history of one simulation."""
+    """Records the events of one simulation, one line each."""
 
     def __init__(self, time: Callable[[], float], *, show: bool = False) -> None:
         self._time = time
@@ -21,7 +21,7 @@ class Trace:
         self._hash.update(line.encode())
         self.lines += 1
         if self._show:
-            print(line)  # noqa: T201 - the trace of a replay is what was asked for
+            print(line)  # noqa: T201 - The user asked for the trace to be printed.
 
     def digest(self) -> str:
         return self._hash.hexdigest()

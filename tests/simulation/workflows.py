@@ -1,4 +1,4 @@
-"""The workflows of a seed: plain graphs, and such with everything that can decide about their course."""
+"""Generate the workflows of a seed: plain graphs, and graphs that use all the control-flow features."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _APPROVALS = (True, True, {"timeout": "6s"}, {"timeout": "6s", "default": "appro
 
 
 def generate_workflow(rng: Random, *, with_data: bool = False) -> dict[str, Any]:
-    """Draw a workflow; two in three have branches."""
+    """Generate a valid random workflow. Two out of three have branches."""
     names = [f"t{n}" for n in range(rng.randint(1, 5))]
     draw = _generate_branched if rng.random() < 2 / 3 else _generate_plain
     while True:
@@ -27,13 +27,13 @@ def generate_workflow(rng: Random, *, with_data: bool = False) -> dict[str, Any]
             drawn["concurrency"] = {"key": "one", "max": 2}
         for task in drawn["tasks"].values() if with_data else ():
             _add_data(rng, task)
-        with suppress(InvalidWorkflowError):  # such as a join that would always be skipped
+        with suppress(InvalidWorkflowError):  # For example, a join might always be skipped.
             WorkflowDefinition.parse(drawn)
             return drawn
 
 
 def _add_data(rng: Random, task: dict[str, Any]) -> None:
-    """Perhaps let a task wait, produce, or ask the cache; its work is told its key."""
+    """Randomly make a task await data, produce data, or use the cache. A cached task receives its key as `KEY`."""
     n, key = rng.randrange(2), rng.choice("aab")
     if rng.random() < 0.35:
         certain = {"dataset": f"raw/{n + 1}"}, {"event": "bell", "key": str(n)}
@@ -42,7 +42,8 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
         task["produces"] = [f"made/{n}"]
     if rng.random() < 0.6 and ("call" in task or "job" in task):
         is_map = "for_each" in task or any(isinstance(need, dict) and "each" in need for need in task.get("needs", ()))
-        shared = f"{{{{ '{key}' if item is defined else '' }}}}" if is_map else key  # else each item has its own
+        # Unless the key refers to the item, each item gets its own key.
+        shared = f"{{{{ '{key}' if item is defined else '' }}}}" if is_map else key
         task["cache"] = {"key": shared, "scope": "project", "ttl": rng.choice(("1s", "1s", "1d"))}
         if "call" in task:
             task["call"]["args"]["KEY"] = key
@@ -76,7 +77,7 @@ def _generate_branched(rng: Random, names: list[str]) -> dict[str, Any]:
 
 
 def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
-    """Draw a task that may go its own way: by conditions of its edges, its join, its own condition."""
+    """Generate a task with random control flow: conditions on its dependencies, a join rule, and `when`."""
     needs = [_generate_edge(rng, name, earlier[name]) for name in earlier if rng.random() < 0.5]
     states = [f"(tasks.{need['task']}.state == 'succeeded')" for need in needs]
     task = _generate_work(rng)
@@ -85,7 +86,7 @@ def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any
     if needs:
         task |= {"needs": needs, "join": rng.choice(["all_succeeded", "none_failed", "any", "all_done"])}
         task["recovers"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
-    if "for_each" in task and needs and rng.random() < 0.5:  # the name of the file tells how many lines it has
+    if "for_each" in task and needs and rng.random() < 0.5:  # The name of the simulated file is its number of lines.
         lines = len(task["for_each"].pop("over"))
         task["for_each"] |= {"json_lines": str(lines), "made_by": rng.choice(needs)["task"]}
     if rng.random() < 0.2:
@@ -96,7 +97,7 @@ def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any
 
 
 def _generate_work(rng: Random) -> dict[str, Any]:
-    """Draw what a task does, and how often."""
+    """Generate the work that a task does, and whether it is mapped or repeated."""
     task = _generate_task(rng, [])
     if rng.random() < 0.15:
         task = {"workflow": "inner", "retry": {"count": rng.choice((0, 1)), "delay": "1s"}}
@@ -126,7 +127,7 @@ def _generate_edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, An
     if "adds" in task and rng.random() < 0.6:
         return {"task": name, "with_added": True}
     if rng.random() < 0.2:
-        return {"task": name, "each": True}  # if it is a map; else the workflow is drawn anew
+        return {"task": name, "each": True}  # This is valid only for a map. Otherwise the workflow is generated again.
     return {"task": name, "on": rng.choice(("succeeded", "succeeded", "failed", "done", "skipped"))}
 
 

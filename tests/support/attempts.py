@@ -1,4 +1,4 @@
-"""Attempts of jobs on a target, as its tests start them and look at them."""
+"""Helpers for the target tests, which start job attempts on a target and inspect them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def get_deadline_s(seconds: float) -> float:
 
 
 async def start(target, job, ref=REF, lease_s=60.0, note="note"):
-    """Start a job as soon as the target takes it."""
+    """Start a job, and retry for as long as the target postpones it."""
     while isinstance(
         begun := await target.start(ref, replace(job, lease_until_s=get_deadline_s(lease_s)), metadata=note),
         JobPostponed,
@@ -47,13 +47,13 @@ async def start(target, job, ref=REF, lease_s=60.0, note="note"):
 
 
 def start_and_die(make_target: Callable[[], Target], job: Job) -> None:
-    """Be a worker, in a process of its own, that is killed when it has started a job."""
+    """Start a job and then kill the current process, to simulate a worker crash. Run this in a separate process."""
     asyncio.run(start(make_target(), job))
     os.kill(os.getpid(), signal.SIGKILL)
 
 
 async def leave_unstarted_attempt(target, job, monkeypatch):
-    """Leave an attempt as a worker does that dies before a runner has it."""
+    """Leave an attempt in the state that results when a worker dies before the runner has started."""
     with monkeypatch.context() as patch:
         patch.setattr(sys, "executable", "/no/such/python")
         with pytest.raises(TaskFailedError, match="no runner could be started"):
@@ -67,7 +67,7 @@ async def wait_for_end(target, started):
 
 
 async def cancel_all(target: Target) -> None:
-    """End and forget whatever a test has left."""
+    """Kill and clean up all jobs that a test left on the target."""
     for left in await target.list_jobs():
         await target.kill(left, "cancelled")
         await wait_for_end(target, left)
@@ -91,7 +91,7 @@ def read_text_or_empty(path: Path) -> str:
 
 
 async def read_output(target: Target, started: JobHandle) -> dict[str, str]:
-    """Return what a job printed: each stream, and `both` in their common order."""
+    """Return a job's output by stream: `stdout`, `stderr`, and `both` with the two interleaved in order."""
     record, text = target.open_output(started), {"stdout": "", "stderr": "", "both": ""}
     while pieces := await asyncio.to_thread(record.read, 100_000):
         for stream, data, missing in pieces:
@@ -106,7 +106,7 @@ async def output_contains(target: Target, started: JobHandle, text: str) -> bool
 
 
 async def wait_for_output(target: Target, started: JobHandle, text: str) -> None:
-    """Wait until a job has printed a text."""
+    """Wait until the job's standard output contains `text`."""
     await wait_until(lambda: output_contains(target, started, text))
 
 
@@ -118,7 +118,7 @@ def is_alive(pid: int) -> bool:
 
 
 def find_pids_with_env(marker: str) -> list[int]:
-    """The living processes with a text in their environment."""
+    """Return the IDs of the live processes whose environment contains `marker`."""
     found = []
     for entry in Path("/proc").iterdir():
         try:
@@ -134,6 +134,6 @@ def get_runner_pid(target: LocalTarget, started: JobHandle) -> int:
 
 
 def get_command_pid(directory: Path) -> int:
-    """Return the process of a job's command, by the attempt's folder; 0 before its runner has started it."""
+    """Return the process ID of the command in an attempt directory, or 0 if the runner has not started it yet."""
     runner = read_text_or_empty(directory / "runner").partition(" ")[0]
     return int((read_text_or_empty(Path(f"/proc/{runner}/task/{runner}/children")) or "0").split()[0])

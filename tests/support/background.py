@@ -1,4 +1,4 @@
-"""Work that goes on beside a test."""
+"""Run coroutines in the background of a test."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 @asynccontextmanager
 async def run_in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
-    """Let this work go on, and cancel it in the end; a failure of it is one of the test."""
+    """Run the coroutines until the context exits, and then cancel them. An exception in one of them fails the test."""
     tasks = [asyncio.create_task(one) for one in work]
     try:
         yield

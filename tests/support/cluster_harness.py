@@ -1,4 +1,4 @@
-"""A yard: schedulers on rigs that share one store, and workers that take orders and sleep, in simulated time."""
+"""A harness with several schedulers that share one store, and fake workers that run jobs in simulated time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from warrener_services.scheduler.dispatch.limits import inherit_allocations
 def sleep_job(
     seconds: float, *, fails: bool = False, resources: Mapping[str, Any] | None = None, **fields: Any
 ) -> dict[str, Any]:
-    """Write a job that takes so long."""
+    """Build the definition of a job that takes `seconds` of simulated time."""
     resource_fields = {} if resources is None else {"resources": resources}
     return {"job": {"argv": ["fail" if fails else "sleep", str(seconds)], **resource_fields}, **fields}
 
@@ -43,7 +43,7 @@ def sleep_jobs(number: int, seconds: float, **fields: Any) -> dict[str, Any]:
 
 @dataclass
 class StartedAttempt:
-    """An attempt that a worker has begun."""
+    """An attempt that a worker has started."""
 
     dispatch: Dispatch
     grant: ClaimGrant
@@ -53,14 +53,14 @@ class StartedAttempt:
 
 
 class PeerScheduler(SchedulerHarness):
-    """One of several schedulers."""
+    """One of the schedulers in a `ClusterHarness`."""
 
     def __init__(self, cluster: ClusterHarness, name: str, first: SchedulerHarness | None) -> None:
         self.cluster, self.name, self._first = cluster, name, first
         super().__init__(seed=cluster.rng.getrandbits(32))
 
     def acquire_shards(self, only: Collection[int] = ()) -> None:
-        """Take more shards, and read the book."""
+        """Acquire the shards in `only` in addition to those already held, and reload the scheduler state."""
         self.store = (self._first or self).store
         peers = self.engine.state.peers
         peers.name, peers.others = self.name, {*self.cluster.names} - {self.name}
@@ -84,7 +84,7 @@ class PeerScheduler(SchedulerHarness):
 
 
 class ClusterHarness:
-    """Schedulers, their workers, and every start."""
+    """Several schedulers and their workers. `starts` records every attempt that was started."""
 
     def __init__(self, schedulers: int = 1, *, seed: int = 1, step_s: float = 1.0, **policy: Any) -> None:
         self.rng, self.step_s, self.now_s = Random(seed), step_s, 0.0
@@ -106,7 +106,7 @@ class ClusterHarness:
             self.apply_policy(**policy)
 
     def apply_policy(self, **policy: Any) -> None:
-        """Apply a scheduling file, as the gateway does."""
+        """Store a scheduling policy as the gateway would."""
         version = self.first_scheduler.transact(lambda tx: tx.scheduling.get_version()) + 1
         self.first_scheduler.transact(
             lambda tx: tx.scheduling.add(ConfigFileRow(version, dump_json(policy), "anna", self.first_scheduler.now))
@@ -129,7 +129,7 @@ class ClusterHarness:
         attribute_fields: Mapping[str, Any] | None = None,
         **heartbeat_fields: Any,
     ) -> None:
-        """Start a worker of jobs with attributes, and with further fields of its heartbeats."""
+        """Start a job worker with the given host attributes and extra heartbeat fields."""
         self.workers[name] = FakeWorker(name, TaskKind.JOB, slots=slots, site=site)
         attributes = HostAttributes(**{"cores": 8, "memory_mib": 16_384, **(attribute_fields or {})})
         self.heartbeat_fields[name] = {"attributes": attributes, "digest": attributes.digest, **heartbeat_fields}
@@ -176,7 +176,7 @@ class ClusterHarness:
         return [one for one in self.starts if one.dispatch.run == run]
 
     def run_for(self, seconds: float, until: Callable[[], object] = bool) -> None:
-        """Let time pass, or less once something is true."""
+        """Advance the simulated time by `seconds`, stopping early once `until` returns true."""
         ends_s = self.now_s + seconds
         while self.now_s < ends_s and not until():
             self.now_s += self.step_s
@@ -188,7 +188,10 @@ class ClusterHarness:
             self._claim_dispatches()
 
     def deliver(self, harness: PeerScheduler, *bodies: MessageBody) -> None:
-        """Let a scheduler tick, and trade; one that has lost shards finds that out, and begins again."""
+        """Run a tick with these messages, and rebalance the limit allocations between the schedulers.
+
+        If the scheduler has lost shards, it reloads its state and repeats the tick.
+        """
         try:
             harness.deliver(*bodies)
             if len(self.schedulers) > 1 and harness.engine.state.limits.caps:
@@ -216,7 +219,7 @@ class ClusterHarness:
         return self.workers[one.worker].report(one.grant, seconds=self.now_s - one.at_s, **how)
 
     def _claim_dispatches(self) -> None:
-        """Let workers claim the orders that they have room for, the most urgent first."""
+        """Make the workers claim the dispatches for which they have free slots, highest priority first."""
         free = {name: worker.slots for name, worker in self.workers.items()}
         for one in self.running:
             free[one.worker] -= one.dispatch.weight

@@ -1,4 +1,4 @@
-"""How the CPU time of a function grows with its input: what others chose must not cost more than in proportion."""
+"""Check how a function's CPU time grows with its input. The cost of untrusted input must grow at most linearly."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import time
 from collections.abc import Callable
 
 MAX_TIME_RATIO = 6.0
-"""Four times the input may take so many times as long; with a loop in a loop it takes sixteen times as long."""
+"""The maximum slowdown for an input four times as large. A quadratic algorithm takes sixteen times as long."""
 TRIES = 5
-"""A busy machine disturbs a measurement now and then, and not every one."""
+"""The number of measurements. A busy machine disturbs some of them, but not all."""
 MIN_MEASURABLE_S = 0.001
 
 
 def is_superlinear(
     work: Callable[[int], object], small: int, large: int, *, min_measurable_s: float = MIN_MEASURABLE_S
 ) -> bool:
-    """Tell whether the larger input takes more than MOST times as long as the smaller one, at every try."""
+    """Return whether the large input takes over `MAX_TIME_RATIO` times as long as the small one in every measurement."""
     return all(
         _measure_cpu_s(work, large) > MAX_TIME_RATIO * max(_measure_cpu_s(work, small), min_measurable_s)
         for _ in range(TRIES)
@@ -24,7 +24,7 @@ def is_superlinear(
 
 
 def _measure_cpu_s(work: Callable[[int], object], size: int) -> float:
-    gc.disable()  # it would look through all that the other tests have left
+    gc.disable()  # A collection would scan all objects that other tests left behind.
     try:
         began = time.thread_time()
         work(size)

@@ -1,4 +1,4 @@
-"""Empty databases of each kind, as often opened as wanted, and rows to write into them."""
+"""Empty databases of each kind that can be opened repeatedly, and factories for rows to insert."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.ordering import NEVER
 
 StoreFactory = Callable[[], Store]
-"""Opens one and the same database once more."""
+"""Opens a new store on the same database each time it is called."""
 POSTGRESQL = pytest.param("postgresql", marks=pytest.mark.postgresql)
 SHARDS = 4
 NOW = datetime(2026, 3, 1, 12, 0, 0, 123456, tzinfo=UTC)
@@ -36,7 +36,7 @@ RUN = new_run_id(NOW, 1, _rng)
 
 @contextmanager
 def open_database(url: str) -> Iterator[StoreFactory]:
-    """Lend the database of a URL; or one without any, "in memory" or "simulated"."""
+    """Yield a store factory for a database URL, or for the special values "in memory" and "simulated"."""
     if url == "in memory":
         engine = memory_engine()
         yield lambda: SqlStore(InlineSqliteDriver(engine))

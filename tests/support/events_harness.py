@@ -1,4 +1,4 @@
-"""An office with a dispatcher, and with the real client and app of a gateway before its store."""
+"""A scheduler harness with an event processor, and with the real client and gateway app on top of its store."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from warrener_services.gateway.routes import circuits, subscriptions
 
 
 class _CurrentGateway:
-    """Stands for the gateway of the present request: making an app takes longer than most tests."""
+    """A proxy for the current request's gateway. It lets tests share one app, which is slow to build."""
 
     gateway: Any = None
 
@@ -66,7 +66,7 @@ class InProcessClient(DataApi, ScheduleApi):
 
 
 class EventsHarness(SchedulesHarness):
-    """`settle` lets ticks and dispatcher work until both rest."""
+    """A scheduler and an event processor on one store. `settle` runs both until they are idle."""
 
     def __init__(self, now: str = "2026-03-01T12:00:00Z", **more: Any) -> None:
         super().__init__(now, **more)
@@ -94,7 +94,7 @@ class EventsHarness(SchedulesHarness):
         raise AssertionError("the dispatcher finds no rest")
 
     def archive(self, run: RunId) -> None:
-        """Take an ended run out of the store, with the others of its shard."""
+        """Delete a finished run from the store, together with the other finished runs of its shard."""
         self.transact(
             lambda tx: tx.retention.delete_rows(
                 tx.retention.find_expired_rows(get_run_shard(run), self.now, 100), self.now
@@ -126,7 +126,7 @@ class EventsHarness(SchedulesHarness):
         return [*{one.ref: one for one in self.dispatches if one.ref in held and run in (None, one.run)}.values()]
 
     def finish_attempts(self, run: str | None = None, **report: Any) -> None:
-        """End the attempts in flight; with a `cause` they fail."""
+        """Report the in-flight attempts as succeeded, or as failed if `report` includes a `cause`."""
         outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
         for one in self.list_in_flight(run):
             worker = next(worker for worker in self.workers.values() if worker.kind == one.task_kind)
@@ -146,7 +146,7 @@ class EventsHarness(SchedulesHarness):
         self.settle()
 
     def answer_sensor_checks(self, state: str, **more: Any) -> list[SensorCheck]:
-        """Answer the looks that the dispatcher wants, and return them."""
+        """Answer the event processor's pending sensor checks with `state`, and return those checks."""
         wanted, self.event_processor.sensors.requests = self.event_processor.sensors.requests, {}
         run_sync(
             self.event_processor.handle_sensor_results(
@@ -164,6 +164,6 @@ class EventsHarness(SchedulesHarness):
         return sorted(runs, key=lambda run: (run.accepted_at, len(run.key), run.key))
 
     def list_alerts(self, kind: str) -> list[tuple[str, bool]]:
-        """Return the texts of the alerts of a kind, each with whether it is an end."""
+        """Return the text of each alert of this kind, together with whether it reports a resolution."""
         rows = run_sync(self.store.read_raw(lambda db: db.exec_driver_sql("SELECT kind, text, over FROM alerts").all()))
         return [(text, bool(over)) for its, text, over in rows if its == kind]

@@ -1,4 +1,4 @@
-"""A mill with the real worker's side of one framework, and the examples of docs/frameworks.md."""
+"""An events harness with the real executor for one external system, and the examples of docs/frameworks.md."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class ExternalJobHarness(EventsHarness):
         self.settle()
 
     def poll(self, run: Any) -> str:
-        """Let time pass, take the look that is wanted then, and return the state of the task."""
+        """Advance the clock, run the status checks that are then due, and return the task's state."""
         self.event_processor.sensors.requests.clear()
         self.advance_and_settle(seconds=30)
         for wanted in [*self.event_processor.sensors.requests.values()]:

@@ -1,4 +1,4 @@
-"""A gateway in the loop of a test, and a client of it."""
+"""Helpers that run a gateway in the test's event loop and connect clients to it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 @asynccontextmanager
 async def run_gateway(settings: Settings, *, healthy: bool = True) -> AsyncIterator[AsyncClient]:
-    """Run a gateway in this loop, and lend a client of it."""
+    """Run a gateway in the current event loop, and yield a client that is connected to it."""
     async with asyncio.TaskGroup() as tasks:
         server_task = tasks.create_task(run(settings))
         try:

@@ -1,4 +1,4 @@
-"""A worker of jobs on this host, with real commands, and without broker, store and owner."""
+"""A harness that runs real commands through a local `JobExecutor`, without a broker, a store or a scheduler."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from warrener_services.job_submission.executor import JobExecutor
 
 
 class JobExecutorHarness:
-    """What a worker of jobs has, and how it hands out work; `again` is its next life."""
+    """A job executor with the directories of its worker. `restart` returns the worker's next instance."""
 
     def __init__(self, directory: Path, name: str = "job-here", target: Target | None = None) -> None:
         self.directory = directory
@@ -67,7 +67,7 @@ class JobExecutorHarness:
         return failed.value
 
     async def start_and_abandon(self, script: str, **body) -> Path:
-        """Begin a job, and end this life while it runs; return the attempt's folder."""
+        """Start a job, abandon it as a stopping worker would, and return the attempt directory. The job keeps running."""
         assignment = self.make_assignment(script, **body)
         directory = self.site.attempts_dir / assignment.ref.file_name
         performing = asyncio.create_task(self.executor.execute(assignment))

@@ -1,4 +1,4 @@
-"""Mail servers of the tests: aiosmtpd on this loop, with certificates of a throw-away authority."""
+"""An aiosmtpd mail server that runs in the test's event loop, and a temporary certificate authority for it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ USER, PASSWORD = "warrener", "correct horse"
 
 
 class CertificateAuthority:
-    """A certificate authority that lives as long as a test."""
+    """A certificate authority that exists for the duration of one test."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -36,13 +36,13 @@ class CertificateAuthority:
         self.file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def make_server_context(self, *names: str, days: int = 1) -> ssl.SSLContext:
-        """Return the TLS of a server with a certificate for these names, which ends after so many days."""
+        """Return a server TLS context with a certificate for these names that expires in `days` days."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.issue_certificate(*names, days=days))
         return context
 
     def issue_certificate(self, *names: str, days: int = 1) -> Path:
-        """Return a file with a key and its certificate for these names."""
+        """Issue a certificate for these names, and return the file that holds it and its private key."""
         key = ec.generate_private_key(ec.SECP256R1())
         basic = x509.BasicConstraints(ca=False, path_length=None)
         certificate = self._sign(
@@ -90,7 +90,11 @@ def _make_general_name(name: str) -> x509.GeneralName:
 
 @dataclass
 class MailServer:
-    """A server and what it took. `answers` may refuse: a recipient's answer by its address, `data` for the whole."""
+    """An SMTP handler that records the emails that it accepts.
+
+    To make it reject an email, put an SMTP reply in `answers`, under a recipient's address or under `data` for the
+    whole message.
+    """
 
     port: int = 0
     mails: list[EmailMessage] = field(default_factory=list)
@@ -100,7 +104,7 @@ class MailServer:
     changed: asyncio.Condition = field(default_factory=asyncio.Condition)
     tries: int = 0
 
-    async def handle_RCPT(  # noqa: N802 - aiosmtpd's name
+    async def handle_RCPT(  # noqa: N802 - aiosmtpd requires this name.
         self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
         self.tries += 1
@@ -136,7 +140,7 @@ class MailServer:
 async def run_mail_server(
     *, tls: ssl.SSLContext | None = None, implicit: bool = False, auth: bool = False, port: int = 0
 ) -> AsyncIterator[MailServer]:
-    """Run a server: STARTTLS with `tls`, TLS from the beginning with `implicit`, neither without."""
+    """Run a mail server. It uses STARTTLS if `tls` is given, implicit TLS if `implicit` is also set, else no TLS."""
     handler = MailServer()
 
     def check(server: SMTP, session: Session, envelope: Envelope, mechanism: str, data: Any) -> AuthResult:
@@ -163,7 +167,7 @@ async def run_mail_server(
 
 @contextmanager
 def private_file(path: Path, text: str, mode: int = 0o600) -> Iterator[Path]:
-    """Lend a file with a secret."""
+    """Write a secret to a file with the given permissions, and yield the path."""
     path.write_text(f"{text}\n")
     path.chmod(mode)
     yield path

@@ -1,4 +1,4 @@
-"""Workflows of Oozie, walked by their token as Oozie does it, and run as imported ones on a rig."""
+"""A reference implementation of Oozie's control flow, and helpers that run the imported workflows to compare."""
 
 from __future__ import annotations
 
@@ -19,9 +19,13 @@ TRUE = ("${true}", "${ 2 gt 1 }", "true")
 
 
 class OozieTokenWalk:
-    """Where the token goes if these actions fail. Decisions have constants only.
+    """Follows the execution token through an Oozie workflow in which the actions in `failing` fail.
 
-    `killed`: whether it comes to a kill; `ran`: the actions on its way, if it does not.
+    Decision nodes may contain only constant predicates.
+
+    Attributes:
+        killed: Whether the token reaches a kill node.
+        ran: The actions that the token passed. This is meaningful only if `killed` is false.
     """
 
     def __init__(self, xml: str, failing: frozenset[str]) -> None:
@@ -36,7 +40,7 @@ class OozieTokenWalk:
         self.killed = self._follow(start.get("to")) == "kill"
 
     def _follow(self, name: str | None) -> str:
-        """Go on until a kill, an end or a join; return which."""
+        """Follow transitions up to a kill, end or join node. Return "kill", "end" or the name of the join."""
         node = self._nodes[name]
         match node.tag:
             case "action":
@@ -69,7 +73,10 @@ def run_imported(
     failing: frozenset[str],
     params: Mapping[str, str] | None = None,
 ) -> RunId:
-    """Run a workflow; tasks of these names fail, others succeed. Jobs that end the run are really run."""
+    """Run a workflow in which the tasks in `failing` fail and the others succeed.
+
+    The commands of jobs with `abort_on` are really executed.
+    """
     worker = make_job_worker("job-a", slots=100)
     harness.add_workers(worker)
     request = RunSubmission(key="k", params=dict(params or {}))
@@ -84,7 +91,7 @@ def run_imported(
             done += 1
             granted = len(worker.grants)
             harness.deliver(worker.claim(dispatch))
-            if len(worker.grants) > granted:  # it was not cancelled meanwhile
+            if len(worker.grants) > granted:  # The claim is refused if the task was cancelled in the meantime.
                 code = (
                     _run(dispatch.body["argv"]) if dispatch.task_name in ending else int(dispatch.task_name in failing)
                 )
@@ -100,7 +107,7 @@ def _run(argv: Sequence[str]) -> int:
 
 
 def _report(harness: SchedulerHarness, worker: FakeWorker, code: int) -> None:
-    """Report how the attempt ended that was granted last."""
+    """Report the exit code of the attempt that was granted most recently."""
     failed = (
         {"outcome": AttemptOutcome.FAILED, "cause": FailureCause.EXIT, "message": f"exit code {code}"} if code else {}
     )
@@ -108,7 +115,7 @@ def _report(harness: SchedulerHarness, worker: FakeWorker, code: int) -> None:
 
 
 def list_attempted_tasks(harness: SchedulerHarness, run: RunId) -> set[str]:
-    """Return the tasks that were tried."""
+    """Return the names of the tasks that ran, whether they succeeded or failed."""
     return {name for name, state in harness.get_states(run).items() if state in (TaskState.SUCCEEDED, TaskState.FAILED)}
 
 

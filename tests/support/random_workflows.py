@@ -1,4 +1,4 @@
-"""Workflows drawn at random, with everything that can decide about their course."""
+"""Generate random workflows that use all the control-flow features."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ABORTING_EXIT = 3
 
 
 def generate_workflow(rng: Random) -> dict[str, Any]:
-    """Draw a workflow. It may be one that is refused: with a join that would always be skipped, for example."""
+    """Generate a random workflow. It may be invalid, for example if it has a join that would always be skipped."""
     inner: dict[str, Any] = {"tasks": {"w": call(), "v": call(needs=["w"])}}
     if rng.random() < 0.4:
         inner["tasks"]["m"] = call(for_each=[1, 2])
@@ -42,13 +42,16 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
 
 
 def generate_added_tasks(rng: Random, adder: str) -> dict[str, Any]:
-    """Draw the output of a task that adds tasks; another attempt may add others."""
+    """Generate the output of a task that adds tasks. Each attempt may add different tasks."""
     forms = [call(), call(args={"p": "{{ params.p }}"}), call(for_each=[1, 2]), {"workflow": "in"}]
     return {"tasks": {f"{adder}-{name}": rng.choice(forms) for name in rng.sample("abc", rng.randrange(3))}}
 
 
 def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
-    """Return the page that a reader is ordered to read. A file has the numbers below its name, and a page two."""
+    """Return the page of items that a dispatch requests.
+
+    The simulated file named N contains the numbers below N, and a page holds two of them.
+    """
     request = ReadItemsSpec.model_validate(dispatch.body)
     lines, end = int(request.read), request.kept + 2
     following = PageCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
@@ -89,7 +92,7 @@ def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, d
 
 
 def _generate_item_source(rng: Random, needed: list[str]) -> dict[str, Any]:
-    """Draw where a map has its items from: a list, or a file that one of its needs has made."""
+    """Choose the source of a map's items: a literal list, or a file that one of its dependencies wrote."""
     items = rng.choice(ITEMS)
     if needed and rng.random() < 0.4:
         return {"json_lines": str(len(items)), "made_by": rng.choice(needed)}
@@ -110,5 +113,5 @@ def _is_chained(task: dict[str, Any]) -> bool:
 
 
 def _sample_fields(rng: Random, probability: float, **fields: Any) -> dict[str, Any]:
-    """Choose some of these fields, each with the same chance."""
+    """Return a random subset of the fields, including each with the given probability."""
     return {name: value for name, value in fields.items() if rng.random() < probability}

@@ -10,7 +10,7 @@ _UNSUCCESSFUL = ("failed", "expired", "cancelled", "upstream_failed")
 
 
 def evaluate_edge(on: str | None, state: TaskState, chosen: str | None, *, has_begun: bool = True) -> str:
-    """Tell whether an edge is kept, void or broken, now that the task before it has ended; or says nothing."""
+    """Classify an edge as "kept", "void", "broken" or "neutral", given the final state of its upstream task."""
     if on == "over":
         return "neutral"
     only = {
@@ -29,7 +29,7 @@ def evaluate_edge(on: str | None, state: TaskState, chosen: str | None, *, has_b
 
 
 def evaluate_join(join: str, edges: Sequence[str]) -> str:
-    """Tell what becomes of a task once everything that it needs has ended."""
+    """Return whether a task should "run", "fail" or "skip" once all of its dependencies have finished."""
     broken, satisfied = edges.count("broken"), edges.count("kept")
     if join == "all_done" or (join == "any" and satisfied):
         return "run"

@@ -1,4 +1,4 @@
-"""Drives one run and its inner runs through an in-memory scheduler, one task at a time."""
+"""Drive one run and its child runs through an in-memory scheduler, one task at a time."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener.messages.submissions import CancelRunsMessage
 
 
 class RunDriver:
-    """Submits a workflow and plays its one worker and its operator. Tasks are named without their run."""
+    """Submits a workflow, and acts as its only worker and as its operator. Tasks are identified by name alone."""
 
     def __init__(
         self, tasks: dict[str, Any], harness: SchedulerHarness | None = None, kind: TaskKind = TaskKind.CALL, **top: Any
@@ -35,11 +35,11 @@ class RunDriver:
 
     @property
     def running(self) -> list[str]:
-        """The names of the tasks that the worker has and should not stop, sorted."""
+        """The sorted names of the tasks that the worker holds and has not been asked to stop."""
         return sorted(dispatch.task_name for dispatch in self._list_dispatches())
 
     def settle(self, seconds: float = 1) -> None:
-        """Let time pass, then tick until the scheduler has nothing left to do."""
+        """Advance the clock, and then tick until the scheduler is idle."""
         self.harness.advance(seconds=seconds)
         for _ in range(100):
             self.harness.deliver(self.worker.heartbeat())
@@ -60,7 +60,7 @@ class RunDriver:
         self._report(name, AttemptOutcome.FAILED, cause=FailureCause.ERROR, **report)
 
     def finish(self) -> list[str]:
-        """Let every task succeed until the run ends; return their names in that order."""
+        """Make every task succeed until the run finishes, and return the task names in the order of completion."""
         done: list[str] = []
         for _ in range(100):
             if self.state in FINAL_RUN_STATES:
@@ -70,7 +70,7 @@ class RunDriver:
                 self.succeed(running[0])
                 done.append(running[0])
             else:
-                self.settle(seconds=6)  # cancelled calls end after five seconds
+                self.settle(seconds=6)  # A cancelled call ends after five seconds.
         raise AssertionError(f"the run does not end: {self.harness.get_states(self.run)}")
 
     def command(self, action: CommandAction, run: RunId | None = None, **detail: Any) -> None:

@@ -26,6 +26,6 @@ def case_count(full: int) -> int:
 
 
 def sample(values: Collection[T], number: int) -> list[T]:
-    """Choose so many of what a test could be run with, in their order."""
+    """Return a seeded sample of `number` values in their original order, or all values if `TEST_ALL` is set."""
     chosen = set(Random(SEED).sample(range(len(values)), min(number, len(values))))
     return [value for index, value in enumerate(values) if RUN_ALL or index in chosen]

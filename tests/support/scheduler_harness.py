@@ -1,4 +1,4 @@
-"""A scheduler's engine on a rig: a store in memory, a clock moved by hand, and workers that are played by the test."""
+"""A harness for the scheduler engine, with an in-memory store, a manual clock, and workers that the test controls."""
 
 from __future__ import annotations
 
@@ -65,11 +65,11 @@ SHARDS = 4
 LEASE = timedelta(seconds=30)
 DISPATCH_TIMEOUT = timedelta(seconds=60)
 WORKER_DEAD_AFTER_S = LEASE.total_seconds() + 6
-"""A worker that is silent for so long has lost what it held."""
+"""A worker that sends no heartbeat for this long loses its attempts."""
 
 
 def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that waits for nothing."""
+    """Run a coroutine that never suspends, without an event loop."""
     try:
         coroutine.send(None)
     except StopIteration as stop:
@@ -79,11 +79,11 @@ def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
 
 _DIALECTS: dict[str, Dialect] = {}
 _STATEMENTS: dict[Any, Any] = {}
-"""Compiled once for all databases of this process: that takes longer than most tests."""
+"""A cache of compiled statements for all databases of this process. Compiling takes longer than most tests."""
 
 
 def memory_engine() -> SqlEngine:
-    """Make an empty SQLite database in memory."""
+    """Create an empty in-memory SQLite database."""
     engine = create_engine(
         "sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False}, hide_parameters=True
     )
@@ -94,7 +94,7 @@ def memory_engine() -> SqlEngine:
 
 @contextmanager
 def memory_store(shards: int | None = None) -> Iterator[SqlStore]:
-    """Lend a store over an empty SQLite database in memory; with `shards`, it has its tables."""
+    """Yield a store on a new in-memory SQLite database, which is already migrated if `shards` is given."""
     engine = memory_engine() if shards is None else migrated_engine(shards)
     try:
         yield SqlStore(InlineSqliteDriver(engine))
@@ -104,7 +104,7 @@ def memory_store(shards: int | None = None) -> Iterator[SqlStore]:
 
 @cache
 def _get_migrated_image(shards: int) -> bytes:
-    """Migrate once: it takes longer than most tests."""
+    """Return a serialized, migrated database. It is cached because migrating takes longer than most tests."""
     engine = memory_engine()
     run_sync(SqlStore(InlineSqliteDriver(engine)).migrate(shards=shards))
     try:
@@ -115,7 +115,7 @@ def _get_migrated_image(shards: int) -> bytes:
 
 
 def migrated_engine(shards: int) -> SqlEngine:
-    """Make an SQLite database in memory that has its tables."""
+    """Create an in-memory SQLite database that is already migrated."""
     engine = memory_engine()
     with engine.connect() as connection:
         driver = _sqlite3(connection)
@@ -137,7 +137,7 @@ _QUEUES = {
 
 
 class FakeWorker:
-    """A worker, played by the test. What it was told is in `grants`, `refusals`, `receipts` and `stops`."""
+    """A worker that the test controls. It records the scheduler's replies in `grants`, `refusals`, `receipts`, `stops`."""
 
     def __init__(
         self,
@@ -169,7 +169,7 @@ class FakeWorker:
 
     @property
     def slot_limits(self) -> list[int | None]:
-        """How many slots it was told to fill, time after time; None: all."""
+        """The slot limits that the worker received, in order. `None` means that it may use all slots."""
         return [limit.slots for limit in self.limits]
 
     def receive(self, answers: SchedulerReply) -> None:
@@ -204,12 +204,12 @@ class FakeWorker:
 
 
 def make_job_worker(name: str, *, slots: int = 1, instance_id: str = "b1") -> FakeWorker:
-    """Make a worker of jobs."""
+    """Create a fake job worker."""
     return FakeWorker(name, TaskKind.JOB, slots=slots, instance_id=instance_id)
 
 
 class SchedulerHarness:
-    """An engine and what goes in and comes out of it. `orders`, `events` and `routes` collect what was published."""
+    """A scheduler engine with its inputs and outputs. `dispatches`, `events` and `routes` record what it published."""
 
     def __init__(self, *, seed: int = 1, shards: int = SHARDS, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         rng = Random(seed)
@@ -220,7 +220,7 @@ class SchedulerHarness:
         self.config = SchedulerConfig(keys, shards, LEASE, DISPATCH_TIMEOUT, rng, cpu_clock=cpu_clock)
         self.now = START
         self._database = migrated_engine(shards)
-        finalize(self, self._database.dispose)  # however the test ends
+        finalize(self, self._database.dispose)  # Close the database however the test ends.
         self.store = SqlStore(InlineSqliteDriver(self._database))
         self.engine = SchedulerEngine(self.config)
         self.engine.state.peers.name = "scheduler-a"
@@ -230,7 +230,7 @@ class SchedulerHarness:
         self.events: list[StateChangeEvent] = []
         self.hints: list[WakeupMessage | SchedulerDemand] = []
         self.evicted_instances: list[InstanceId] = []
-        """The lives that were told to end, because their name is another's."""
+        """The worker instances that were told to exit because another instance has the same name."""
         self._heartbeat_requested: list[FakeWorker] = []
         self.homes: list[int | None] = []
         self.alerts: list[Alert] = []
@@ -240,10 +240,10 @@ class SchedulerHarness:
         self._numbers = itertools.count(1)
         self.acquire_shards()
 
-    # ── the owner ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Driving the scheduler ────────────────────────────────────────────────────────────────────────────────
 
     def acquire_shards(self, only: Collection[int] = range(1024)) -> None:
-        """Take shards, as a new scheduler or after a crash, and read the book."""
+        """Acquire shards and load the scheduler state, as a scheduler does when it starts."""
 
         def take(tx: Transaction) -> Mapping[int, int]:
             return tx.shards.acquire([row for row in tx.shards.list_all() if row.shard in only], "rig")
@@ -255,13 +255,16 @@ class SchedulerHarness:
             self._publish(message)
 
     def crash(self) -> None:
-        """Lose everything that was in memory."""
+        """Discard all in-memory state and reload it from the store."""
         self.engine = SchedulerEngine(self.config)
         self.engine.state.peers.name = "scheduler-a"
         self.acquire_shards()
 
     def lose_queues(self) -> None:
-        """Hear that the broker is empty, as whoever subscribes first does; a moment later, as always."""
+        """Advance the clock by a millisecond, and notify the engine that the broker has lost its report queues.
+
+        In production, the first subscriber discovers the loss, always a moment after it happened.
+        """
         self.now += timedelta(milliseconds=1)
         for shard in self.epochs:
             self.engine.record_lost_queue(get_report_queue(shard).name, self.now)
@@ -270,7 +273,7 @@ class SchedulerHarness:
         return run_sync(self.store.transact(work))
 
     def deliver(self, *bodies: MessageBody | Delivery) -> TickEffects:
-        """Tick with these messages."""
+        """Run a tick with these messages."""
         deliveries = [body if isinstance(body, Delivery) else self.make_delivery(body) for body in bodies]
         sent, self._sent = self._sent, []
         effects = self.effects = run_sync(self.store.apply(lambda tx: self._tick(tx, deliveries, sent)))
@@ -294,7 +297,7 @@ class SchedulerHarness:
         return effects
 
     def rebalance_limits(self) -> None:
-        """Ask for more of the limits that tasks wait for, as the program beside the ticks does."""
+        """Request larger allocations of the limits that tasks wait for, as the scheduler loop does between ticks."""
         limits, name = self.engine.state.limits, self.engine.state.peers.name
         demand = limits.build_requests()
         found = self.transact(lambda tx: rebalance_allocations(tx, name, self.epochs, demand))
@@ -307,18 +310,18 @@ class SchedulerHarness:
         return effects, changes
 
     def expand_run(self, run: RunId) -> None:
-        """Plan a large run, as the program beside the ticks does."""
+        """Plan a large run, as the scheduler loop does outside of the ticks."""
         growth = self.engine.state.expansions[run]
         growth.chunks.extend(self.transact(self.engine.build_planning_job(run, growth, self.now).plan))
         self.engine.state.schedule_poll(self.now)
 
     def advance(self, **duration: float) -> None:
-        """Let time pass, and the engine look around."""
+        """Advance the clock and run a tick."""
         self.now += timedelta(**duration)
         self.deliver()
 
     def make_delivery(self, body: MessageBody | bytes, *, kind: str = "", queue: str = "", **more: Any) -> Delivery:
-        """Return a message as it comes by `queue`; by default the one that it belongs to."""
+        """Wrap a message in a delivery from `queue`, which defaults to the queue for the message's kind."""
         raw = body if isinstance(body, bytes) else encode(body)
         queue = queue or _QUEUES.get(kind or body.KIND, "reports.0")
         headers = {SIGNATURE_HEADER: self.config.keys.submit.sign(raw)}
@@ -355,7 +358,8 @@ class SchedulerHarness:
                 if worker is not None:
                     worker.receive(body)
             case HeartbeatRequest():
-                # Of others than those that claim and were never heard, the test says itself who is alive.
+                # Only workers that the scheduler has never seen answer automatically. For the others, the test decides
+                # who is alive.
                 known = self.engine.state.fleet.get
                 self._heartbeat_requested += [
                     self.workers[name] for name in body.describe if name in self.workers and not known(name)
@@ -372,10 +376,10 @@ class SchedulerHarness:
             case SubmitReply():
                 self._replies[message.correlation_id or ""] = body
 
-    # ── those outside ────────────────────────────────────────────────────────────────────────────────────────
+    # ── Workers and clients ──────────────────────────────────────────────────────────────────────────────────
 
     def add_workers(self, *two_workers: FakeWorker) -> None:
-        """Let workers say that they are there."""
+        """Register workers by delivering their first heartbeats."""
         self.workers.update({worker.name: worker for worker in two_workers})
         self.deliver(*(worker.heartbeat() for worker in two_workers))
 
@@ -386,7 +390,7 @@ class SchedulerHarness:
         )
 
     def submit(self, tasks: Mapping[str, Any], *requests: RunSubmission) -> RunId:
-        """Submit runs and return the first one's id."""
+        """Submit runs and return the ID of the first one."""
         delivery = self.make_delivery(
             self.make_submission(tasks, *requests), reply_to="replies.client", correlation_id=f"c{next(self._numbers)}"
         )
@@ -402,23 +406,23 @@ class SchedulerHarness:
         return self._replies.pop("c")
 
     def last_dispatch(self, name: str | None = None) -> Dispatch:
-        """Return the newest order (of this task)."""
+        """Return the most recent dispatch, of the task called `name` if that is given."""
         return next(dispatch for dispatch in reversed(self.dispatches) if name in (None, dispatch.task_name))
 
     def grant(self, worker: FakeWorker, dispatch: Dispatch) -> ClaimGrant:
-        """Let a worker claim an order, and return its grant."""
+        """Make a worker claim a dispatch, and return the grant."""
         self.deliver(worker.claim(dispatch))
         grant = worker.grants[-1]
         assert grant.ref == dispatch.ref
         return grant
 
     def start_job(self, worker: FakeWorker, **fields: Any) -> tuple[RunId, ClaimGrant]:
-        """Submit a job, and let a worker begin it."""
+        """Submit a job and make the worker claim it."""
         run = self.submit({"a": job(**fields)})
         return run, self.grant(worker, self.last_dispatch("a"))
 
     def expire_other_workers(self, worker: FakeWorker) -> None:
-        """Let every worker but one be silent until it has lost what it held."""
+        """Advance the clock while only `worker` sends heartbeats, until all other workers have lost their attempts."""
         for _ in range(4):
             self.advance(seconds=WORKER_DEAD_AFTER_S / 4)
             self.deliver(worker.heartbeat())
@@ -426,7 +430,7 @@ class SchedulerHarness:
     def drain(self, what: Literal["worker", "host", "target"], name: str, reason: str = "") -> None:
         self.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow(what, name, "anna", reason, self.now)))
 
-    # ── what the store has ───────────────────────────────────────────────────────────────────────────────────
+    # ── Inspecting the store ─────────────────────────────────────────────────────────────────────────────────
 
     def get_task(self, run: RunId, n: int = 0) -> TaskRow:
         return self.transact(lambda tx: tx.tasks.load([TaskRef(run, n)]))[TaskRef(run, n)]
@@ -438,7 +442,7 @@ class SchedulerHarness:
         return self.transact(lambda tx: tx.runs.load([run]))[run]
 
     def list_published_states(self, run: RunId) -> list[str]:
-        """Return the states of a run that events have told."""
+        """Return the states that the published events reported for a run."""
         return [event.state for event in self.events if event.run == run and event.n is None]
 
     def list_stale_reasons(self, run: RunId, n: int = 0) -> list[str]:
@@ -451,7 +455,7 @@ class SchedulerHarness:
         return self.transact(_list_run_ids)
 
     def check_invariants(self) -> None:
-        """Compare the book with the store, and runs with their tasks."""
+        """Check that the scheduler state matches the store, and that each run is consistent with its tasks."""
         self.transact(self._check)
 
     def _check(self, tx: Transaction) -> None:
@@ -506,7 +510,7 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
     counted = {state: sum(row.state is state for row in rows) for state in TaskState}
     final = ("succeeded", "failed", "cancelled")
     missing = run.tasks - len(rows)
-    assert missing >= 0 if run.state == "accepted" else not missing  # it grows
+    assert missing >= 0 if run.state == "accepted" else not missing  # An accepted run may still be expanding.
     assert run.unfinished == missing + sum(row.finished_at is None for row in rows)
     assert run.failed == sum(row.has_failed and not row.excused for row in rows)
     assert run.cancelled == counted[TaskState.CANCELLED]
@@ -515,14 +519,14 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
 
 
 def call(function: str = "demo.f", **fields: Any) -> dict[str, Any]:
-    """Write a task that calls a function; `args` go to the function."""
+    """Build the definition of a call task. `args` holds the function's arguments."""
     args = fields.pop("args", {})
     once = {"once": True} if fields.pop("once", False) else {}
     return {"call": {"function": function, "args": args, **once}, **fields}
 
 
 def job(**fields: Any) -> dict[str, Any]:
-    """Write a task that runs a command."""
+    """Build the definition of a job task."""
     return {"job": {"argv": ["true"]}, **fields}
 
 
@@ -535,7 +539,7 @@ def insert_run(
     paused: bool = False,
     **top: Any,
 ) -> RunId:
-    """Accept a run as the gateway does: a row in the store, nothing else."""
+    """Accept a run as the gateway does, by inserting its row without sending a message."""
     definition = WorkflowDefinition.load_stored(dump_json({"workflow": "w", "tasks": tasks, **top}))
     run = build_run_row(
         owner, definition, RunSubmission(key=key), now=harness.now, shards=harness.config.shards, rng=harness.config.rng
@@ -551,7 +555,7 @@ def insert_run(
 
 
 def submit_run(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:
-    """Submit a run of a workflow by message."""
+    """Submit a run of a workflow by message, and return its ID."""
     workflow = {"workflow": "w", "tasks": tasks, **top}
     accepted = harness.submit_and_get_reply(
         SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
@@ -561,7 +565,7 @@ def submit_run(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> 
 
 
 def finish_call(harness: SchedulerHarness, worker: FakeWorker, name: str, *, code: int = 0, output: Any = None) -> None:
-    """Let a worker end a quick call, with success or with an exit code."""
+    """Make a worker report a direct call as succeeded, or as failed if `code` is not zero."""
     dispatch = harness.last_dispatch(name)
     if code:
         harness.deliver(
@@ -573,7 +577,7 @@ def finish_call(harness: SchedulerHarness, worker: FakeWorker, name: str, *, cod
 
 @contextmanager
 def force_chunking(monkeypatch: pytest.MonkeyPatch, max_tasks: int = 0) -> Iterator[None]:
-    """Let runs with more tasks than `most` that have ended go on as large ones do, in parts of one task."""
+    """Treat finished runs with more than `max_tasks` tasks as large, so that they resume in chunks of one task."""
     with monkeypatch.context() as patch:
         patch.setattr(commands, "LARGE_RUN_TASKS", max_tasks)
         patch.setattr(chunked_writes, "CHUNK_TASKS", 1)

@@ -1,4 +1,4 @@
-"""A rig with the real routes of a gateway before its store, for deployed workflows."""
+"""A scheduler harness with the gateway's real routes on top of its store, for testing deployed workflows."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SCHEDULE_NAME = "default/w"
 
 
 class SchedulesHarness(SchedulerHarness):
-    """The workflow `w` has one call, which `hand` ends when the test says so."""
+    """Deploys a workflow `w` with one call task, which stays in flight until the test calls `finish_calls`."""
 
     def __init__(self, now: str = "2026-03-01T11:59:30Z", **more: Any) -> None:
         super().__init__(**more)
@@ -62,7 +62,7 @@ class SchedulesHarness(SchedulerHarness):
         return run_sync(routes.get_backfill(backfill.id, self.gateway))
 
     def advance_to(self, moment: str) -> None:
-        """Leap to a moment, or to a time of this day in UTC, and do all that is due."""
+        """Set the clock to a timestamp, or to a UTC time on the current day, and process everything that is due."""
         self.now = datetime.fromisoformat(moment if "T" in moment else f"{self.now.date()}T{moment}Z")
         self.settle()
 
@@ -82,7 +82,7 @@ class SchedulesHarness(SchedulerHarness):
         )
 
     def finish_calls(self) -> None:
-        """Let the calls that go on succeed, and a second pass."""
+        """Make the in-flight calls succeed, and advance the clock by one second."""
         in_flight = {row.attempt_ref for row in self.engine.state.in_flight.values()}
         dispatches = [one for one in self.dispatches if one.ref in in_flight]
         self.deliver(*(self.worker.report(one if one.token else self.grant(self.worker, one)) for one in dispatches))
@@ -93,7 +93,7 @@ class SchedulesHarness(SchedulerHarness):
         return [*reversed(self.transact(lambda tx: tx.occurrences.list_history(name, MAX_DATETIME, 100_000)))]
 
     def format_history(self, time_format: str = "%H:%M") -> list[str]:
-        """Return each fire as its logical time, and why it was skipped, or else its state."""
+        """Format each occurrence as its logical time, followed by the reason if it was skipped, or else by its state."""
         return [
             f"{one.logical_time:{time_format}} {one.reason if one.state == 'skipped' else one.state}"
             for one in self.list_occurrences()

@@ -1,4 +1,4 @@
-"""A private Slurm for all tests of a process, and targets on it."""
+"""A private Slurm cluster that all tests of a process share, and a factory for batch targets that use it."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ FAST_TIMEOUTS = BatchTimeouts(
 
 
 def has_slurm(*more: str) -> bool:
-    """Tell whether a private Slurm can be started here, with some more of its daemons."""
+    """Return whether this machine can start a private Slurm cluster, including the additional daemons in `more`."""
     return os.geteuid() == 0 and all(Path("/usr/sbin", name).exists() for name in ("slurmctld", *more))
 
 
 @cache
 def get_shared_slurm() -> SlurmServer:
-    """Start a Slurm that ends with this process. Tests get it from the `slurm` fixture."""
+    """Start a Slurm cluster that stops when this process exits. Tests get it from the `slurm` fixture."""
     directory = Path(tempfile.mkdtemp(prefix="warrener-slurm-"))
     directory.chmod(0o755)
     server = SlurmServer(directory, cpus=64, extra_config={"MessageTimeout": 2})
@@ -50,7 +50,7 @@ def make_batch_target(
     directory: Path, env: Mapping[str, str], timeouts: BatchTimeouts = FAST_TIMEOUTS, *, options: Sequence[str] = (),
     runner: CommandRunner | None = None, failover_dir: FailoverLeaseDirectory | None = None,
 ) -> BatchTarget:  # fmt: skip
-    """Make a target as each life of its worker does."""
+    """Create a batch target, as a worker does each time it starts."""
     return BatchTarget(
         directory / "attempts",
         SlurmBatchSystem(options),

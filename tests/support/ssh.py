@@ -1,4 +1,4 @@
-"""A private sshd for all tests of a process."""
+"""Private SSH servers that all tests of a process share, and factories for remote targets that use them."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ _opened: list[SshConnectionPool] = []
 
 @cache
 def get_shared_sshd() -> SshServer:
-    """Start a server that ends with this process."""
+    """Start an SSH server that stops when this process exits."""
     return _start(SshServer(_make_temp_dir()))
 
 
 @cache
 def get_noisy_sshd(name: str, *, with_sftp: bool = True) -> SshServer:
-    """Start a server whose account is at home in the server's folder, and whose bash greets before each command."""
+    """Start an SSH server whose shell prints a greeting before each command. `HOME` is the server's directory."""
     directory = _make_temp_dir()
     (directory / "bin").mkdir()
     (directory / ".bashrc").write_text(f"echo Welcome to {name}" if with_sftp else "printf 'Welcome\\n\\377 no break'")
@@ -39,7 +39,7 @@ def get_noisy_sshd(name: str, *, with_sftp: bool = True) -> SshServer:
 
 @contextmanager
 def replace_program(server: SshServer, program: str, script: str) -> Iterator[None]:
-    """Let a noisy server run a script in the place of a program."""
+    """Replace an executable with a shell script, on a server from `get_noisy_sshd`."""
     file = server.directory / "bin" / program
     file.write_text(f"#!/bin/sh\nPATH=/usr/bin:/bin\n{script}\n")
     file.chmod(0o755)
@@ -62,7 +62,7 @@ def _start(server: SshServer) -> SshServer:
 
 
 def make_remote_target(client: Path, port: int, overrides: Mapping[str, Any]) -> RemoteTarget:
-    """Make a target on the SSH host at this port, as each life of its worker does."""
+    """Create a remote target for the SSH server on this port, as a worker does each time it starts."""
     hosts = SshConnectionPool(client)
     _opened.append(hosts)
     remote_config = {"worker": "hpc", "orphan_after_s": None, "timeouts": {}, **overrides}
@@ -70,13 +70,13 @@ def make_remote_target(client: Path, port: int, overrides: Mapping[str, Any]) ->
 
 
 def make_ssh_settings(directory: Path, server: SshServer | None = None, **more: Any) -> Settings:
-    """Return the settings of a worker whose jobs run in `there` of a folder, behind SSH."""
+    """Return the settings for a worker that runs its jobs over SSH, in the subdirectory `there` of `directory`."""
     server = server or get_shared_sshd()
     ssh_settings = {"ssh": server.client, "jobs_at": f"ssh://127.0.0.1:{server.port}{directory}/there"}
     return Settings(**{"state": directory, "jobs_python": sys.executable, **ssh_settings, **more})
 
 
 async def close_hosts() -> None:
-    """End the connections of all these targets."""
+    """Close the SSH connections of all targets that `make_remote_target` created."""
     while _opened:
         await _opened.pop().close()

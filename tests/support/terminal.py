@@ -1,4 +1,4 @@
-"""A terminal: commands as people type them, beside a real `warrener up`."""
+"""Run CLI commands as a user would type them, against a real `warrener up`."""
 
 from __future__ import annotations
 
@@ -15,44 +15,44 @@ from typing import Self
 WARRENER = str(Path(sys.executable).with_name("warrener"))
 _EXCLUDED_VARIABLES = (
     "WARRENER_",
-    "PYTHONUNBUFFERED",  # unbuffered by chance, a screen that comes too late is not seen
-    "COLUMNS",  # lines would be cut
+    "PYTHONUNBUFFERED",  # Unbuffered output would hide a missing flush.
+    "COLUMNS",  # Output lines would be truncated.
 )
 
 
 @dataclass(frozen=True)
 class Terminal:
-    """A folder with files, and the environment of a `warrener up` in it."""
+    """A working directory, and the environment for running `warrener up` and other commands in it."""
 
     directory: Path
     environment: dict[str, str]
 
     @classmethod
     def create(cls, directory: Path, **settings: str) -> Self:
-        """Return a terminal in a folder, whose deployment keeps its state there."""
+        """Create a terminal whose installation keeps its state in `directory`."""
         clean = {name: value for name, value in os.environ.items() if not name.startswith(_EXCLUDED_VARIABLES)}
         ours = {"WARRENER_STATE": str(directory / "state"), "WARRENER_HONOUR_LOAD": "false", "TERM": "xterm"}
         return cls(directory, clean | ours | settings)
 
     def run(self, *args: str, **env: str) -> subprocess.CompletedProcess[str]:
-        """Type a command; `given` are further variables."""
+        """Run a `warrener` command. `env` holds additional environment variables."""
         return subprocess.run(
             [WARRENER, *args], cwd=self.directory, env=self.environment | env, capture_output=True, text=True,
             timeout=90, stdin=subprocess.DEVNULL, check=False,
         )  # fmt: skip
 
     def check_output(self, *args: str) -> str:
-        """Type a command that must succeed; return what it prints."""
+        """Run a `warrener` command that must succeed, and return its output."""
         done = self.run(*args)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
     def submit(self, file: str, *args: str) -> str:
-        """Submit a workflow; return what the command prints, which begins with the id of the run."""
+        """Submit a workflow and return the command's output, which starts with the run ID."""
         return self.check_output("submit", file, *args).strip()
 
     def start(self, *args: str) -> subprocess.Popen[str]:
-        """Start a command that goes on."""
+        """Start a long-running `warrener` command without waiting for it."""
         return subprocess.Popen(
             [WARRENER, *args], cwd=self.directory, env=self.environment, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT, text=True,
@@ -60,7 +60,7 @@ class Terminal:
 
     @contextmanager
     def run_up(self, *options: str) -> Iterator[str]:
-        """Run `warrener up`, and lend what it said until it was ready; it must end in order."""
+        """Run `warrener up` and yield its startup output. On exit, check that it shuts down gracefully."""
         up = self.start("up", *options)
         try:
             yield wait_until_ready(up)
@@ -78,7 +78,7 @@ class Terminal:
 
 
 def wait_until_ready(up: subprocess.Popen[str]) -> str:
-    """Wait until a `warrener up` is ready, and return what it has said."""
+    """Wait until `warrener up` is ready, and return its output so far."""
     assert up.stdout is not None
     screen = ""
     while "Ctrl-C stops it" not in screen:

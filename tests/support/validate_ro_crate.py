@@ -1,7 +1,10 @@
-"""`python crates.py FOLDER PROFILE…` prints the findings of roc-validator for each such pair, without a network.
+"""Validate RO-Crates with roc-validator, without network access.
 
-It is a program, because the validator changes logging and rdflib for its whole process. The context of RO-Crate 1.3
-comes from the package `rocrate`; that of 1.1 is the same with the four terms that the changelog of the profiles names.
+`python validate_ro_crate.py DIRECTORY PROFILE …` prints the findings for each pair of arguments as JSON.
+
+This is a separate script, because the validator changes logging and rdflib for the whole process. The RO-Crate 1.3
+context comes from the `rocrate` package. The 1.1 context is the same, except for the four terms that the changelog of
+the profiles lists.
 """
 
 import json

@@ -1,7 +1,4 @@
-"""Waiting for what other tasks, threads and processes do; where an event can be had, tests wait for that.
-
-Waiting as the trials do.
-"""
+"""Poll for the effects of other tasks, threads and processes. Tests should wait for an event where one exists."""
 
 from __future__ import annotations
 
@@ -21,9 +18,12 @@ async def wait_until(
     ignore: ExceptionTypes = (),
     timeout_s: float = 30.0,
 ) -> Any:
-    """Look until what is found is good, and return it; raises TimeoutError, with what was found last.
+    """Call `poll` until its result satisfies `condition`, and return that result.
 
-    `despite`: errors that say that there is nothing to be seen yet.
+    Exceptions of the types in `ignore` mean that the result is not available yet.
+
+    Raises:
+        TimeoutError: If `timeout_s` expires. The message includes the last result.
     """
     deadline_s = time.monotonic() + timeout_s
     while True:
@@ -43,7 +43,7 @@ async def wait_until(
 async def retry_until_success(
     action: Callable[[], Awaitable[Any]], ignore: ExceptionTypes, *, timeout_s: float = 60.0
 ) -> Any:
-    """Do something again until it raises none of these errors, and return what it gave."""
+    """Repeat `action` until it raises none of the exceptions in `ignore`, and return its result."""
     return await wait_until(action, lambda _: True, ignore=ignore, timeout_s=timeout_s)
 
 
@@ -54,7 +54,7 @@ def wait_until_sync(
     ignore: ExceptionTypes = (),
     timeout_s: float = 30.0,
 ) -> Any:
-    """Wait in the same way, in a test without an event loop."""
+    """Poll like `wait_until`, in a test that has no event loop."""
     deadline_s = time.monotonic() + timeout_s
     while True:
         try:

@@ -1,4 +1,4 @@
-"""A small web server for tests, which also does what broken servers do."""
+"""A small web server for tests, which can also imitate broken servers."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ class FakeResponse:
     body: bytes = b""
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict)
-    announced_bytes: int | None = None  # a Content-Length that is not true
-    unannounced: bool = False  # no Content-Length: the body ends with the connection
-    stalls: bool = False  # the body stops in the middle until the server ends
-    drips: bool = False  # the body goes on, byte by byte, until the client goes or the server ends
+    announced_bytes: int | None = None  # A false Content-Length to send.
+    unannounced: bool = False  # Send no Content-Length, so that the body ends when the connection closes.
+    stalls: bool = False  # Stop in the middle of the body until the server shuts down.
+    drips: bool = False  # Keep sending single bytes until the client disconnects or the server shuts down.
 
 
 class WebServer:
-    """Serves `pages` by path; remembers the `Host` of each request."""
+    """Serves `pages` by path, and records the `Host` header of each request."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self.pages: dict[str, FakeResponse] = {}
@@ -69,12 +69,12 @@ class WebServer:
                 self.wfile.flush()
                 if page.stalls:
                     web.stopping.wait(30)
-                with suppress(ConnectionError):  # a client may go
+                with suppress(ConnectionError):  # The client may disconnect.
                     while page.drips and not web.stopping.wait(0.01):
                         self.wfile.write(b".")
                     self.wfile.write(page.body[half:])
 
             def log_message(self, *_args: object) -> None:
-                """Tests say what matters."""
+                """Suppress the request log."""
 
         return Handler

@@ -1,4 +1,4 @@
-"""A scheduler's side of the worker protocol, played by a test: one owner of all shards, on an in-process broker."""
+"""A harness for testing workers, in which the test plays one scheduler for all shards on an in-process broker."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
 class VirtualLoop(InlineExecutorLoop, asyncio.SelectorEventLoop):
-    """A loop whose time passes only while nothing else can happen: an hour takes no time."""
+    """An event loop that jumps to its next timer whenever it is idle, so that waiting takes no real time."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -66,13 +66,13 @@ class VirtualLoop(InlineExecutorLoop, asyncio.SelectorEventLoop):
 
 
 def run_in_virtual_time(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a test on virtual time."""
+    """Run a coroutine function on a `VirtualLoop`."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         runner.run(main())
 
 
 def virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    """Run a test on virtual time."""
+    """Decorate an async test so that it runs on a `VirtualLoop`."""
 
     @functools.wraps(test)
     def run() -> None:
@@ -82,7 +82,7 @@ def virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
 
 
 class LoopClock:
-    """The clock of the running loop; `ahead_s` is time that the loop did not see pass: the host slept."""
+    """A clock that follows the running loop. Set `ahead_s` to simulate time during which the host was suspended."""
 
     ahead_s = 0.0
 
@@ -94,7 +94,7 @@ class LoopClock:
 
 
 class ScriptedExecutor:
-    """A performer that does what the test says: `acts[n]` is awaited for task n."""
+    """A task executor that the test controls. For task `n`, it awaits `actions[n]`."""
 
     enforces_lease = True
 
@@ -144,7 +144,7 @@ async def run_forever(_assignment: Assignment) -> None:
 
 
 class FakeScheduler:
-    """Sends orders, hears claims, reports, logs and heartbeats, answers as the test says."""
+    """Sends dispatches, receives claims, reports, logs and heartbeats, and replies when the test tells it to."""
 
     def __init__(self, broker: MemoryBroker | None = None, seed: int = 1) -> None:
         self.broker = broker or MemoryBroker()
@@ -180,7 +180,7 @@ class FakeScheduler:
                 self.received[type(body)].put_nowait(body)
             await subscription.ack(deliveries)
 
-    # ── what comes ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Messages from the worker ─────────────────────────────────────────────────────────────────────────────────
 
     async def next_claims(self) -> ClaimBatch:
         return await self.received[ClaimBatch].get()
@@ -207,7 +207,7 @@ class FakeScheduler:
     def get_queue(self, name: str) -> MemoryQueue:
         return self.broker.node._queues[name]
 
-    # ── what goes ────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Messages to the worker ───────────────────────────────────────────────────────────────────────────────────
 
     def make_dispatch(
         self, n: int = 0, *, kind: TaskKind = TaskKind.JOB, attempt: int = 1, app: str = "", **fields: Any
@@ -277,7 +277,7 @@ def _get_ref_fields(part: AttemptModel) -> dict[str, Any]:
 
 
 class WorkerHarness:
-    """One life of a worker beside an owner: `async with`; leaving stops it as planned."""
+    """An async context manager that runs one worker instance against a `FakeScheduler`, and stops it gracefully."""
 
     def __init__(self, scheduler: FakeScheduler, executor: Any, site: SiteLayout, **options: Any) -> None:
         self.scheduler = scheduler
@@ -308,14 +308,14 @@ class WorkerHarness:
         await self.broker.close()
 
     def disconnect(self) -> None:
-        """Take its connection and its disk away at once: whatever it still does, nobody hears."""
+        """Cut the worker off from the broker and from its spool, so that nothing it does afterwards has any effect."""
         closing = self.broker.close()
         with contextlib.suppress(StopIteration):
             closing.send(None)
         self.service._spooled_reports._spool = MemorySpool()
 
     async def kill(self) -> None:
-        """End it at once, as a crash would."""
+        """Stop the worker abruptly, as a crash would."""
         self.disconnect()
         self.task.cancel()
         await asyncio.sleep(0)
@@ -326,7 +326,7 @@ class WorkerHarness:
 
 
 def make_spooled_report(n: int = 0, output: str = "x") -> SpoolEntry:
-    """Return a report of the task n, as a spool keeps it."""
+    """Return a spool entry with a report for task `n`."""
     dispatch = FakeScheduler().make_dispatch(n)
     report = AttemptReport(
         run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output, seconds=1.5

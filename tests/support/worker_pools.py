@@ -1,4 +1,4 @@
-"""Crews for the drivers of pools: real processes, and compose as a program that says what compose says."""
+"""Helpers for testing the autoscaler's drivers: real worker processes, and a script that imitates Docker Compose."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ while True:
 
 
 class ProcessPoolHarness:
-    """Makes lives of the driver of one pool."""
+    """Creates `ProcessDriver` instances for one pool. Each new instance simulates a restart of the autoscaler."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -58,7 +58,7 @@ class ProcessPoolHarness:
 
 @asynccontextmanager
 async def open_process_pool(directory: Path) -> AsyncIterator[ProcessPoolHarness]:
-    """Lend a pool of processes, which write into the current folder; whoever is left is killed."""
+    """Yield a pool of processes that write to the current directory. Kill the remaining processes on exit."""
     pool = ProcessPoolHarness(directory)
     try:
         yield pool

@@ -1,1 +1,1 @@
-"""Data sets, events, waits and the cache, in every third seed."""
+"""The simulation of data sets, events, waits and the result cache, which every third seed includes."""

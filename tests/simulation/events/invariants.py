@@ -1,4 +1,4 @@
-"""The promises of the dispatcher, held against the database without the code under test."""
+"""The invariants of the event processor. They are checked with plain SQL, independently of the code under test."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
 
 
 class EventInvariantChecker:
-    """Judges each commit, and the end."""
+    """Checks the event processor's invariants after each commit and at the end."""
 
     def __init__(self, connection: sqlite3.Connection, loop: SimLoop, reopened: set[str]) -> None:
         self._connection, self._loop, self._reopened = connection, loop, reopened
@@ -62,7 +62,7 @@ class EventInvariantChecker:
         self._ends = Counter[tuple[str, int | None, str]]()
 
     def check_commit(self) -> None:
-        """See that no wait sleeps although it is met; note the ends, and the questions to the cache."""
+        """Check that no wait is dormant although its condition is met, and record completions and cache lookups."""
         soon = (START_TIME.timestamp() + self._loop.now_s + _MAX_CLOCK_SKEW_S) * 1e6
         asleep = "SELECT name FROM waits WHERE is_open AND coalesce(due_at > ?, 1)"
         for what, rows in _MET.items():
@@ -73,7 +73,7 @@ class EventInvariantChecker:
         self._ends.update(self._ended - before)
 
     def list_violations(self) -> list[str]:
-        """Say what is wrong, or not done yet."""
+        """Return a description of everything that is wrong or still incomplete."""
         found = [
             f"{description}: {rows[0]}"
             for description, its in _FORBIDDEN_ROWS.items()
@@ -90,7 +90,7 @@ class EventInvariantChecker:
         return found + self._check_subscription()
 
     def _get_actual_and_expected(self) -> dict[str, tuple[object, object]]:
-        """Return pairs of what there is, and what there should be."""
+        """Return the actual and the expected value of each checked quantity, by description."""
         counted = Counter(filter(None, self._cache_lookups.values()))
         outcomes = "SELECT outcome FROM deliveries WHERE consumer = 'source:/' || ?"
         return {
@@ -111,7 +111,7 @@ class EventInvariantChecker:
             (one["run"], one.get("n"), one["state"]) for one in events if one["state"] in FINAL_TASK_STATES
         )
         found = [f"the subscription misses {end}" for end in self._ends - reported]
-        # A task that is reopened may end again within one commit.
+        # A reopened task may finish again within a single commit.
         found += [f"the subscription repeats {end}" for end in reported - self._ends if end[0] not in self._reopened]
         versions = sorted(one["offset"] for one in events if one["about"] == "data")
         retractions = "SELECT offset FROM versions WHERE state = 'retracted'"

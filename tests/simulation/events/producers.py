@@ -1,4 +1,7 @@
-"""Triggers and sources, and the world that feeds them. In the end it has sent all that tasks await for ever."""
+"""The simulation's triggers and event sources, and the external producers that feed them.
+
+By the end, the producers have sent everything that tasks await without a timeout.
+"""
 
 from __future__ import annotations
 
@@ -47,13 +50,13 @@ _SOURCES = {
     "bells": {"throttle": {"max": 1, "per": "7s"}, "map": {"signal": "bell", "key": "{{ event.n }}"}},
 }
 EVENTS = {"feed": [0, 1, 1, -1, None], "bells": [0, 1]}
-"""The `n` of each event; None stands for one that is no JSON."""
+"""The field `n` of each event, by source. `None` stands for an event that is not valid JSON."""
 OUTCOMES = {"feed": ["dead", "double", "filtered", "taken", "taken"], "bells": ["taken", "taken"]}
 RAW = ["0", "1", "2"]
 
 
 def set_up(tx: Transaction, shards: int) -> None:
-    """Deploy the triggers, apply the sources, and subscribe to all events."""
+    """Deploy the triggered workflows, create the event sources, and subscribe to all events."""
     with open_journal(tx, START_TIME) as journal:
         for name, (on, task) in _TRIGGERS.items():
             one = WorkflowDefinition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
@@ -67,7 +70,7 @@ def set_up(tx: Transaction, shards: int) -> None:
 
 
 async def send_events(gateway: GatewayContext, rng: Random) -> None:
-    """Send events, announce, retract, pause a trigger and empty the cache."""
+    """Send events, announce and retract data sets, pause and resume a trigger, and invalidate the cache."""
 
     async def in_turn(*requests: Callable[[], Awaitable[object]]) -> None:
         for request in requests:
@@ -97,7 +100,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
 
 
 async def complete_deferred_tasks(gateway: GatewayContext, rng: Random, tokens: list[str]) -> None:
-    """Answer each deferred task with its token, sometimes before its report; a second answer must not count."""
+    """Complete each deferred task twice by callback, sometimes before its report. Only the first callback may count."""
     while True:
         await asyncio.sleep(rng.uniform(0, 4))
         while tokens:
@@ -109,7 +112,7 @@ async def complete_deferred_tasks(gateway: GatewayContext, rng: Random, tokens: 
 
 
 async def _retry_until_available(request: Callable[[], Awaitable[object]]) -> None:
-    """Repeat a request until it is answered."""
+    """Repeat a request until it no longer fails with `UnavailableError`."""
     while True:
         with suppress(UnavailableError):
             await request()

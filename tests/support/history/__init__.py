@@ -1,1 +1,1 @@
-"""The record of a campaign: a history that everybody writes, and the judge who reads it."""
+"""The history of a chaos campaign: a log that all participants append to, and the checker that evaluates it."""

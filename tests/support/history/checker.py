@@ -1,16 +1,18 @@
-"""The check: reads a history, and says what was lost, doubled, stuck or unexpected.
+"""Check the history of a campaign for violations of Warrener's guarantees.
 
-    lost        accepted, and without an end when the campaign was over
-    doubled     two runs for one key; an attempt that started twice; a `once` call that started more often than it was
-                tried; a result that is not that of the attempt which the store says it is
-    stuck       a task that is open in a run that has ended; a process of a job that nobody owns any more
-    unexpected  an end other than it should be; a submission that was never answered; a row that contradicts another
-    late        a figure beyond its limit, each a trial of its own
+There are five kinds of violation:
 
-A task whose worker was killed three times is quarantined as poison, and its run fails: that is as promised, and is
-counted beside. So it must have had three attempts.
+    lost        A run was accepted, but had not finished when the campaign ended.
+    doubled     One key has two runs, an attempt started twice, a `once` call started more often than it has attempts,
+                or a stored result does not come from the attempt that the store names.
+    stuck       A task is unfinished in a finished run, or a job's process no longer belongs to any attempt.
+    unexpected  A run ended in the wrong state, a submission was never answered, or two rows contradict each other.
+    late        A measurement exceeded its limit. Each measurement is judged separately.
 
-With no failure in N trials, the share of failures is below 3/N with 95 % certainty.
+A task whose worker was killed three times is quarantined as a poison task, and its run fails. That is the documented
+behaviour, so it is counted separately and is not a violation, provided that the task had three attempts.
+
+If N trials have no failure, the failure rate is below 3/N with 95 % confidence (the rule of three).
 """
 
 from __future__ import annotations
@@ -23,13 +25,13 @@ from tests.support.history.log import HistoryEntry, read_entries
 from tests.support.history.report import CampaignReport
 
 _POISON = 3
-"""How many attempts a task must have had to be poison."""
+"""The number of attempts that a task must have had before it may be quarantined as a poison task."""
 
 FINAL = frozenset({"succeeded", "failed", "cancelled", "expired", "upstream_failed", "skipped"})
 
 
 def check_history(path: Path) -> CampaignReport:
-    """Read a history and judge it."""
+    """Read the history at `path` and return the report on it."""
     checker = _HistoryChecker()
     for entry in read_entries(path):
         checker.handle_entry(entry)
@@ -57,7 +59,7 @@ class _HistoryChecker:
         if self._first_s is None:
             self._first_s = entry["at"]
         handler = getattr(self, f"_on_{entry['what']}", None)
-        if handler is not None:  # faults and mails are for people
+        if handler is not None:  # Fault and email entries are only there for human readers.
             handler(entry)
 
     def _on_campaign(self, entry: HistoryEntry) -> None:
@@ -139,7 +141,7 @@ class _HistoryChecker:
     def _count_overlaps(self) -> None:
         for (run, task, attempt), (host, ended_s) in self._ended.items():
             if not attempt:
-                continue  # a call does not know it
+                continue  # A function call does not know its attempt number.
             began_s, next_s = (self._began.get((run, task, one)) for one in (attempt, attempt + 1))
             self.verdict.overlapped += next_s is not None and next_s < ended_s
             self.verdict.recovered += began_s is not None and any(
@@ -183,12 +185,13 @@ class _HistoryChecker:
 
     def _check_task(self, run: str, task: list[Any], n: int) -> None:
         found = self.verdict.violations
-        name, kind, state, attempt, output, _, *unclaimed = task  # the number of attempts that no worker claimed
+        # `unclaimed` holds the number of attempts that no worker claimed.
+        name, kind, state, attempt, output, _, *unclaimed = task
         self.verdict.tasks += 1
         self.verdict.requeued += attempt > 1
         is_repeated = (
             attempt - sum(unclaimed) > 1 or self._starts["call", run, name, 0] > 1
-        )  # direct calls need no claim
+        )  # Direct calls need no claim, so their starts are counted instead.
         if self._forbids_retries and attempt > 1 and is_repeated:
             found["doubled"].append(f"{run}/{name} was taken from a worker that lived: it has {attempt} attempts")
         if state not in FINAL:
@@ -207,7 +210,7 @@ class _HistoryChecker:
 
 
 def _get_expected_result(name: str, n: int) -> int:
-    """Return the right result of a call; see `load`."""
+    """Return the correct result of a call task in `tests.support.load.workflows`."""
     if name in ("double", "long"):
         return 2 * n
     if name == "fourfold":

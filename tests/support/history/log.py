@@ -1,23 +1,28 @@
-"""The history of a campaign: a file of JSON lines to which everybody appends, the jobs among them.
+"""The history of a campaign: a file of JSON lines to which all participants append, including the jobs.
 
-Every line has `at`, seconds since boot (a clock that all hosts of one machine share), and `what`:
+Every entry has `at`, the seconds since boot (a clock that all virtual hosts of one machine share), and `what`, its
+type. The types and their other fields are:
 
-    campaign   name, seed, options; the first line. `single`: no task may need a second attempt. `witness`: who tells
-               of the ends, the store (so without it) or `events`, which `stored` lines must agree with then
-    submitted  key, expected (the ends that are right)        accepted   key, run
-    start      kind (job, call), run, task, attempt, host     end        the same; a call does not know its attempt: 0
-    fault      name, target, trial                            over       the same, and what came of it
-    again      target, host: a program that holds jobs was started again
-    figure     name, value, limit, trial, target              wrong      text: found by the campaign itself
-    counted    names: each of these has happened once more
-    mail       text: handed over to the mail server of the first head
-    heard      key, state: an end that a client was told of
-    stored     run, key, state, n, tasks (name, kind, state, attempt, output, cause): what the store has at the end
-    ended      faults, seconds; the last one
+    campaign   name, seed, options. This is the first entry. `single` means that no task may need a second attempt.
+               `witness` names the source of the runs' final states: the store (the default), or `events`, in which
+               case the `stored` entries must agree with the events.
+    submitted  key, expected (the acceptable final states).
+    accepted   key, run.
+    start      kind (job or call), run, task, attempt, host. A call does not know its attempt number, and writes 0.
+    end        The same fields as `start`.
+    fault      name, target, trial. A trial began.
+    over       The same fields as `fault`, and the outcome of the trial.
+    again      target, host. A service that runs jobs was restarted.
+    figure     name, value, limit, trial, target. A measurement.
+    wrong      text. A violation that the campaign found itself.
+    counted    names. Each of these counters is incremented.
+    mail       text. An email that the mail server of the first head node received.
+    heard      key, state. A final state that was reported to a client.
+    stored     run, key, state, n, tasks (name, kind, state, attempt, output, cause). A run as stored at the end.
+    ended      faults, seconds. This is the last entry.
 
-Short lines appended in one write are never mixed with others.
-
-The runs of a database, as the lines of a history have them; read from outside, without the code under test.
+Each entry is short and is appended in a single write, so entries never interleave. The `stored` entries are read with
+plain SQL, so that they do not depend on the code under test.
 """
 
 from __future__ import annotations
@@ -40,23 +45,23 @@ SHELL_PREAMBLE = (
     '>>"${HISTORY:-/dev/null}"; }; '
     "note start; "
 )
-"""The beginning of a job's script. Its end is `note end`; neither costs a further process."""
+"""The start of a job's shell script, which logs `start`. The script ends with `note end`. Neither forks a process."""
 
 
 def now_s() -> float:
-    """Return the time on the history's clock."""
+    """Return the current time on the clock that the history uses."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def append_entry(path: Path, entry_type: str, **fields: object) -> None:
-    """Append one line."""
+    """Append one entry to the history at `path`."""
     line = json.dumps({"at": round(now_s(), 3), "what": entry_type, **fields}, separators=(",", ":"))
     with path.open("a") as file:
         file.write(line + "\n")
 
 
 def read_entries(path: Path) -> Iterator[HistoryEntry]:
-    """Yield the lines of a history; one that was cut short by a kill is left out."""
+    """Yield the entries of a history, skipping any line that was truncated by a kill."""
     with path.open(errors="replace") as file:
         for text in file:
             try:
@@ -66,7 +71,7 @@ def read_entries(path: Path) -> Iterator[HistoryEntry]:
 
 
 class HistoryLog:
-    """Writes a history, and follows what jobs write into it."""
+    """Appends entries to a history, and follows the entries that jobs and the mail server append."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -78,7 +83,7 @@ class HistoryLog:
         append_entry(self.path, entry_type, **fields)
 
     def poll(self) -> list[HistoryEntry]:
-        """Take in the starts, and the mails, that were written since the last look; return the starts."""
+        """Read the start and email entries that were appended since the last poll, and return the new starts."""
         if not self.path.exists():
             return []
         with self.path.open("rb") as file:
@@ -91,7 +96,7 @@ class HistoryLog:
         return found
 
     async def wait_for_starts(self, starts: int, *, within_s: float = 60.0) -> None:
-        """Return when so many jobs and calls have started in all; raises TimeoutError."""
+        """Wait until a total of `starts` jobs and calls have started, or raise `TimeoutError`."""
 
         def there() -> bool:
             self.poll()
@@ -100,21 +105,21 @@ class HistoryLog:
         await wait_until(there, timeout_s=within_s)
 
     async def wait_for_more_starts(self, starts: int) -> None:
-        """Return when so many more have started."""
+        """Wait until another `starts` jobs and calls have started."""
         self.poll()
         await self.wait_for_starts(len(self.starts) + starts)
 
     def list_starts_since(self, moment_s: float) -> Iterator[HistoryEntry]:
-        """Yield what started after a moment, the latest first."""
+        """Yield the start entries from `moment_s` onwards, newest first."""
         for line in reversed(self.starts):
-            if line["at"] < moment_s - 1:  # lines of different hosts are nearly in order
+            if line["at"] < moment_s - 1:  # Entries from different hosts are only approximately in order.
                 return
             if line["at"] >= moment_s:
                 yield line
 
 
 def build_stored_runs_query(condition: str) -> str:
-    """Return the query for the `stored` lines of the runs `r` that meet a condition, each as a text of JSON."""
+    """Return a query that selects one `stored` entry, as JSON text, for each run `r` that meets the SQL condition."""
     return f"""
 SELECT json_build_object('run', r.id, 'key', r.key, 'state', r.state, 'n', (r.params::json->>'n')::int,
   'tasks', COALESCE((SELECT json_agg(json_build_array(t.name, t.kind, t.state, t.attempt, t.output::json, t.cause,

@@ -1,4 +1,4 @@
-"""Writing down the trials of a campaign: each has a fault, what was measured, and its end."""
+"""Record the trials of a campaign. Each trial consists of a fault, measurements and an outcome."""
 
 from __future__ import annotations
 
@@ -11,38 +11,38 @@ from tests.support.waiting import wait_until
 
 @dataclass(slots=True, kw_only=True)
 class TrialRecorder:
-    """The trials of one campaign, numbered from 1."""
+    """Writes the trials of one campaign to its history, numbering them from 1."""
 
     history: HistoryLog
     trial_count: int = 0
 
     def begin_trial(self, fault: str, target: str, **more: object) -> int:
-        """Write down that a fault begins; return the number of the trial."""
+        """Record the start of a fault, and return the trial number."""
         self.trial_count += 1
         self.history.append("fault", name=fault, target=target, trial=self.trial_count, **more)
         return self.trial_count
 
     def end_trial(self, fault: str, target: str, trial: int, **more: object) -> None:
-        """Write down that a trial is over."""
+        """Record the end of a trial."""
         self.history.append("over", name=fault, target=target, trial=trial, **more)
 
     def record_metric(self, name: str, value: float | None, *, target: str, limit: float | None = None) -> None:
-        """Write down what was measured; None: not seen within the time that there was."""
+        """Record a measurement. A value of `None` means that the event was not observed before the timeout."""
         rounded = None if value is None else round(value, 3)
         self.history.append("figure", name=name, value=rounded, target=target, limit=limit)
 
     def count(self, *names: str) -> None:
-        """Write down that each of these has happened once more; the verdict has the sums."""
+        """Increment each of the named counters. The report shows the totals."""
         self.history.append("counted", names=names)
 
     def record_violation(self, text: str, kind: str = "unexpected") -> None:
-        """Write down what is wrong and no line of the history shows."""
+        """Record a violation that the checker cannot derive from the other entries."""
         self.history.append("wrong", text=text, kind=kind)
 
     async def wait_for_start(
         self, matches: Callable[[HistoryEntry], bool], since_s: float, *, within_s: float = 30.0
     ) -> float | None:
-        """Wait for a start of the right kind after a moment; return the seconds from then to it."""
+        """Wait for a matching start entry after `since_s`, and return its delay in seconds, or `None` on timeout."""
 
         def moments() -> list[float]:
             self.history.poll()

@@ -1,4 +1,4 @@
-"""The verdict on a history, in figures and in sentences."""
+"""The result of checking a history, and its formatting as a table and as JSON."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MAX_PRINTED = 30
 
 @dataclass(slots=True)
 class CampaignReport:
-    """The verdict on a history."""
+    """The counts, measurements and violations that were found in a history."""
 
     campaign: str = ""
     seed: int = 0
@@ -23,23 +23,23 @@ class CampaignReport:
     tasks: int = 0
     trials: int = 0
     requeued: int = 0
-    """Tasks that needed more than one attempt: without any, nothing was put to the test."""
+    """The number of tasks that needed more than one attempt. If it is zero, the campaign did not exercise recovery."""
     ends: Counter[str] = field(default_factory=Counter)
-    """How the runs ended."""
+    """The number of runs in each final state."""
     recovered: int = 0
-    """Jobs that ran on while their worker was killed, and ended under the same attempt."""
+    """The number of jobs that kept running when their worker was killed, and finished in the same attempt."""
     overlapped: int = 0
-    """Attempts that still worked when the next one had begun: a paused host may run on briefly after it wakes."""
+    """The number of attempts that still ran after the next one began. A paused host may briefly run on when resumed."""
     poisoned: int = 0
-    """Tasks whose workers were killed three times: they are quarantined, as they should be."""
+    """The number of tasks that were correctly quarantined because their workers were killed three times."""
     stale_reports: int = 0
-    """Late and strange reports that were kept as evidence and not applied."""
+    """The number of late or foreign reports that were recorded but not applied."""
     violations: dict[str, list[str]] = field(
         default_factory=lambda: {kind: [] for kind in ("lost", "doubled", "stuck", "unexpected", "late")}
     )
     metrics: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     counts: Counter[str] = field(default_factory=Counter)
-    """The campaign's own counts, such as its faults of each kind."""
+    """The campaign's own counters, such as the number of faults of each kind."""
     limits: dict[str, float] = field(default_factory=dict)
     seconds: float = 0.0
 
@@ -49,16 +49,16 @@ class CampaignReport:
 
     @property
     def bound(self) -> float | None:
-        """With 95 % certainty, the share of trials that fail is below this; None: some failed, or none was made."""
+        """The upper bound on the failure rate at 95 % confidence, or `None` if there were failures or no trials."""
         return min(1.0, 3 / self.trials) if self.trials and not self.failures else None
 
     @property
     def messages(self) -> list[str]:
-        """A sentence for everything that is not as it should be."""
+        """One message for each violation."""
         return [f"{kind}: {sentence}" for kind, some in self.violations.items() for sentence in some]
 
     def to_dict(self) -> dict[str, Any]:
-        """Return it for the one line of JSON."""
+        """Return the report as a dictionary for the JSON output."""
         metrics = {
             name: {
                 "n": len(some),
@@ -88,7 +88,7 @@ class CampaignReport:
         }
 
     def format_table(self) -> str:
-        """Return it for people."""
+        """Return the report as a human-readable table."""
         bound = "-" if self.bound is None else f"{100 * self.bound:.2g} %"
         rows = [("trials", f"{self.trials}"), *((kind, f"{len(some)}") for kind, some in self.violations.items())]
         rows += [("failures below (95 %)", bound), ("runs, tasks", f"{self.runs:,}, {self.tasks:,}")]
@@ -109,7 +109,7 @@ class CampaignReport:
         return "\n".join([title, "-" * len(title), *(f"{name:<{width}}  {value}" for name, value in rows)])
 
     def print_report(self, path: Path) -> int:
-        """Print it for people and, as the last line, for programs; return the exit code."""
+        """Print the violations and the table to stderr and one line of JSON to stdout, and return the exit code."""
         for kind, sentences in self.violations.items():
             for sentence in sentences[:_MAX_PRINTED]:
                 print(f"{kind}: {sentence}", file=sys.stderr)

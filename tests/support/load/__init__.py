@@ -1,1 +1,1 @@
-"""The load of the proving programs: runs of several kinds, and the ways by which they reach a deployment."""
+"""Load for chaos campaigns and benchmarks: runs of several kinds, and the clients that submit them."""

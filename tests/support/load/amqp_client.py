@@ -1,4 +1,4 @@
-"""Submitting and watching over AMQP, as any program in any language could: see docs/amqp.md."""
+"""A client that submits and follows runs over AMQP, as a program in any language could. See docs/amqp.md."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from warrener.messages.signing import SIGNATURE_HEADER, SubmitKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmissionResult, SubmitMessage, SubmitReply
 
 REPLY_TIMEOUT_S = 5.0
-"""How long to wait for a reply before the same requests are sent again: repeating them is harmless.
+"""How long to wait for a reply before sending the same requests again, which is safe because they are idempotent.
 
-Each time twice as long, for behind a long queue the repetitions would only make it longer.
+The timeout doubles each time, because repeated requests would only make a long queue longer.
 """
 _MAX_REPLY_TIMEOUT_S = 60.0
 _INITIAL_BACKOFF_S = 0.2
@@ -29,18 +29,18 @@ _MAX_BACKOFF_S = 10.0
 
 
 class AmqpClient:
-    """Submits runs under one owner, and hears of them. Use as an async context manager."""
+    """Submits runs for one owner and receives their events. Use it as an async context manager."""
 
     def __init__(self, broker: Broker, key: SubmitKey, owner: str, rng: Random) -> None:
         self._broker, self._key, self._owner, self._rng = broker, key, owner, rng
         self._client_id, self._owners = new_token(rng), {owner}
         self._pending: dict[str, asyncio.Future[SubmissionResult]] = {}
-        """The answers that are waited for, by the keys of the runs."""
+        """The futures for outstanding replies, by run key."""
         self._subscriptions: list[Subscription] = []
         self._listening: asyncio.Task[None] | None = None
         self.events: asyncio.Queue[StateChangeEvent] = asyncio.Queue()
         self.refused = 0
-        """How often the queue of submissions was full; each time this client slowed down."""
+        """How often the submission queue was full. The client backed off each time."""
 
     async def __aenter__(self) -> Self:
         await self._broker.declare([SUBMISSIONS_QUEUE])
@@ -65,10 +65,10 @@ class AmqpClient:
     async def submit(
         self, workflow: dict[str, Any], requests: Sequence[RunSubmission], owner: str = ""
     ) -> list[SubmissionResult]:
-        """Submit runs of a workflow; returns when they are committed, however long that takes.
+        """Submit runs of a workflow, and return the results once the runs are committed, however long that takes.
 
-        A full queue, or a broker that is blocked, makes it try again, more slowly each time. What the broker loses is
-        sent again as well, so it need not write a submission to its disk.
+        If the queue is full or the broker is blocked, the client retries with exponential backoff. It also resends
+        submissions that the broker lost, so the messages do not have to be persistent.
         """
         self._owners.add(owner or self._owner)
         body = encode(SubmitMessage(owner=owner or self._owner, workflow=workflow, runs=list(requests)))
@@ -92,12 +92,16 @@ class AmqpClient:
                 self._pending.pop(request.key, None)
 
     async def submit_without_reply(self, workflow: dict[str, Any], requests: Sequence[RunSubmission]) -> None:
-        """Publish a submission and wait for no answer, as a rude client does; raises QueueFull."""
+        """Publish a submission without waiting for the reply, as a badly behaved client would.
+
+        Raises:
+            QueueFullError: If the submission queue is full.
+        """
         body = encode(SubmitMessage(owner=self._owner, workflow=workflow, runs=list(requests)))
         await self._send(SubmitMessage.KIND, body, _get_priority(requests))
 
     async def cancel(self, runs: Sequence[RunId]) -> None:
-        """Ask for runs to be cancelled; it is done when their events say so."""
+        """Request the cancellation of runs. Their events show when it has taken effect."""
         await self._send(CancelRunsMessage.KIND, encode(CancelRunsMessage(owner=self._owner, runs=list(runs))))
 
     async def _send(self, kind: str, body: bytes, priority: int = 4, *, durable: bool = True) -> None:
@@ -124,7 +128,8 @@ class AmqpClient:
         while True:
             deliveries = await subscription.receive(100)
             for delivery in deliveries:
-                with suppress(InvalidMessageError):  # whoever may write to the broker may send one
+                # Anyone with write access to the broker can send an invalid message.
+                with suppress(InvalidMessageError):
                     handle(delivery)
             await subscription.ack(deliveries)
 
@@ -141,5 +146,5 @@ class AmqpClient:
 
 
 def _get_priority(requests: Sequence[RunSubmission]) -> int:
-    """Return the priority of a submission: that of its most urgent run."""
+    """Return the message priority of a submission, which is the highest priority among its runs."""
     return max(4 if request.priority is None else request.priority for request in requests)

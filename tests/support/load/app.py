@@ -1,4 +1,4 @@
-"""The calls of the load; each notes in the history that it started, on which host, and that it ended."""
+"""The Python worker whose functions the workflows of the generated load call."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ worker = Worker("load")
 
 @worker.function
 async def double(n: int, run: str, task: str, history: str, seconds: float = 0.0) -> int:
-    """Return 2n, after some seconds."""
+    """Return 2n after `seconds`. Log the start and the host to the history, and also the end if the call slept."""
     about = {"kind": "call", "run": run, "task": task, "attempt": 0, "host": socket.gethostname()}
     append_entry(Path(history), "start", **about)
     if seconds:
@@ -30,7 +30,7 @@ async def double(n: int, run: str, task: str, history: str, seconds: float = 0.0
 
 @worker.function
 async def plain(n: int, seconds: float = 0.0) -> int:
-    """Return 2n and note nothing: for loads of many thousands, whose results alone are looked at."""
+    """Return 2n without logging to the history, for loads of thousands of calls where only the results are checked."""
     if seconds:
         await asyncio.sleep(seconds)
     return 2 * n
@@ -38,30 +38,30 @@ async def plain(n: int, seconds: float = 0.0) -> int:
 
 @worker.function
 async def add(tasks: dict[str, Any]) -> dict[str, Any]:
-    """Return the output by which a task adds these tasks."""
+    """Return the output with which a task adds `tasks` to its run."""
     return {"tasks": tasks}
 
 
 class Panic(BaseException):
-    """As libraries in Rust raise it."""
+    """An exception that does not derive from `Exception`, like the panics of Rust extension modules."""
 
 
 @worker.function
 async def escape(error: str) -> None:
-    """Raise what is no Exception: one of Python's by its name, or a Panic."""
+    """Raise an error that is not an `Exception`: the built-in with this name if there is one, otherwise `Panic`."""
     raise getattr(builtins, error, Panic)
 
 
 @worker.function
 async def block(n: int, seconds: float) -> int:
-    """Return 2n, and let no other call have the loop meanwhile."""
+    """Return 2n after blocking the event loop for `seconds`."""
     time.sleep(seconds)
     return 2 * n
 
 
 @worker.function
 def die() -> None:
-    """Take the worker along."""
+    """Kill the worker process."""
     os.kill(os.getpid(), signal.SIGKILL)
 
 

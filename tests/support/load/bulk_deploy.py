@@ -1,4 +1,4 @@
-"""Many deployed workflows, written straight into a store."""
+"""Deploy many workflows quickly by writing them directly to the store."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener.workflow.spec.schedule import serialize_schedule
 
 
 async def deploy_workflows(store: Store, workflows: Iterable[Mapping[str, Any]], since: datetime) -> list[str]:
-    """Deploy new workflows, which fire after a moment; return the names of their schedules."""
+    """Deploy new workflows whose schedules fire after `since`, and return the schedule names."""
     left, names = map(WorkflowDefinition.parse, workflows), []
     while some := [*islice(left, 200)]:
         names += await store.transact(partial(_write_deployments, some, since))

@@ -1,4 +1,4 @@
-"""How the load reaches a deployment: through the broker, or through the gateway."""
+"""Clients that submit the generated load to an installation, through either the broker or the gateway."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ _RETRY_DELAY_S = 0.1
 
 
 class LoadClient(Protocol):
-    """Submits and cancels; both go on until they are through, however often the other side dies."""
+    """Submits and cancels runs. Both methods retry until they succeed, however often the server side crashes."""
 
     async def submit(self, workflow: WorkflowDict, run: RunSubmission) -> RunId:
-        """Return the run once it is committed; the same key gives the same run."""
+        """Submit a run and return its ID once it is committed. The same key always returns the same run."""
         ...
 
     async def cancel(self, run: RunId) -> None: ...
 
 
 class AmqpLoadClient:
-    """Speaks AMQP, as another program's orchestrator would."""
+    """A load client that uses AMQP, as an external orchestrator would."""
 
     def __init__(self, orchestrator: AmqpClient) -> None:
         self._orchestrator = orchestrator
@@ -52,7 +52,7 @@ class AmqpLoadClient:
 
 
 class RestLoadClient:
-    """Speaks REST over the deployment's Unix socket."""
+    """A load client that uses the REST API over the installation's Unix socket."""
 
     def __init__(self, client: AsyncClient, owner: str) -> None:
         self._client, self._owner = client, owner
@@ -68,7 +68,7 @@ class RestLoadClient:
     async def cancel(self, run: RunId) -> None:
         while True:
             with suppress(GatewayUnavailableError):
-                with suppress(ConflictError):  # it has ended already
+                with suppress(ConflictError):  # The run has already finished.
                     await self._client.cancel(run)
                 return
             await asyncio.sleep(_RETRY_DELAY_S)
@@ -76,7 +76,7 @@ class RestLoadClient:
 
 @asynccontextmanager
 async def open_load_clients(settings: Settings, owner: str, rng: Random) -> AsyncIterator[dict[str, LoadClient]]:
-    """Lend the clients that reach this deployment, by name; the in-process broker cannot be reached from outside."""
+    """Yield the load clients for this installation by name. An in-process broker cannot be reached, so it has none."""
     async with AsyncClient(settings.listen_url) as rest:
         found: dict[str, LoadClient] = {"gateway": RestLoadClient(rest, owner)}
         if settings.broker.startswith("memory:"):

@@ -1,4 +1,4 @@
-"""The requests: runs of several kinds with a seed, and the ends that are right for each."""
+"""Generate a reproducible stream of run requests, each with the final states that are acceptable for it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener.messages.submissions import RunSubmission
 
 @dataclass(frozen=True, slots=True)
 class LoadRequest:
-    """One run to ask for; `expected` are the ends that are right for it."""
+    """One run to submit. `expected` lists its acceptable final states."""
 
     workflow: WorkflowDict
     run: RunSubmission
@@ -25,20 +25,20 @@ class LoadRequest:
 
     @property
     def workflow_kind(self) -> str:
-        """The name of its workflow."""
+        """The name of the request's workflow."""
         return str(self.workflow["workflow"])
 
 
 @dataclass(frozen=True, slots=True)
 class LoadMix:
-    """How many of a mixed load fail, are slow, are cancelled, or are submitted twice; each between 0 and 1."""
+    """The fractions (0 to 1) of runs in a mixed load that fail, are slow, are cancelled, or are submitted twice."""
 
     fail: float = 0.1
     slow: float = 0.15
     cancel: float = 0.08
     twice: float = 0.1
     slow_s: tuple[float, float] = (0.5, 3.0)
-    """How long the slow jobs take. A call dies with its worker, so it is shorter."""
+    """The range of durations of slow jobs. Slow calls are shorter, because a call dies with its worker."""
 
 
 _SLOW_CALL_S = (0.5, 1.5)
@@ -46,16 +46,16 @@ JOBS_AND_CALLS = {"jobs": 2, "calls": 3}
 
 
 class LoadGenerator:
-    """Makes requests. The same seed gives the same ones, whatever becomes of them."""
+    """Generates run requests. The sequence depends only on the seed, and not on the outcome of the runs."""
 
     def __init__(self, history: Path | None, rng: Random, shares: LoadMix | None = None, *, name: str = "run") -> None:
-        """Every key begins with the name. Without a history, jobs note nothing."""
+        """Create a generator whose run keys start with `name`. If `history` is `None`, jobs log nothing."""
         self._history, self._rng, self._name = str(history or ""), rng, name
         self._shares = shares or LoadMix()
         self._number = 0
 
     def generate_mixed(self, workflow_kinds: Mapping[str, int] = JOBS_AND_CALLS) -> Iterator[LoadRequest]:
-        """Yield runs without end, so many of each flavour; some fail, are cancelled, or are submitted twice."""
+        """Yield runs forever, choosing workflows by weight. Some runs fail, are cancelled, or are submitted twice."""
         rng, shares = self._rng, self._shares
         while True:
             (workflow_kind,) = rng.choices(list(workflow_kinds), list(workflow_kinds.values()))
@@ -67,49 +67,55 @@ class LoadGenerator:
             yield replace(request, expected=expected, cancel=cancel, twice=twice)
 
     def generate_timed(self) -> Iterator[LoadRequest]:
-        """Yield runs as `mixed` does, and such that only time brings on: a retry after a delay, within a deadline."""
+        """Yield the runs of `generate_mixed`, and runs that depend on timers: a delayed retry within a deadline."""
         for request in self.generate_mixed():
             yield request if self._rng.random() < 0.7 else self.make_request("timed")
 
     def generate_misbehaving(self) -> Iterator[LoadRequest]:
-        """Yield runs as `mixed` does, jobs with files, and calls that block their loop or raise no Exception."""
+        """Yield the runs of `generate_mixed`, jobs with files, and calls that block the loop or raise `BaseException`."""
         for request in self.generate_mixed():
             (workflow_kind,) = self._rng.choices(("", "files", "escapes", "blocks"), (60, 25, 10, 5))
             yield self.make_request(workflow_kind, fails=workflow_kind == "escapes") if workflow_kind else request
 
     def generate_complex(self) -> Iterator[LoadRequest]:
-        """Yield runs as `rude` does, and such with branches, added tasks, maps, inner runs, aborts and checkpoints."""
+        """Yield the runs of `generate_misbehaving`, and runs that use advanced workflow features.
+
+        The features are branches, generated tasks, maps, child runs, aborts and checkpoints.
+        """
         for request in self.generate_misbehaving():
             (workflow_kind,) = self._rng.choices(("", "branches", "grows", "halts", "parts"), (66, 6, 10, 6, 12))
             yield self.make_request(workflow_kind, fails=workflow_kind == "halts") if workflow_kind else request
 
     def generate_may_fail(self) -> Iterator[LoadRequest]:
-        """Yield short jobs and calls that may fail for want of room."""
+        """Yield short jobs and calls that are allowed to fail, because the disk may be full."""
         for request in self.generate_mixed():
             yield replace(request, expected=(*request.expected, "failed"))
 
     def generate_leased(self, lease_s: float | None, shortest_s: float, longest_s: float) -> Iterator[LoadRequest]:
-        """Yield long jobs and calls without end, under this lease (None: the deployment's)."""
+        """Yield long jobs and calls forever, with a lease of `lease_s`, or the installation's default if it is `None`."""
         while True:
             seconds, call = round(self._rng.uniform(shortest_s, longest_s), 1), self._rng.random() < 0.5
             yield self._build_request(workflows.long(self._history, lease_s, call), {"seconds": seconds})
 
     def make_request(self, workflow_kind: str, seconds: float = 0, *, fails: bool = False) -> LoadRequest:
-        """Return a run of a flavour, a function of `workflows`; what can fail ends with exit code 3."""
+        """Return a request for the workflow of this name in `workflows`. With `fails`, its job exits with code 3."""
         definition: WorkflowDict = getattr(workflows, workflow_kind)(self._history)
         return self._build_request(definition, {"seconds": seconds, "code": 3 if fails else 0})
 
     def make_pinned(self, host: str) -> LoadRequest:
-        """Return a short job that only this host may do."""
+        """Return a request for a short job that can run only on `host`."""
         return self._build_request(workflows.pinned(self._history, host), {})
 
     def generate_uniform(self, workflow_kind: str) -> Iterator[LoadRequest]:
-        """Yield short runs of one flavour without end."""
+        """Yield short runs of one workflow forever."""
         while True:
             yield self.make_request(workflow_kind)
 
     def make_large(self, tasks: int, *, gate: Path | None = None) -> LoadRequest:
-        """Return a run of so many calls that note nothing; their results tell. They wait until the gate is there."""
+        """Return a request for a run of `tasks` calls, which wait until the file `gate` exists if one is given.
+
+        The calls do not log to the history. Only their results are checked.
+        """
         return self._build_request(workflows.many(tasks, str(gate or "")), {})
 
     def _build_request(self, workflow: WorkflowDict, params: dict[str, Any]) -> LoadRequest:

@@ -1,4 +1,4 @@
-"""The traffic: runs submitted by several ways, at a rate; the history has when each was asked for and accepted."""
+"""Submit runs at a fixed rate through several clients, and log each submission and acceptance to the history."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _DRAIN_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class SubmittedRun:
-    """A run that was accepted: by which way it came, and when it was asked for."""
+    """An accepted run, with the client that submitted it and the time of submission."""
 
     request: LoadRequest
     transport: str
@@ -26,7 +26,7 @@ class SubmittedRun:
 
 
 class TrafficDriver:
-    """Submits, and knows what was accepted."""
+    """Submits load requests, and keeps track of the accepted runs in `sent`."""
 
     def __init__(self, load_clients: Mapping[str, LoadClient], history: HistoryLog, rng: Random) -> None:
         self._clients, self._rng, self._history = load_clients, rng, history
@@ -34,13 +34,13 @@ class TrafficDriver:
         self.gateway_accepted_s = 0.0
 
     def get_submitted_s(self, run: str) -> float:
-        """Return when a run was asked for; 0 for one that is not of this traffic."""
+        """Return the time at which a run was submitted, or 0 if this driver did not submit it."""
         sent = self.sent.get(RunId(run))
         return 0.0 if sent is None else sent.submitted_s
 
     @asynccontextmanager
     async def submit_in_background(self, load: Iterator[LoadRequest], *, rate: float) -> AsyncIterator[None]:
-        """Submit at a rate as long as the context lasts; at its end, wait until every run is accepted."""
+        """Submit `rate` runs per second while the context is open. On exit, wait until all of them are accepted."""
         stop = asyncio.Event()
         flow = asyncio.create_task(self.submit_at_rate(load, rate=rate, stop=stop))
         try:
@@ -56,7 +56,7 @@ class TrafficDriver:
             flow.result()
 
     async def submit_at_rate(self, load: Iterator[LoadRequest], *, rate: float, stop: asyncio.Event) -> None:
-        """Submit a load until it ends, or is over; returns when every run is accepted."""
+        """Submit `rate` runs per second until `load` is exhausted or `stop` is set, and wait until all are accepted."""
         async with asyncio.TaskGroup() as tasks:
             for request in load:
                 tasks.create_task(self.submit(request))
@@ -67,7 +67,7 @@ class TrafficDriver:
                     break
 
     async def submit(self, request: LoadRequest, transport: str = "") -> RunId:
-        """Submit one run, perhaps twice, and cancel it if it is one of those; returns when it is accepted."""
+        """Submit one run and return its ID once it is accepted. Submit it twice or cancel it if the request says so."""
         transport = transport or self._rng.choice(sorted(self._clients))
         client = self._clients[transport]
         submitted_s = now_s()

@@ -1,6 +1,7 @@
-"""The workflows of a load. Every job and call notes in the history that it began, and has a result that can be checked.
+"""The workflows of the generated load. Jobs and calls log their start to the history and have verifiable results.
 
-A job's result is the number of its attempt: what the store keeps must be that of the attempt which it thinks it is.
+A job's result is its attempt number, so the checker can verify that the stored result comes from the attempt that the
+store names.
 """
 
 from __future__ import annotations
@@ -21,36 +22,39 @@ _LONG = '[ "$LONG" = 0 ] || sleep "$LONG"; '
 _ITEMS = " ".join(map(str, range(8)))
 
 _FIRST_IS_LONG = '[ "$WARRENER_ATTEMPT" -gt 1 ] || sleep "$LONG"; '
-"""Only the first attempt takes long: whether a second one comes is what matters, not its length."""
+"""Only the first attempt is slow. What matters is whether a second attempt starts, and not how long it takes."""
 
 
 @cache
 def job(history: str) -> WorkflowDict:
-    """One short job."""
+    """Return a workflow with one short job."""
     return _make_workflow("job", {"first": _make_job(history, _RESULT)})
 
 
 @cache
 def pinned(history: str, host: str) -> WorkflowDict:
-    """One short job that only this host may do."""
+    """Return a workflow with one short job that can run only on `host`."""
     return _make_workflow("pinned", {"first": {"requires": f"host == '{host}'", **_make_job(history, _RESULT)}})
 
 
 @cache
 def call(history: str) -> WorkflowDict:
-    """One short call."""
+    """Return a workflow with one short call."""
     return _make_workflow("call", {"double": {"call": _make_call("{{ params.n }}", "double", history)}})
 
 
 @cache
 def jobs(history: str) -> WorkflowDict:
-    """Two jobs, of which the second takes its time."""
+    """Return a workflow with two jobs, the second of which can be slow."""
     return _make_workflow("jobs", _two_jobs(history))
 
 
 @cache
 def files(history: str) -> WorkflowDict:
-    """Two jobs, of which the second fails unless it has both files, and of the attempt whose result the store has."""
+    """Return a workflow with two jobs that pass two files.
+
+    The second job fails unless both files come from the attempt of the first job whose result was stored.
+    """
     names = ["one", "two"]
     made = 'read ONE <one; read TWO <two; [ "$ONE $TWO" = "$MADE $MADE" ] || exit 9; '
     tasks = {
@@ -62,7 +66,7 @@ def files(history: str) -> WorkflowDict:
 
 @cache
 def whole(history: str) -> WorkflowDict:
-    """An environment without packages, a file that is staged from it, and the two jobs in it."""
+    """Return a workflow that builds an empty environment, stages a file from it, and runs two jobs in it."""
     tasks = _two_jobs(history, "[ -s data/file ] || exit 9; ", environment="python")
     tasks["first"]["needs"] = ["file"]
     return _make_workflow("whole", {**_environment_and_file(), **tasks})
@@ -70,7 +74,7 @@ def whole(history: str) -> WorkflowDict:
 
 @cache
 def slurm(history: str) -> WorkflowDict:
-    """An experiment: an environment, a file staged from it, a job that works on the file, and its result staged out."""
+    """Return a typical experiment: build an environment, stage a file in, run a job, and stage the result out."""
     works = "[ -s data/file ] || exit 9; mkdir -p results; cp data/file results/file; "
     result = f"file:{PurePath(history).parent}/results/{{{{ run.id }}}}"
     return _make_workflow(
@@ -85,7 +89,7 @@ def slurm(history: str) -> WorkflowDict:
 
 @cache
 def classes(history: str) -> WorkflowDict:
-    """Jobs of three classes that are placed: by a requirement, by their weight, and together with another."""
+    """Return a workflow with jobs of three classes that use placement rules: `requires`, slots and `together`."""
     short = _make_job(history, _RESULT)
     tasks = {
         "urgent": {"class": "urgent", "grace": "1h", "requires": "slots >= 1", **short},
@@ -97,7 +101,7 @@ def classes(history: str) -> WorkflowDict:
 
 @cache
 def branches(history: str) -> WorkflowDict:
-    """One of two ways, a failure that is made up for, and a job that follows both."""
+    """Return a workflow with a two-way switch, a failure that another task handles, and a job that joins both."""
     short = _make_job(history, _RESULT)
     tasks = {
         "way": {"switch": {"on": "{{ params.n % 2 }}", "cases": {"0": "even", "1": "odd"}}},
@@ -112,7 +116,7 @@ def branches(history: str) -> WorkflowDict:
 
 @cache
 def maps(history: str) -> WorkflowDict:
-    """A job for each of eight items, and one that fails unless it has the results of all of them, in their order."""
+    """Return a workflow that maps a job over eight items, followed by a job that checks the results and their order."""
     item = _make_job(history, 'echo "$ITEM" >"$WARRENER_OUTPUT"; note end; ', env={"ITEM": "{{ item }}"})
     made = {"MADE": "{{ tasks.each.output | join(' ') }}"}
     tasks = {
@@ -124,7 +128,10 @@ def maps(history: str) -> WorkflowDict:
 
 @cache
 def parts(history: str) -> WorkflowDict:
-    """A job that saves its state, and is continued. It fails unless its three parts run once each, and in turn."""
+    """Return a workflow with a job that writes a checkpoint and is resumed.
+
+    The job fails unless its `before`, main and `after` commands each run once, in that order.
+    """
     steps = '"$WARRENER_CHECKPOINT/steps-$WARRENER_ATTEMPT"'
     saves = '[ -e "$WARRENER_CHECKPOINT/state" ] || { : >"$WARRENER_CHECKPOINT/state"; note end; exit 85; }; '
     job = _make_job(
@@ -136,7 +143,7 @@ def parts(history: str) -> WorkflowDict:
 
 @cache
 def grows(history: str) -> WorkflowDict:
-    """A call that adds a map of inner runs, and a job that follows all of them."""
+    """Return a workflow with a call that generates a map of child runs, and a job that waits for all of them."""
     more = {"each": {"for_each": [1, 2], "workflow": "inner"}}
     tasks = {
         "adds": {"adds": True, "call": {"function": "load.add", "args": {"tasks": more}}},
@@ -147,7 +154,7 @@ def grows(history: str) -> WorkflowDict:
 
 @cache
 def halts(history: str) -> WorkflowDict:
-    """A job whose exit code aborts the run, an inner run that ends only by that, and a closing call."""
+    """Return a workflow with a job that aborts the run, a child run that only the abort ends, and a `finally` call."""
     tasks = {
         "first": {"abort_on": {"exit": 3}, **_make_last_job(history)},
         "within": {"workflow": "inner"},
@@ -159,13 +166,16 @@ def halts(history: str) -> WorkflowDict:
 
 @cache
 def approval(history: str) -> WorkflowDict:
-    """A job that waits for a person."""
+    """Return a workflow with a job that waits for approval."""
     return _make_workflow("approval", {"first": {"approve": True, **_make_last_job(history)}})
 
 
 @cache
 def large(history: str) -> WorkflowDict:
-    """A job that may fail at first, and so many calls behind it that they are written in parts. Few of them run."""
+    """Return a workflow with a job that may fail once, followed by enough calls to need chunked expansion.
+
+    A switch skips all but a few of the calls.
+    """
     first = _make_job(history, _RESULT + '[ "$WARRENER_ATTEMPT" -gt 1 ] || exit "$CODE"')
     way = {"needs": ["first"], "switch": {"cases": {"params.n < 0": "most"}, "default": "few"}}
     some = {
@@ -177,7 +187,7 @@ def large(history: str) -> WorkflowDict:
 
 @cache
 def calls(history: str) -> WorkflowDict:
-    """Two calls, the second of which must start once only."""
+    """Return a workflow with two calls, the second of which is marked `once`."""
     tasks = {
         "double": {"call": _make_call("{{ params.n }}", "double", history)},
         "fourfold": {"call": _make_call("{{ tasks.double.output }}", "fourfold", history) | {"once": True}},
@@ -187,7 +197,7 @@ def calls(history: str) -> WorkflowDict:
 
 @cache
 def timed(history: str) -> WorkflowDict:
-    """A job that fails at first, and is retried after a delay, within a deadline."""
+    """Return a workflow with a job that fails once, and is retried after a delay and within a deadline."""
     job = _make_job(history, '[ "$WARRENER_ATTEMPT" -gt 1 ] || exit 3; ' + _RESULT)
     again = {**job, "retry": {"count": 3, "delay": "2s"}, "grace": "10m", "deadline": "10m"}
     return _make_workflow("timed", {"again": again})
@@ -195,7 +205,7 @@ def timed(history: str) -> WorkflowDict:
 
 @cache
 def long(history: str, lease_s: float | None, call: bool) -> WorkflowDict:
-    """A job, or a call, that takes long, under a lease; and a call that follows it."""
+    """Return a workflow with a slow job or call that has the given lease, followed by a short call."""
     first: dict[str, Any] = _make_job(history, _FIRST_IS_LONG + _RESULT)
     if call:
         first = {"call": _make_call("{{ params.n }}", "long", history) | {"once": True}}
@@ -207,7 +217,7 @@ def long(history: str, lease_s: float | None, call: bool) -> WorkflowDict:
 
 @cache
 def many(tasks: int, gate: str) -> WorkflowDict:
-    """So many calls that note nothing; they wait until the gate is there, if there is to be one."""
+    """Return a workflow with `tasks` calls that log nothing. If `gate` is given, they wait until that file exists."""
     some: WorkflowDict = {f"t{n}": _make_plain_call(n) for n in range(tasks)}
     if gate:
         shell = f"until [ -e {shlex.quote(gate)} ]; do sleep 0.1; done; echo $WARRENER_ATTEMPT >$WARRENER_OUTPUT"
@@ -217,7 +227,7 @@ def many(tasks: int, gate: str) -> WorkflowDict:
 
 @cache
 def escapes(_history: str) -> WorkflowDict:
-    """Calls that raise what is no Exception; each fails, and nothing else does."""
+    """Return a workflow with calls that raise `BaseException` subclasses. Each must fail without affecting others."""
     errors = ("SystemExit", "KeyboardInterrupt", "GeneratorExit", "Panic")
     return _make_workflow(
         "escapes", {e.lower(): {"call": {"function": "load.escape", "args": {"error": e}}} for e in errors}
@@ -226,7 +236,7 @@ def escapes(_history: str) -> WorkflowDict:
 
 @cache
 def blocks(_history: str) -> WorkflowDict:
-    """A call that blocks its loop for longer than a worker lets others wait for it."""
+    """Return a workflow with a call that blocks the event loop for longer than the worker lets other calls wait."""
     args = {"n": "{{ params.n }}", "seconds": 5}
     return _make_workflow("blocks", {"double": {"call": {"function": "load.block", "args": args}}})
 
@@ -248,7 +258,7 @@ def _two_jobs(history: str, before: str = "", **within: Any) -> dict[str, Any]:
 
 
 def _make_last_job(history: str, before: str = "", **within: Any) -> dict[str, Any]:
-    """Return a job that takes its time, and may fail."""
+    """Return a job whose duration and exit code come from the run's parameters."""
     return _make_job(history, before + _LONG + _RESULT + 'exit "$CODE"', **within)
 
 

@@ -1,1 +1,4 @@
-"""Private servers for tests and scripts: each in its own folder, on free ports of 127.0.0.1, ended by id."""
+"""Private servers for tests and scripts.
+
+Each server has its own directory, listens on free ports of 127.0.0.1, and is stopped by its process ID.
+"""

@@ -1,4 +1,4 @@
-"""The embedded default in this process: every program on the in-process broker and SQLite."""
+"""Run the embedded mode in the current process: all services on the in-process broker and SQLite."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from warrener_services.scheduler.__main__ import run as scheduler
 
 @dataclass(frozen=True, slots=True)
 class EmbeddedInstallation:
-    """A deployment that runs: its broker, and the settings of programs that take part."""
+    """A running embedded installation: its broker, and the settings with which other components can join it."""
 
     broker: Broker
     settings: Settings
@@ -31,10 +31,10 @@ class EmbeddedInstallation:
 async def start_embedded(
     state: Path, *, slots: int, apps: Sequence[Worker] = (), with_gateway: bool = False
 ) -> AsyncIterator[EmbeddedInstallation]:
-    """Run scheduler and workers, and the workers of these apps, until the context ends."""
+    """Run the scheduler, the built-in workers and the workers in `apps` until the context exits."""
     settings = Settings.read(
         state=state, slots=slots, broker="memory://", store="", gossip="static://",
-        honour_load=False,  # it shares the machine with those who watch it
+        honour_load=False,  # The installation shares the machine with the code that observes it.
     )  # fmt: skip
     state.mkdir(parents=True, exist_ok=True)
     create_keys(settings.keys_dir)
@@ -42,7 +42,8 @@ async def start_embedded(
     services = [run(settings, broker) for run in (scheduler, env_setup, data_staging, job_submission)]
     services += [app.serve(settings, broker) for app in apps]
     if with_gateway:
-        from warrener_services.gateway.__main__ import run as gateway  # late: benchmarks measure this process
+        # Import the gateway only when it is needed, because the benchmarks measure this process.
+        from warrener_services.gateway.__main__ import run as gateway
 
         services.append(gateway(settings, broker))
     try:

@@ -1,9 +1,10 @@
-"""Warrener's own programs as separate processes, on private servers: a whole fleet on one machine.
+"""Run Warrener's services as separate processes on private servers, as a complete fleet on one machine.
 
-with Fleet(folder, database="postgresql") as fleet:
-    fleet.start("scheduler", "job_submission")
-    fleet.kill("scheduler")          # as a power cut would: kill -9
-    fleet.start("scheduler")
+Example:
+    with LocalInstallation(directory, database="postgresql") as installation:
+        installation.start("scheduler", "job_submission")
+        installation.kill("scheduler")  # SIGKILL
+        installation.start("scheduler")
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ WORKERS = ("env_setup", "data_staging", "job_submission")
 
 
 class LocalInstallation:
-    """Private servers and the programs on them, below one folder.
+    """Private servers and the services that use them, with all their files under one directory.
 
-    `with_serf` gives every worker program an agent beside it. `settings` are added to every program's environment; with
-    WARRENER_BROKER among them, there is no RabbitMQ of its own.
+    With `with_serf`, each worker service gets its own Serf agent. `settings` is added to the environment of every
+    service. If it includes `WARRENER_BROKER`, no private RabbitMQ node is started.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class LocalInstallation:
 
     def __enter__(self) -> Self:
         self.directory.mkdir(parents=True, exist_ok=True)
-        self.directory.chmod(0o755)  # PostgreSQL's own user must be able to reach its folder
+        self.directory.chmod(0o755)  # The PostgreSQL user must be able to reach its data directory.
         self.state.mkdir(exist_ok=True)
         with ExitStack() as starting:
             if "WARRENER_BROKER" not in self._settings:
@@ -83,23 +84,24 @@ class LocalInstallation:
 
     @property
     def settings(self) -> dict[str, str]:
-        """Return the environment variables of clients and programs of this fleet."""
+        """The environment variables for the clients and services of this installation."""
         return {
             "WARRENER_STATE": str(self.state),
             "WARRENER_BROKER": self.rabbitmq.url,
             "WARRENER_STORE": self.store_url,
-            "WARRENER_HONOUR_LOAD": os.environ.get("WARRENER_HONOUR_LOAD", "false"),  # they share a machine with it all
+            # The workers share one machine with all the other processes.
+            "WARRENER_HONOUR_LOAD": os.environ.get("WARRENER_HONOUR_LOAD", "false"),
             **self._settings,
         }
 
     def start(self, *names: str) -> None:
-        """Start programs, `SERVICE` or `SERVICE@NUMBER` for another of the same kind; returns at once."""
+        """Start services without waiting for them. Use the name `SERVICE@NUMBER` for further instances of a service."""
         for name in names or SERVICES:
             service = name.partition("@")[0]
             self.run(name, [sys.executable, "-m", f"warrener_services.{service}"])
 
     def run(self, name: str, command: Sequence[str], **settings: str) -> None:
-        """Start any command as a program of the fleet, under a name."""
+        """Start an arbitrary command as a named process of this installation."""
         self._commands[name] = command
         worker = name.replace("_", "-").replace("@", "-")
         own = {"WARRENER_WORKER": worker, "WARRENER_GOSSIP": self._get_gossip_url(name), **settings}
@@ -107,40 +109,40 @@ class LocalInstallation:
         self._processes[name] = ManagedProcess.start(name, command, log=log, env={**self.settings, **own})
 
     def command(self, name: str) -> Sequence[str]:
-        """Return what a program was started with."""
+        """Return the command with which a process was started."""
         return self._commands[name]
 
     def restart(self, name: str) -> None:
-        """Start a program anew that ended or was killed, by the same command, with the settings of the fleet alone."""
+        """Restart a process that exited or was killed, with the same command but without its individual settings."""
         self.run(name, self._commands[name])
 
     def kill(self, name: str) -> None:
-        """Kill -9 one program alone: what it started (runners of jobs) lives on, as it would."""
+        """Send SIGKILL to one process only. Its children, such as job runners, survive as they would in a real crash."""
         process = self._processes[name]
         if process.running:
             os.kill(process.pid, signal.SIGKILL)
             process.reap()
 
     def signal(self, name: str, number: signal.Signals) -> None:
-        """Send a signal to a program and all that it has started."""
+        """Send a signal to a process and all of its descendants."""
         self._processes[name].send_signal(number)
 
     def stop(self, name: str) -> None:
         self._processes[name].stop()
 
     def was_started(self, name: str) -> bool:
-        """Tell whether a program was ever started under this name."""
+        """Return whether a process was ever started under this name."""
         return name in self._processes
 
     def is_running(self, name: str) -> bool:
         return self._processes[name].running
 
     def wait_until(self, name: str, ready: Callable[[], bool]) -> None:
-        """Wait for what a program brings about; FleetError, with the end of its log, if it ends instead."""
+        """Wait until `ready` returns true. Raise `ServerError`, with the end of the log, if the process exits first."""
         self._processes[name].wait_until(ready)
 
     def returncode(self, name: str) -> int | None:
-        """Return how a program ended; None while it runs."""
+        """Return the exit code of a process, or `None` if it is still running."""
         return self._processes[name].returncode
 
     def pid(self, name: str) -> int:

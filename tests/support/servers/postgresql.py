@@ -1,4 +1,4 @@
-"""A private PostgreSQL server with fsync on, in a folder of its own, listening on 127.0.0.1 only."""
+"""A private PostgreSQL server with fsync enabled and its own directory. By default it listens only on 127.0.0.1."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _PACKAGE = "postgresql"
 
 
 class PostgreSQLServer:
-    """A server that can be killed, stopped, and started again with the same data.
+    """A PostgreSQL server that can be killed or stopped, and restarted with the same data.
 
-    PostgreSQL refuses to run as root: root gives the folder to the user `postgres` (or `nobody`), who must be able to
-    reach it.
+    PostgreSQL refuses to run as root. If the tests run as root, the directory is therefore handed to the user
+    `postgres` (or `nobody`), who must be able to reach it.
     """
 
     def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK) -> None:
@@ -65,38 +65,39 @@ class PostgreSQLServer:
 
     def stop(self) -> None:
         if self._server is not None:
-            self._server.stop(number=signal.SIGINT)  # its "fast" way: roll back, write a checkpoint, end
+            # SIGINT is PostgreSQL's fast shutdown: it rolls back, writes a checkpoint and exits.
+            self._server.stop(number=signal.SIGINT)
 
     def kill(self) -> None:
-        """End it as a power cut would; `start` recovers from what was on disk."""
+        """Kill the server as a power cut would. `start` then recovers from the data on disk."""
         if self._server is not None:
             self._server.kill()
 
     def restart(self) -> None:
-        """Stop it and start it again with the same data; open connections are lost."""
+        """Restart the server with the same data. Open connections are lost."""
         self.stop()
         self.start()
 
     def pause(self) -> None:
-        """Freeze it: connections stay open and silent."""
+        """Freeze the server. Connections stay open but get no response."""
         self._get_process().freeze()
 
     def unpause(self) -> None:
-        """Let a frozen server go on."""
+        """Resume a frozen server."""
         self._get_process().thaw()
 
     def create_database(self, name: str = "") -> str:
-        """Make an empty database (within about 0.1 s) and return its URL; without a name, a new one."""
+        """Create an empty database, with a generated name by default, and return its URL. This takes about 0.1 s."""
         name = name or f"warrener_{next(self._numbers)}"
         self.sql(f'CREATE DATABASE "{name}"')
         return self.get_url(name)
 
     def drop_database(self, url: str) -> None:
-        """Drop a database that `create_database` made, and whatever still uses it."""
+        """Drop a database that `create_database` created, and terminate the connections to it."""
         self.sql(f'DROP DATABASE IF EXISTS "{url.rpartition("/")[2]}" WITH (FORCE)')
 
     def sql(self, statement: str, database: str = "postgres") -> str:
-        """Run one statement as the owner of the server and return what it prints."""
+        """Run one statement as the superuser, and return the output of psql."""
         flags = ["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1"]
         command = [str(_find_binary("psql")), *flags, "-c", statement, self.get_url(database)]
         return run_command(command, description=f"psql on {statement!r}")
@@ -142,7 +143,7 @@ class PostgreSQLServer:
             text = maker.log.read_text(errors="replace").strip()
             raise ServerError(f"initdb failed in {self.directory} (can {self._user} reach that folder?): {text}")
         with (self._data / "pg_hba.conf").open("a") as rules:
-            rules.write("host all all samenet scram-sha-256\n")  # those on other hosts, if it has a place with hosts
+            rules.write("host all all samenet scram-sha-256\n")  # Allow clients on other virtual hosts.
 
 
 def _find_binary(name: str) -> Path:

@@ -1,8 +1,8 @@
-"""A child process in a session of its own, with its output in a log file.
+"""Manage child processes that run in their own sessions and write their output to log files.
 
-Everything here blocks, so that pytest fixtures and scripts can use it alike; `aside` makes an async context
-manager of a server. A process ends together with its descendants, found by their parents' ids, and with the
-program that started it.
+The functions here block, so that both pytest fixtures and scripts can use them. `run_server` wraps a server in an async
+context manager. Killing a process also kills its descendants, which are found by their parent IDs. All processes are
+killed when the process that started them exits.
 """
 
 from __future__ import annotations
@@ -32,28 +32,28 @@ _reserved: deque[int] = deque()
 
 
 def install_cleanup_signal_handlers() -> None:
-    """Let SIGTERM and Ctrl-C end this program alike, its `finally` and all; also in the background of a shell."""
+    """Make both SIGTERM and Ctrl-C raise `KeyboardInterrupt`, even in a background job, so that cleanup code runs."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 
 class ServerError(RuntimeError):
-    """A private server could not be started; says which, why, and where its log is."""
+    """A private server could not be started. The message names the server, the reason and the log file."""
 
 
 class MissingProgramError(ServerError):
-    """A server's program is not installed; the message names its package."""
+    """A server's executable is not installed. The message names the package that provides it."""
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkLocation:
-    """Where a server runs: an address of its own, and the words before a command that bring it there."""
+    """Where a server runs: its IP address, and the command prefix that enters its namespaces."""
 
     address: str = HOST
     prefix: tuple[str, ...] = ()
 
     def wrap_command(self, args: Sequence[object], user: str | None = None) -> list[str]:
-        """Return a command that runs at this place; a change of user comes after the change of place."""
+        """Return a command that runs `args` at this location. It enters the namespaces before it changes the user."""
         if not self.prefix:
             return [str(token) for token in args]
         entry = pwd.getpwnam(user) if user else None
@@ -65,14 +65,14 @@ LOOPBACK = NetworkLocation()
 
 
 class Server(Protocol):
-    """The methods of every private server; all of them block."""
+    """The interface of a private server. All methods block."""
 
     def start(self) -> None:
-        """Start it, or start it again with the same data and address; return when it can be used."""
+        """Start the server, or restart it with the same data and address, and wait until it is ready."""
         ...
 
     def stop(self) -> None:
-        """End it as its administrator would. Stopping twice does nothing."""
+        """Shut the server down gracefully. This does nothing if it has already stopped."""
         ...
 
 
@@ -81,7 +81,7 @@ S = TypeVar("S", bound=Server)
 
 @asynccontextmanager
 async def run_server(server: S) -> AsyncIterator[S]:
-    """Start a server without blocking the loop, and stop it in the end."""
+    """Start a server without blocking the event loop, and stop it when the context exits."""
     try:
         await asyncio.to_thread(server.start)
         yield server
@@ -90,7 +90,7 @@ async def run_server(server: S) -> AsyncIterator[S]:
 
 
 class ManagedProcess:
-    """A running child; made by `start`."""
+    """A child process with a log file. Create one with `start`."""
 
     def __init__(self, name: str, child: subprocess.Popen[bytes], log: Path) -> None:
         self.name = name
@@ -109,9 +109,10 @@ class ManagedProcess:
         user: str | None = None,
         location: NetworkLocation = LOOPBACK,
     ) -> Self:
-        """Start a command; its output is appended to `log`. `env` is added to this process's environment."""
+        """Start a command, and append its output to `log`. `env` is added to the current environment."""
         argv = location.wrap_command(command, user)
-        user = None if location.prefix else user  # that of the prefix is needed to get there
+        # The prefix changes the user itself, because entering the namespaces needs the current user's privileges.
+        user = None if location.prefix else user
         with log.open("ab") as output:
             child = subprocess.Popen(
                 argv,
@@ -141,10 +142,14 @@ class ManagedProcess:
         return self._child.poll()
 
     def wait_until(self, ready: Callable[[], bool], *, timeout_s: float = 60.0) -> None:
-        """Wait until `ready` is true; FleetError, with the end of the log, if it ends or time runs out."""
+        """Wait until `ready` returns true.
+
+        Raises:
+            ServerError: If the process exits or the timeout expires first. The message includes the end of the log.
+        """
         deadline = time.monotonic() + timeout_s
         while True:
-            ran = self.running  # asked first: its end may be what is waited for
+            ran = self.running  # Check this before `ready`, because the caller may be waiting for the process to exit.
             if ready():
                 return
             if not ran:
@@ -154,11 +159,11 @@ class ManagedProcess:
             time.sleep(_POLL_S)
 
     def reap(self) -> None:
-        """Wait for a process that was told to end by other means."""
+        """Wait for the exit of a process that was already signalled in some other way."""
         self._child.wait()
 
     def wait(self, timeout_s: float = 60.0) -> None:
-        """Wait for a process that ends by itself; FleetError, with the end of its log, if it fails."""
+        """Wait for the process to exit. Raise `ServerError`, with the end of the log, if its exit code is not zero."""
         if self._child.wait(timeout_s):
             raise ServerError(f"{self.name} ended with {self.returncode}; {self._read_log_tail()}")
 
@@ -170,26 +175,27 @@ class ManagedProcess:
                     os.kill(pid, number)
 
     def freeze(self) -> None:
-        """Stop it with all its descendants; return when none of their threads runs any more."""
+        """Suspend the process and all its descendants, and wait until all of their threads have stopped."""
 
         def is_frozen() -> bool:
-            self.send_signal(signal.SIGSTOP)  # each time: a child may be born while the others are being counted
+            # Repeat the signal, because a child may be forked while the descendants are being listed.
+            self.send_signal(signal.SIGSTOP)
             return all(map(_is_stopped, [*list_descendants(self.pid), self.pid]))
 
         self.wait_until(is_frozen)
 
     def thaw(self) -> None:
-        """Let what is frozen go on."""
+        """Resume a frozen process and its descendants."""
         self.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """End it at once, as a power cut would, with all its descendants."""
-        self.send_signal(signal.SIGSTOP)  # so that no descendant has a child while they are being counted
+        """Kill the process and all its descendants immediately, as a power cut would."""
+        self.send_signal(signal.SIGSTOP)  # Stop them first, so that no descendant forks while they are being listed.
         self.send_signal(signal.SIGKILL)
         self._child.wait()
 
     def stop(self, *, number: signal.Signals = signal.SIGTERM, grace_s: float = 15.0) -> None:
-        """Ask it to end, and kill it when the grace is over."""
+        """Send a termination signal, and kill the process if it has not exited after `grace_s`."""
         if not self.running:
             return
         self.send_signal(signal.SIGCONT)
@@ -207,7 +213,7 @@ class ManagedProcess:
 def run_command(
     command: Sequence[str], *, description: str, env: Mapping[str, str] | None = None, cwd: Path | None = None
 ) -> str:
-    """Run a command to its end and return what it prints; FleetError, with its complaint, if it fails."""
+    """Run a command and return its standard output. Raise `ServerError`, with its error output, if it fails."""
     done = subprocess.run(command, env=env, cwd=cwd, capture_output=True, text=True, timeout=180, check=False)
     if done.returncode:
         raise ServerError(f"{description} failed: {done.stderr.strip() or done.stdout.strip()}")
@@ -215,7 +221,7 @@ def run_command(
 
 
 def list_descendants(pid: int) -> list[int]:
-    """Return the ids of a process's children, their children, and so on; the deepest first."""
+    """Return the IDs of all descendants of a process, with children before their parents."""
     parents: dict[int, list[int]] = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -232,16 +238,16 @@ def list_descendants(pid: int) -> list[int]:
 
 
 def _is_stopped(pid: int) -> bool:
-    """Tell whether every thread of a process is stopped, or has ended."""
+    """Return whether every thread of a process has stopped or exited."""
     try:
         threads = [(thread / "stat").read_text(errors="replace") for thread in Path(f"/proc/{pid}/task").iterdir()]
     except OSError:
-        return False  # one has ended meanwhile: look again
+        return False  # A thread exited in the meantime, so the caller has to check again.
     return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
 
 
 def find_program(name: str, *, package: str, search_dirs: Sequence[Path] = ()) -> Path:
-    """Return where a program is; FleetError names the package that brings it."""
+    """Return the path of an executable, or raise `MissingProgramError` with the name of the package to install."""
     for place in search_dirs:
         if (place / name).exists():
             return place / name
@@ -252,9 +258,9 @@ def find_program(name: str, *, package: str, search_dirs: Sequence[Path] = ()) -
 
 
 def find_free_port() -> int:
-    """Return a port of 127.0.0.1 that nothing uses, neither TCP nor UDP.
+    """Return a port of 127.0.0.1 that is free for both TCP and UDP.
 
-    From below the kernel's ephemeral range: no outgoing connection takes it before the server does.
+    The port is below the kernel's ephemeral range, so no outgoing connection can take it before the server binds it.
     """
     rng = random.SystemRandom()
     for _ in range(1000):
@@ -265,9 +271,10 @@ def find_free_port() -> int:
 
 
 def _reserve(port: int) -> bool:
-    """Keep other trials of this host from choosing a port, as its server may take a minute to listen on it.
+    """Reserve a port against other test processes on this host, because a server may take a minute to bind it.
 
-    The name of an abstract socket is the reservation: it ends with this process, or after many later ones.
+    The reservation is the name of an abstract socket. It is released when this process exits, or after
+    `_MAX_RESERVED_PORTS` later reservations.
     """
     with socket.socket(socket.AF_UNIX) as name:
         try:
@@ -290,7 +297,7 @@ def _is_free(port: int, kind: socket.SocketKind) -> bool:
 
 
 def is_listening(port: int, *, probe: bytes = b"", address: str = HOST) -> bool:
-    """Tell whether a TCP server accepts on this port; with `say`, whether it also answers that."""
+    """Return whether a TCP server accepts connections on this port, and also responds to `probe` if one is given."""
     try:
         with socket.create_connection((address, port), timeout=2.0) as connection:
             if not probe:

@@ -1,4 +1,4 @@
-"""A TCP proxy that can cut a connection in all the ways that networks do: silently, on one side, slowly, rudely."""
+"""A TCP proxy that simulates network faults: silent partitions in one or both directions, delays and resets."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _READ_BYTES = 64 * 1024
 
 
 class FaultyProxy:
-    """Stands before a port of the loopback, within an event loop: `async with Proxy(port) as proxy`.
+    """A proxy for a loopback port that runs in the event loop. Use it as `async with FaultyProxy(port) as proxy`.
 
-    What is cut is not closed: bytes wait, as they do in a network that retransmits, and pass when it is healed. A
-    connection that is closed on one side of a cut stays open on the other.
+    Cutting a connection does not close it. The data waits, as it would with TCP retransmission, and is delivered after
+    `heal`. A connection that is closed on one side of a cut stays open on the other side.
     """
 
     def __init__(self, target_port: int) -> None:
@@ -43,24 +43,24 @@ class FaultyProxy:
 
     @property
     def connections(self) -> int:
-        """How many clients are connected."""
+        """The number of connected clients."""
         return len(self._clients)
 
     def cut(self, *directions: str) -> None:
-        """Let nothing pass any more, silently: `out` (to the target), `back`, or both."""
+        """Silently stop forwarding data in the given directions: `out` (to the target), `back`, or both by default."""
         for direction in directions or ("out", "back"):
             self._gates[direction].clear()
 
     def heal(self) -> None:
-        """Let everything pass again."""
+        """Resume forwarding in both directions."""
         for passes in self._gates.values():
             passes.set()
 
     def reset(self) -> None:
-        """Break all connections with a RST."""
+        """Abort all connections with a TCP reset."""
         for writer in self._clients:
             sock = writer.get_extra_info("socket")
-            with suppress(OSError):  # it is closed already
+            with suppress(OSError):  # The socket is already closed.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             writer.transport.abort()
 
@@ -94,5 +94,5 @@ class FaultyProxy:
             await passes.wait()
             drain.write(data)
             await drain.drain()
-        await passes.wait()  # what is cut does not notice that the other end is gone
-        raise ConnectionResetError  # both ends go: a half-closed connection is of no use to AMQP
+        await passes.wait()  # While the connection is cut, one end must not notice that the other has closed.
+        raise ConnectionResetError  # Close both ends, because AMQP cannot use a half-closed connection.

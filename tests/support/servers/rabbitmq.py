@@ -1,7 +1,8 @@
-"""Private RabbitMQ nodes: no plugins, everything in their folders, their own epmd; one alone, or a cluster.
+"""Private RabbitMQ nodes and clusters. They have no plugins, their own directories and their own epmd.
 
-A release is that of this system, or one in a tree of its own, which `scripts/setup rabbitmq4` makes: its processes
-enter the tree by chroot, in a mount namespace where the node's folder is bound to `/srv`.
+A node runs either the system's RabbitMQ release, or a release in a separate root file system that `scripts/setup
+rabbitmq4` creates. In the second case, its processes use chroot in a mount namespace in which the node's directory is
+bind-mounted on `/srv`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from tests.support.servers.process import (
 
 USER = "warrener"
 PASSWORD = "rabbits"
-_SEARCH_DIRS = [Path("/usr/lib/rabbitmq/bin")]  # Debian's own scripts on the path insist on one user and one folder
+# Debian's wrapper scripts on the PATH insist on a fixed user and directory.
+_SEARCH_DIRS = [Path("/usr/lib/rabbitmq/bin")]
 _PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 _VHOSTS_AT_A_TIME = 8
 _IN_TREE = Path("/srv")
@@ -40,13 +42,13 @@ tree=$1; shift 2; exec chroot "$tree" "$@"
 
 @dataclass(frozen=True, slots=True)
 class RabbitMQRelease:
-    """A RabbitMQ to run; `tree`: a Debian of its own, None: that of this system."""
+    """A RabbitMQ release. `tree` is its separate Debian root file system, or `None` for the system's release."""
 
     name: str
     tree: Path | None = None
 
     def get_skip_reason(self) -> str:
-        """Say why it cannot be used here; empty if it can."""
+        """Return why this release cannot be used on this machine, or an empty string if it can."""
         if self.tree is None:
             return ""
         if not (self.tree / ".complete").exists():
@@ -61,7 +63,7 @@ RABBITMQ_4 = RabbitMQRelease("4.0", Path(__file__).parents[3] / ".warrener/rabbi
 
 
 class RabbitMQNode:
-    """A node that can be killed, stopped, started again with the same data, and frozen."""
+    """A RabbitMQ node that can be frozen, killed or stopped, and restarted with the same data."""
 
     def __init__(
         self,
@@ -72,13 +74,13 @@ class RabbitMQNode:
         cluster: RabbitMQCluster | None = None,
         extra_config: str = "",
     ) -> None:
-        """`more`: further lines of its configuration, which go before those that it has."""
+        """Prepare a node. `extra_config` holds additional lines for rabbitmq.conf, which override the defaults."""
         self.directory, self.location, self._extra_config = directory, location, extra_config
         self.release = release
         self.port = find_free_port()
         self.name = f"warrener{self.port}@localhost"
         self._cluster = cluster
-        self._home = directory if release.tree is None else _IN_TREE  # as the node sees it
+        self._home = directory if release.tree is None else _IN_TREE  # The path of the directory as the node sees it.
         self._epmd_port = cluster.epmd_port if cluster else find_free_port()
         self._dist_port = find_free_port()
         self._node: ManagedProcess | None = None
@@ -92,7 +94,7 @@ class RabbitMQNode:
 
     @property
     def pid(self) -> int:
-        """The wrapper that was started; the server is its child."""
+        """The process ID of the wrapper script. The server is its child."""
         return self._get_process().pid
 
     def start(self) -> None:
@@ -100,7 +102,7 @@ class RabbitMQNode:
         self.wait()
 
     def start_nowait(self) -> None:
-        """Start it, and return at once."""
+        """Start the node without waiting for it to become ready."""
         server = self._command("rabbitmq-server")
         self._write_configuration()
         if self._cluster is None and (self._epmd is None or not self._epmd.running):
@@ -111,7 +113,7 @@ class RabbitMQNode:
         )
 
     def wait(self) -> None:
-        """Wait until it can be used."""
+        """Wait until the node accepts AMQP connections."""
         where = self.location.address
         self._get_process().wait_until(
             lambda: is_listening(self.port, probe=_PROTOCOL_HEADER, address=where), timeout_s=90.0
@@ -119,34 +121,34 @@ class RabbitMQNode:
 
     def stop(self) -> None:
         if self._node is not None and self._node.running:
-            # Straight to the Erlang machine, which then closes in order: its shell wrapper would only wait.
+            # Signal the Erlang VM directly, so that it shuts down gracefully. Its shell wrapper would only wait.
             self._node.thaw()
             self._node.send_signal(signal.SIGTERM)
             self._node.stop(grace_s=20.0)
         self._stop_epmd()
 
     def kill(self) -> None:
-        """End it as a power cut would; `start` brings it back with what was on disk."""
+        """Kill the node as a power cut would. `start` then recovers from the data on disk."""
         if self._node is not None:
             self._node.kill()
         self._stop_epmd()
 
     def pause(self) -> None:
-        """Freeze it: connections stay open and silent."""
+        """Freeze the node. Connections stay open but get no response."""
         self._get_process().freeze()
 
     def unpause(self) -> None:
-        """Let a frozen node go on."""
+        """Resume a frozen node."""
         self._get_process().thaw()
 
     def ctl(self, *args: str) -> str:
-        """Run rabbitmqctl on this node (takes about a second) and return what it prints."""
+        """Run rabbitmqctl on this node and return its output. This takes about a second."""
         command = self.location.wrap_command(self._command("rabbitmqctl", "-q", *args))
         env = {**os.environ, **self._environment()}
         return run_command(command, description=f"rabbitmqctl {' '.join(args)}", env=env, cwd=self.directory)
 
     def create_vhost(self) -> str:
-        """Return the URL of an empty virtual host; they are made several at a time: rabbitmqctl is slow."""
+        """Return the URL of an empty virtual host. Virtual hosts are created in batches, because rabbitmqctl is slow."""
         if not self._vhosts_left:
             first = self._vhosts_made
             self._vhosts_made += _VHOSTS_AT_A_TIME
@@ -161,7 +163,7 @@ class RabbitMQNode:
         return self.url + self._vhosts_left.pop()
 
     def add_user(self, url: str, name: str, *, configure: str, write: str, read: str) -> str:
-        """Make a user who may do this much in the virtual host of a URL; return the URL with this user."""
+        """Create a user with these permissions in the virtual host of `url`, and return the URL for that user."""
         vhost = url.rpartition("/")[2]
         allowed = ", ".join(f'<<"{one}">>'.replace("\\", "\\\\") for one in (configure, write, read))
         self.ctl(
@@ -181,7 +183,7 @@ class RabbitMQNode:
             self._epmd.kill()
 
     def _command(self, program: str, *args: str) -> list[str]:
-        """Return the command that runs one of RabbitMQ's programs, of this release."""
+        """Return the command that runs one of the executables of this RabbitMQ release."""
         if self.release.tree is None:
             return [str(find_program(program, package="rabbitmq-server", search_dirs=_SEARCH_DIRS)), *args]
         inside = [f"{_SEARCH_DIRS[0]}/{program}", *args]
@@ -205,7 +207,7 @@ class RabbitMQNode:
     def _environment(self) -> dict[str, str]:
         home = self._home
         return {
-            "HOME": str(home),  # the Erlang cookie lies here
+            "HOME": str(home),  # The Erlang cookie is stored here.
             "ERL_EPMD_PORT": str(self._epmd_port),
             "ERL_EPMD_ADDRESS": self.location.address,
             "RABBITMQ_NODENAME": self.name,
@@ -226,7 +228,7 @@ class RabbitMQNode:
 
 
 def start_epmd(directory: Path, port: int, location: NetworkLocation = LOOPBACK) -> ManagedProcess:
-    """Start a port mapper in the foreground: the one that Erlang starts by itself outlives its node."""
+    """Start the Erlang port mapper in the foreground. The one that Erlang starts automatically outlives its node."""
     epmd = find_program("epmd", package="erlang-base")
     command = [epmd, "-port", str(port), "-address", location.address]
     process = ManagedProcess.start("epmd", command, log=directory / "epmd.log", location=location)
@@ -235,7 +237,7 @@ def start_epmd(directory: Path, port: int, location: NetworkLocation = LOOPBACK)
 
 
 class RabbitMQCluster:
-    """Nodes of one cluster, on this machine: `with Cluster(folder, RABBITMQ_4) as cluster`."""
+    """A RabbitMQ cluster on this machine. Use it as `with RabbitMQCluster(directory, RABBITMQ_4) as cluster`."""
 
     def __init__(self, directory: Path, release: RabbitMQRelease, *, size: int = 3) -> None:
         self.directory = directory
@@ -254,12 +256,12 @@ class RabbitMQCluster:
 
     @property
     def url(self) -> str:
-        """All addresses, as WARRENER_BROKER takes them."""
+        """A URL with the addresses of all nodes, in the format of `WARRENER_BROKER`."""
         first, *others = (f"{HOST}:{node.port}" for node in self.nodes)
         return f"amqp://{USER}:{PASSWORD}@{','.join([first, *others])}/"
 
     def start(self) -> None:
-        """Start all nodes; return when they have found one another."""
+        """Start all nodes, and wait until they have formed a cluster."""
         self.directory.mkdir(parents=True, exist_ok=True)
         self._epmd = start_epmd(self.directory, self.epmd_port)
         try:
@@ -274,21 +276,21 @@ class RabbitMQCluster:
             raise
 
     def stop(self) -> None:
-        """End all nodes at once: nobody needs their data any more."""
+        """Kill all nodes. Their data is no longer needed, so a graceful shutdown is unnecessary."""
         for node in self.nodes:
             node.kill()
         if self._epmd is not None:
             self._epmd.kill()
 
     def wait_for_all_nodes(self) -> None:
-        """Wait until every node runs and is known to the others."""
+        """Wait until every node is running and sees all the others."""
         first = self.nodes[0]
         for node in self.nodes:
             node.ctl("await_online_nodes", str(len(self.nodes)), "--timeout", "60")
         first.ctl("await_startup")
 
     def configuration(self) -> str:
-        """Return what each node is told of the others."""
+        """Return the lines of rabbitmq.conf that make a node join this cluster."""
         return "cluster_partition_handling = pause_minority\n" + "".join(
             f"cluster_formation.classic_config.nodes.{number} = {node.name}\n"
             for number, node in enumerate(self.nodes, start=1)

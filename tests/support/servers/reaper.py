@@ -1,7 +1,7 @@
-"""The guard: a small process that ends the servers of a program once that program is gone, however it went.
+"""The reaper: a small process that kills the servers of its parent process once the parent has exited.
 
-Ctrl-C, a kill and a time-out leave no moment to stop servers. The guard reads the sessions to end from a pipe, and acts
-when the pipe closes. It has no imports of ours, so that it is there at once.
+After Ctrl-C, a kill or a timeout, the parent may have no chance to stop its servers. The reaper reads session IDs from
+a pipe, and kills those sessions when the pipe closes. It imports nothing from this project, so that it starts quickly.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _POLL_INTERVAL_S = 0.1
 
 
 class ProcessInfo(NamedTuple):
-    """A process as the kernel shows it; `started` is in the kernel's ticks, and tells processes of one id apart."""
+    """Fields of /proc/PID/stat. `started` is in clock ticks, and distinguishes processes that have had the same ID."""
 
     parent: int
     session: int
@@ -28,16 +28,16 @@ class ProcessInfo(NamedTuple):
 
 
 def register_session(leader: int) -> None:
-    """End a session, and whatever descends from it, after the end of this program. `leader` was just started."""
+    """Have the session of the newly started process `leader`, and its descendants, killed when this process exits."""
     seen = _read_process_info(leader)
     if seen is not None:
-        with suppress(BrokenPipeError):  # somebody has killed the guard
+        with suppress(BrokenPipeError):  # The reaper has been killed.
             os.write(_get_reaper_pipe(os.getpid()), f"{leader} {seen.started}\n".encode())
 
 
 @cache
 def _get_reaper_pipe(_of: int) -> int:
-    """Start the guard of this process, and return where it reads."""
+    """Start the reaper for this process, and return the write end of its pipe."""
     ours, its = os.pipe()[::-1]
     nowhere = os.open(os.devnull, os.O_WRONLY)
     files = [(os.POSIX_SPAWN_DUP2, its, 0), (os.POSIX_SPAWN_DUP2, nowhere, 1), (os.POSIX_SPAWN_DUP2, nowhere, 2)]
@@ -56,7 +56,7 @@ def _read_process_info(pid: int) -> ProcessInfo | None:
 
 
 def list_survivors(leaders: dict[int, int]) -> set[int]:
-    """Return the processes that live of these sessions (their leaders, with their starts), and their descendants."""
+    """Return the live processes of the sessions, and their descendants. `leaders` maps session IDs to start times."""
     seen = {int(name): one for name in os.listdir("/proc") if name.isdigit() and (one := _read_process_info(int(name)))}  # noqa: PTH208
     taken = {pid for pid, started in leaders.items() if pid in seen and seen[pid].started != started}
     left = {pid for pid, one in seen.items() if one.session in leaders.keys() - taken}
@@ -66,7 +66,7 @@ def list_survivors(leaders: dict[int, int]) -> set[int]:
 
 
 def main() -> None:
-    """Wait for the end of the program that started this one; then end what it left."""
+    """Wait for the parent process to exit, and then kill the processes that it left behind."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     leaders = {int(pid): int(started) for pid, started in map(str.split, sys.stdin)}

@@ -22,9 +22,9 @@ RPC_AUTH = "clover"
 
 
 class SerfAgent:
-    """An agent that can be killed, frozen, made to leave, and started again under its name and address.
+    """A Serf agent that can be frozen, killed or made to leave, and restarted with the same name and address.
 
-    `join` is the `address` of another agent; `encrypt_key` is base 64 of 16, 24 or 32 bytes.
+    `join` is the `address` of another agent. `encrypt_key` is 16, 24 or 32 bytes, encoded in Base64.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class SerfAgent:
 
     @property
     def address(self) -> str:
-        """Where other agents join it."""
+        """The address at which other agents join this one."""
         return f"{self.location.address}:{self.port}"
 
     @property
@@ -76,21 +76,21 @@ class SerfAgent:
         self._agent.wait_until(lambda: is_listening(self.rpc_port, address=self.location.address), timeout_s=30.0)
 
     def stop(self) -> None:
-        """Leave the cluster as planned, then end."""
+        """Leave the cluster gracefully and exit."""
         if self._agent is not None:
             self._agent.stop(number=signal.SIGINT)
 
     def kill(self) -> None:
-        """End it as a power cut would: the others see it fail."""
+        """Kill the agent as a power cut would. The other members see it fail."""
         if self._agent is not None:
             self._agent.kill()
 
     def pause(self) -> None:
-        """Freeze it: the others see it fail, and come back after `unpause`."""
+        """Freeze the agent. The other members see it fail, and see it recover after `unpause`."""
         self._get_process().freeze()
 
     def unpause(self) -> None:
-        """Let a frozen agent go on."""
+        """Resume a frozen agent."""
         self._get_process().thaw()
 
     def _get_process(self) -> ManagedProcess:
@@ -102,13 +102,13 @@ class SerfAgent:
         self.directory.mkdir(parents=True, exist_ok=True)
         path = self.directory / f"{self.name}.json"
         path.touch(mode=0o600)
-        path.chmod(0o600)  # the keys are in it, not on the command line
+        path.chmod(0o600)  # The file holds the keys, which keeps them off the command line.
         settings = {
             "node_name": self.name,
             "bind": self.address,
             "rpc_addr": f"{self.location.address}:{self.rpc_port}",
             "log_level": "info",
-            # Later, those that it joins may be down themselves, and must not keep it from starting.
+            # On a restart, the agents to join may be down too, and that must not prevent this one from starting.
             "start_join" if self._agent is None else "retry_join": self._join,
             "retry_interval": "1s",
             **self._extra_config,

@@ -1,8 +1,7 @@
-"""A private Slurm: a controller and nodes on 127.0.0.1, in a folder of their own, without systemd and control groups.
+"""A private Slurm cluster on 127.0.0.1 that has its own directory and needs neither systemd nor cgroups.
 
-Its daemons run as root, for a node's daemon becomes the user of each job.
-
-Slurm's accounting: its daemon, with a MariaDB of its own, on 127.0.0.1 and in a folder of their own.
+The daemons run as root, because slurmd switches to the user of each job. Accounting is optional. It adds slurmdbd and a
+private MariaDB server.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ PidFile={folder}/slurmdbd.pid
 
 
 class SlurmAccounting:
-    """The daemon and its database, for the Slurm in this folder. The daemon can be ended, and started again."""
+    """slurmdbd and its database, for the Slurm cluster in `directory`. The daemon can be stopped and restarted."""
 
     def __init__(self, directory: Path, host: str) -> None:
         self._directory, self._host = directory, host
@@ -47,7 +46,7 @@ class SlurmAccounting:
 
     @property
     def settings(self) -> Mapping[str, object]:
-        """The lines of slurm.conf that lead there."""
+        """The settings in slurm.conf that point to this accounting daemon."""
         return {
             "AccountingStorageType": "accounting_storage/slurmdbd",
             "AccountingStorageHost": HOST,
@@ -69,7 +68,7 @@ class SlurmAccounting:
         return self._daemon
 
     def stop_daemon(self) -> None:
-        """Let accounting be away; its database stays."""
+        """Stop slurmdbd, and keep its database running."""
         if self._daemon is not None:
             self._daemon.stop(grace_s=5)
             self._daemon = None
@@ -109,7 +108,7 @@ class SlurmAccounting:
 
 
 _FIRST_CGROUP_CONF_VERSION = 23
-"""From this release on, a node has to be told that it has no control groups; earlier ones do not know the word."""
+"""From this Slurm release on, cgroups must be disabled explicitly. Earlier releases do not know the setting."""
 _PACKAGES = "slurmctld slurmd slurm-client munge"
 _CONFIGURATION = """\
 ClusterName=trial
@@ -139,10 +138,12 @@ PartitionName=main Nodes=ALL Default=YES DefMemPerCPU=100 State=UP
 
 
 class SlurmServer:
-    """A Slurm whose controller can be frozen, killed and started again with the same state.
+    """A Slurm cluster whose controller can be frozen or killed, and restarted with the same state.
 
-    `more`: further lines of slurm.conf. `accounts`: whether it keeps accounts of its jobs, for `sacct`.
-    `requeue_s`: how long a job waits that was put back into the queue, which is the life of its credential.
+    Args:
+        extra_config: Additional settings for slurm.conf.
+        accounts: Whether to enable job accounting, which `sacct` needs.
+        requeue_s: How long a requeued job waits before it can start. This equals the lifetime of its credential.
     """
 
     def __init__(
@@ -160,7 +161,7 @@ class SlurmServer:
 
     @property
     def env(self) -> dict[str, str]:
-        """The variable that leads Slurm's commands here."""
+        """The environment variable that points Slurm's commands to this cluster."""
         return {"SLURM_CONF": str(self.directory / "slurm.conf")}
 
     def start(self) -> None:
@@ -181,13 +182,13 @@ class SlurmServer:
         for process in (*self._daemons, self._controller, self._munged):
             if process is not None:
                 process.thaw()
-                process.stop(grace_s=3)  # a node waits longer for jobs that have just ended
+                process.stop(grace_s=3)  # slurmd would wait longer than this for jobs that have just ended.
         self._daemons, self._controller, self._munged = [], None, None
         if self.accounting is not None:
             self.accounting.stop()
 
     def start_controller(self) -> None:
-        """Start the controller with the state that an earlier one has left."""
+        """Start the controller with the state that the previous controller saved."""
         command = [_find_binary("slurmctld"), "-D", "-f", self.directory / "slurm.conf"]
         self._controller = ManagedProcess.start(
             "slurmctld", command, log=self.directory / "slurmctld.log", env=self.env
@@ -200,7 +201,7 @@ class SlurmServer:
         return self._controller
 
     def run(self, *command: str) -> str:
-        """Run one of Slurm's commands, and return what it prints."""
+        """Run a Slurm command and return its output."""
         return run_command(
             [str(_find_binary(command[0])), *command[1:]], description=command[0], env={**os.environ, **self.env}
         )
@@ -238,7 +239,7 @@ class SlurmServer:
         return ManagedProcess.start("slurmd", command, log=self.directory / f"slurmd-{name}.log", env=self.env)
 
     def _register_cluster(self) -> bool:
-        """Let the accounting know this cluster; return whether it does."""
+        """Register this cluster with the accounting daemon, and return whether it is now registered."""
         command = [str(_find_binary("sacctmgr")), "-i", "add", "cluster", "trial"]
         answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
         return "already exists" in answer.stdout or answer.returncode == 0

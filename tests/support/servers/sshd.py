@@ -1,4 +1,4 @@
-"""A private sshd of OpenSSH on 127.0.0.1, with a user's key and the files that lead an SSH client to it."""
+"""A private OpenSSH server on 127.0.0.1, with a user key and the client configuration for connecting to it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _PACKAGES = "openssh-server"
 
 
 class SshServer:
-    """A server to which the present user can log in. `client` has `known_hosts`, `config` and a key."""
+    """An SSH server that accepts the current user. The `client` directory holds `known_hosts`, `config` and a key."""
 
     def __init__(self, directory: Path, *, with_sftp: bool = True, **extra_config: str) -> None:
-        """`more`: further lines of sshd_config."""
+        """Prepare a server. `extra_config` holds additional settings for sshd_config."""
         self.directory, self.client, self.port = directory, directory / "client", find_free_port()
         extra_config = {"Subsystem": "sftp internal-sftp", **extra_config} if with_sftp else extra_config
         self._extra_config = "".join(f"{name} {value}\n" for name, value in extra_config.items())
@@ -40,10 +40,10 @@ class SshServer:
 
     def stop(self) -> None:
         if self._server is not None:
-            self._server.kill()  # with its sessions
+            self._server.kill()  # This also kills its sessions.
 
     def drop_connections(self) -> None:
-        """End the server with all connections, and leave alone what their users have started."""
+        """Kill the server and all its connections, but not the processes that users started through them."""
         server = self.process
         for pid in (*list_descendants(server.pid), server.pid):
             with suppress(OSError):
@@ -70,7 +70,7 @@ class SshServer:
             f"AuthorizedKeysFile {self.directory}/authorized_keys\n{self._extra_config}"
         )
         if os.geteuid() == 0:
-            Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)  # sshd refuses to begin without it
+            Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)  # sshd refuses to start without this directory.
 
     def _is_listening(self) -> bool:
         with socket.socket() as probe:

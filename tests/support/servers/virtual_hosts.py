@@ -1,14 +1,15 @@
-"""Several hosts on one machine: a network namespace each, on a network that no other program can see.
+"""Simulate several hosts on one machine, with one network namespace each, on an isolated network.
 
-`isolated` gives a program a world of its own: its own processes, its own network, nothing else in it. There it may
-make hosts. When the program ends, however it ends, the kernel takes the whole world down: the hosts, their links and
-every process on them; the machine's own interfaces, addresses and firewall rules (those of Docker, say) play no part.
+`reexec_in_namespaces` moves the calling process into new PID, network and mount namespaces, in which it can create
+hosts. When the process exits for any reason, the kernel removes the hosts, their links and all their processes. The
+machine's own interfaces, addresses and firewall rules (such as Docker's) are not involved.
 
-    isolated()                               # in main(), before anything else; root is needed
-    with Hosts() as hosts:
-        meadow = hosts.add("meadow-1")
-        Process.start("agent", [...], log=..., place=meadow.place)
-        meadow.unplug()
+Example:
+    reexec_in_namespaces("my_module")  # Call this first in main(). It needs root.
+    with VirtualNetwork() as network:
+        host = network.add("host-1")
+        ManagedProcess.start("agent", [...], log=..., location=host.location)
+        host.unplug()
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from tests.support.servers.process import NetworkLocation, ServerError, run_comm
 
 NETWORK = "10.98.0"
 DRIVER = f"{NETWORK}.254"
-"""The address of the program that made the hosts; it is on their network."""
+"""The address of the process that created the hosts, on their network."""
 
 _INSIDE = "FLEET_HOSTS_INSIDE"
 _MAX_HOSTS = 200
@@ -42,7 +43,7 @@ _REQUIRED_PROGRAMS = {
 
 
 def get_skip_reason() -> str:
-    """Say why this machine cannot have hosts; empty if it can."""
+    """Return why this machine cannot run virtual hosts, or an empty string if it can."""
     if sys.platform != "linux":
         return "network namespaces are a thing of Linux"
     if os.geteuid() != 0:
@@ -58,9 +59,10 @@ def get_skip_reason() -> str:
 
 
 def reexec_in_namespaces(module: str) -> None:
-    """Begin this program (`python -m module` and its arguments) anew in a world of its own; returns inside it only.
+    """Run `python -m module` again with the same arguments in new namespaces. This returns only inside of them.
 
-    FleetError if the machine cannot do it.
+    Raises:
+        ServerError: If this machine does not support the namespaces.
     """
     if os.environ.get(_INSIDE) is None:
         why = get_skip_reason()
@@ -70,29 +72,30 @@ def reexec_in_namespaces(module: str) -> None:
         sys.exit(_run_in_namespaces([sys.executable, "-m", module, *sys.argv[1:]]))
     elif os.getpid() == 1:
         _init()
-    # the child of `_init` goes on
+    # Only the child that `_init` forked gets here.
 
 
 def _run_in_namespaces(command: Sequence[str]) -> int:
-    """Run a command in new namespaces; the end of either of us is the end of them."""
+    """Run a command in new namespaces, which are destroyed when either the command or this process exits."""
     namespaces = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     inside = subprocess.Popen(
         ["setpriv", "--pdeathsig", "KILL", "unshare", *namespaces, *command], env={**os.environ, _INSIDE: "1"}
     )
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # a terminal tells those inside too, and they end in order
+    # The terminal also sends SIGINT to the processes inside, which shut down gracefully.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, lambda *_: inside.kill())
     code = inside.wait()
     return code if code >= 0 else 128 - code
 
 
 def _init() -> None:
-    """Fork the program, and be the parent of all orphans; when the program has ended, end everything with its code."""
+    """Act as PID 1: fork, return in the child, and reap orphans. When the child exits, exit with its code."""
     _run("mount", "-t", "tmpfs", "hosts", str(_NAMESPACES))
     _run("ip", "link", "set", "lo", "up")
     child = os.fork()
     if child == 0:
         return
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child hears it too, and ends in order
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The child also receives SIGINT, and shuts down gracefully.
     signal.signal(signal.SIGTERM, lambda *_: os.kill(child, signal.SIGTERM))
     while True:
         with suppress(InterruptedError):
@@ -103,7 +106,7 @@ def _init() -> None:
 
 
 class VirtualNetwork:
-    """The network, and the hosts on it. Only within `isolated`."""
+    """A bridge network and its hosts. It can be used only after `reexec_in_namespaces`."""
 
     def __init__(self) -> None:
         self._hosts: dict[str, VirtualHost] = {}
@@ -126,7 +129,7 @@ class VirtualNetwork:
         return iter(self._hosts.values())
 
     def add(self, name: str) -> VirtualHost:
-        """Make a host; its name is at most eleven characters long."""
+        """Create a host. Its name may have at most eleven characters."""
         number = len(self._hosts) + 1
         if number > _MAX_HOSTS:
             raise ServerError(f"at most {_MAX_HOSTS} hosts")
@@ -135,11 +138,11 @@ class VirtualNetwork:
 
 
 class VirtualHost:
-    """One host. What its faults do to packets, they do silently: no program on it is told."""
+    """One virtual host. Its network faults drop packets silently, so its processes receive no errors."""
 
     def __init__(self, name: str, address: str) -> None:
         self.name, self.address = name, address
-        self._port = f"to-{name}"  # a network interface's name has at most fifteen characters
+        self._port = f"to-{name}"  # The name of a network interface can have at most fifteen characters.
         self._uts = _NAMESPACES / f"{name}.uts"
         _run("ip", "netns", "add", name)
         _run("ip", "link", "add", self._port, "type", "veth", "peer", "name", "eth0", "netns", name)
@@ -153,28 +156,28 @@ class VirtualHost:
         self.location = NetworkLocation(address, ("nsenter", f"--net={_NAMESPACES / name}", f"--uts={self._uts}"))
 
     def run(self, *args: str) -> str:
-        """Run a command on this host and return what it prints."""
+        """Run a command on this host and return its output."""
         return _run(*self.location.prefix, *args)
 
-    # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Network faults ───────────────────────────────────────────────────────────────────────────────────────────
 
     def cut(self) -> None:
-        """Lose all its packets from now on; the host itself sees nothing of it."""
+        """Drop all packets to and from this host. Its link stays up, so the host sees no change."""
         _run("ip", "link", "set", self._port, "nomaster")
 
     def unplug(self) -> None:
-        """Take its carrier away, as with a pulled cable."""
+        """Take the host's link down, as if its cable were pulled."""
         _run("ip", "link", "set", self._port, "down")
 
     def block(self, address: str, port: int | None = None, protocol: str = "tcp") -> None:
-        """Lose all packets between this host and another, or between this host and one port of the other."""
+        """Drop all packets between this host and `address`, or only those of one port at that address."""
         there = ["-p", protocol, "--dport", str(port)] if port else []
         back = ["-p", protocol, "--sport", str(port)] if port else []
         self.run("iptables", "-w", "-A", "OUTPUT", "-d", address, *there, "-j", "DROP")
         self.run("iptables", "-w", "-A", "INPUT", "-s", address, *back, "-j", "DROP")
 
     def block_port(self, port: int) -> None:
-        """Lose all packets of a port, on this side and on the other side, in both directions, TCP and UDP."""
+        """Drop all TCP and UDP packets with this source or destination port, in both directions."""
         for protocol in ("tcp", "udp"):
             for which in ("--dport", "--sport"):
                 rule = ("-p", protocol, which, str(port), "-j", "DROP")
@@ -182,19 +185,19 @@ class VirtualHost:
                 self.run("iptables", "-w", "-A", "OUTPUT", "-o", "eth0", *rule)
 
     def drop_packets(self, share: float) -> None:
-        """Lose this share (0 to 1) of the packets that reach it."""
+        """Drop a random fraction (0 to 1) of the incoming packets."""
         match_args = ["-m", "statistic", "--mode", "random", "--probability", f"{share:.4f}"]
         self.run("iptables", "-w", "-A", "INPUT", "-i", "eth0", *match_args, "-j", "DROP")
 
     def heal(self) -> None:
-        """Undo all of this."""
+        """Undo all network faults."""
         _run("ip", "link", "set", self._port, "master", "br0", "up")
         self.run("iptables", "-w", "-F")
 
-    # ── its processes ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Processes ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def pids(self) -> list[int]:
-        """Return the processes on this host, without zombies."""
+        """Return the IDs of the processes on this host, excluding zombies."""
         found = []
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit():
@@ -204,13 +207,13 @@ class VirtualHost:
         return found
 
     def power_off(self) -> None:
-        """End every process at once. Cut the host before, or the kernel says goodbye for them."""
+        """Kill all processes on this host. Call `cut` first, or the kernel will notify the peers of their connections."""
         while pids := self.pids():
             self.signal(signal.SIGSTOP, pids)
             self.signal(signal.SIGKILL, pids)
 
     def freeze(self) -> None:
-        """Stop every process, as a paused virtual machine does."""
+        """Suspend all processes on this host, as if it were a paused virtual machine."""
         self.signal(signal.SIGSTOP, self.pids())
 
     def thaw(self) -> None:
@@ -223,7 +226,7 @@ class VirtualHost:
                 os.kill(pid, number)
 
     def remove(self) -> None:
-        """Delete it; the links go with it."""
+        """Delete the host and its network links."""
         _run("umount", str(self._uts))
         _run("ip", "netns", "delete", self.name)
 
