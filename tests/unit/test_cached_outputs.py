@@ -1,4 +1,4 @@
-"""The output files of a cached job, as a later cache hit copies them."""
+"""Tests for copying the output files of a cached job on a later cache hit."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def order(run: RunId, attempt: int, /, **background_job: Any) -> Any:
     return SimpleNamespace(ref=AttemptRef(run, 0, attempt), body={"errand": background_job}, **fields)
 
 
-async def test_files_that_a_rerun_has_replaced_are_a_miss(tmp_path: Path) -> None:
+async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     errands, made, read = (
         CacheAttemptRunner(site),

@@ -1,4 +1,4 @@
-"""What people read must be true: examples parse, drawn parts are up to date, links lead somewhere."""
+"""Tests for the documentation: examples are valid, generated parts are up to date, and links resolve."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ def _examples(language: str) -> list[ParameterSet]:
         for page in PAGES
         for number, (content, text) in enumerate(_BLOCK.findall(page.read_text()))
         if content == language
-        and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/alerting/test_routes.py
+        and not text.startswith("routes:\n")  # Alert routes are checked in tests/unit/gossip/alerting/test_routes.py.
     ]
 
 
 @pytest.mark.parametrize("text", _examples("yaml"))
-def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_same(text: str, tmp_path: Path) -> None:
+def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_path: Path) -> None:
     if text.startswith("pools:"):
         (tmp_path / "elastic.yaml").write_text(text)
         assert read_autoscaler_config(tmp_path / "elastic.yaml").pools
@@ -73,17 +73,17 @@ def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_sa
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.name)
-def test_every_example_file_is_accepted(path: Path) -> None:
+def test_every_example_file_is_valid(path: Path) -> None:
     assert read_autoscaler_config(path).pools if path.name == "elastic.yaml" else load_workflow(path).task_names
 
 
 @pytest.mark.parametrize("text", _examples("python"))
-def test_every_program_of_the_documentation_is_python(text: str) -> None:
+def test_every_python_example_compiles(text: str) -> None:
     compile(text, "example", "exec")
 
 
 @pytest.mark.parametrize("page", ["branches.md", "maps.md"])
-def test_the_programs_that_need_no_server_run(page: str) -> None:
+def test_python_examples_that_need_no_server_run(page: str) -> None:
     programs = [text for content, text in _BLOCK.findall((DOCS / page).read_text()) if content == "python"]
     assert programs
     for text in programs:
@@ -92,7 +92,7 @@ def test_the_programs_that_need_no_server_run(page: str) -> None:
         assert load_workflow(found["wf"].to_yaml()).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
 
 
-def test_the_workflows_built_in_python_are_accepted() -> None:
+def test_workflows_built_in_python_examples_are_valid() -> None:
     found: dict[str, object] = {}
     for content, text in _BLOCK.findall((DOCS / "workflows.md").read_text()):
         if content == "python":
@@ -111,7 +111,7 @@ def test_generated_documentation_is_up_to_date(name: str) -> None:
     assert generator.render_page(page) == page, f"run scripts/generate {name}"
 
 
-def test_the_amqp_contract_describes_every_kind_and_refers_to_what_it_has() -> None:
+def test_asyncapi_contract_covers_every_message_and_has_valid_refs() -> None:
     contract = yaml.safe_load((DOCS / asyncapi.FILE).read_text())
     assert {message["name"] for message in contract["components"]["messages"].values()} == set(MESSAGE_TYPES)
     for reference in re.findall(r"\$ref: '?#/([^'\n]+)", (DOCS / asyncapi.FILE).read_text()):
@@ -124,17 +124,17 @@ def test_the_amqp_contract_describes_every_kind_and_refers_to_what_it_has() -> N
     ("example", "page"),
     [("submit_by_amqp.py", "amqp.md"), ("worker_by_amqp.py", "amqp.md"), ("calls.py", "client.md")],
 )
-def test_the_examples_of_the_documentation_are_those_that_are_tested(example: str, page: str) -> None:
+def test_documented_examples_match_example_files(example: str, page: str) -> None:
     assert (ROOT / "examples" / example).read_text() in (DOCS / page).read_text()
 
 
-def test_every_state_and_every_setting_is_explained() -> None:
+def test_every_task_state_and_setting_is_documented() -> None:
     explained = (DOCS / "states.md").read_text()
     assert [state for state in TaskState if f"| `{state}` |" not in explained] == []
     assert get_descriptions().keys() == Settings.model_fields.keys()
 
 
-def test_every_kind_of_alert_is_explained_with_its_severity() -> None:
+def test_every_alert_kind_is_documented_with_its_severity() -> None:
     explained = re.findall(r"^\| `([\w-]+)` \| (\w+) \|", (DOCS / "alerts.md").read_text(), re.MULTILINE)
     assert dict(explained) == {kind: rule.severity for kind, rule in ALERT_KIND_INFO.items()}
 
@@ -145,14 +145,14 @@ def _glossary() -> set[str]:
     return {token for row in args for token in row.split(", ")}
 
 
-def test_every_word_of_the_glossary_is_used() -> None:
+def test_every_glossary_term_is_used() -> None:
     pages = [page for page in PAGES if page.name != "glossary.md"]
     code = [path for top in ("common", "services") for path in (ROOT / top).rglob("*.py")]
     text = " ".join(" ".join(path.read_text().split()) for path in (*pages, *code)).lower().replace("_", " ")
     assert sorted(token for token in _glossary() if not re.search(rf"\b{token}", text)) == []
 
 
-def test_every_field_and_filter_of_the_language_is_named() -> None:
+def test_every_workflow_field_and_filter_is_documented() -> None:
     page = "".join((DOCS / name).read_text() for name in ("workflows.md", "branches.md", "maps.md"))
     schema = build_json_schema()
     named = set(schema["properties"]) | set(filters.FILTERS)
@@ -162,11 +162,11 @@ def test_every_field_and_filter_of_the_language_is_named() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_resolve(page: Path) -> None:
     assert [link for link in _LINK.findall(page.read_text()) if not (page.parent / link).exists()] == []
 
 
-def test_the_ways_of_data_name_files_that_are_there() -> None:
+def test_paths_in_architecture_and_extending_pages_exist() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
     shown_only = {"transfers/s3.py", "gateway/pages/", "warrener_services/"}
@@ -177,7 +177,7 @@ def test_the_ways_of_data_name_files_that_are_there() -> None:
         assert [path for path in paths if not path.exists()] == []
 
 
-def test_the_files_that_the_documentation_names_are_there() -> None:
+def test_files_named_in_how_it_works_page_exist() -> None:
     tops = ("common", "services", "tests", "benchmarks", "scripts", "examples")
     there = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
     named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "how-it-works.md").read_text())
@@ -185,13 +185,13 @@ def test_the_files_that_the_documentation_names_are_there() -> None:
     assert [name for name in named if not any(path.endswith(f"/{name}") for path in there)] == []
 
 
-def test_every_script_has_its_line() -> None:
+def test_every_script_is_listed_in_readme() -> None:
     listed = (ROOT / "scripts/README.md").read_text()
     programs = [path.name for path in (ROOT / "scripts").iterdir() if path.is_file() and path.suffix == ""]
     assert sorted(name for name in programs if f"`{name}`" not in listed) == []
 
 
-def test_every_decision_is_listed() -> None:
+def test_every_decision_record_is_listed_in_index() -> None:
     index = (DOCS / "decisions/README.md").read_text()
     for note in sorted((DOCS / "decisions").glob("[0-9]*.md")):
         assert note.name in index

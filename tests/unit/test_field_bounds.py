@@ -1,4 +1,4 @@
-"""Nothing that travels is unbounded: no number, text, list, mapping or moment of any message, request or answer."""
+"""Tests that every number, string, collection and timestamp in messages and API models has bounds."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ MODELS: dict[str, type[BaseModel]] = {
 WITHIN = ("schema", "items_schema", "keys_schema", "values_schema")
 
 Checks = Mapping[str, Any]
-"""What pydantic checks of a value: https://docs.pydantic.dev/latest/api/pydantic_core_schema/."""
+"""A pydantic core schema. See https://docs.pydantic.dev/latest/api/pydantic_core_schema/."""
 
 
 def parts(checks: Checks, path: str, known: Mapping[str, Checks]) -> Iterator[tuple[str, Checks]]:
-    """Go through everything that a model checks, with the place of each part."""
+    """Yield the path and the core schema of every node in a model's schema."""
     known = {**known, **{one["ref"]: one for one in checks.get("definitions", ())}}
     if checks["type"] == "definition-ref":
         checks = known[checks["schema_ref"]]
@@ -55,7 +55,7 @@ def parts(checks: Checks, path: str, known: Mapping[str, Checks]) -> Iterator[tu
         yield from parts(choice[0] if isinstance(choice, tuple) else choice, path, known)
     for inner in () if is_json(checks) else WITHIN:
         schemas = checks.get(inner, [])
-        for schema in schemas if isinstance(schemas, list) else [schemas]:  # a tuple has one schema per position
+        for schema in schemas if isinstance(schemas, list) else [schemas]:  # A tuple has one schema per position.
             yield from parts(schema, path, known)
 
 
@@ -66,7 +66,7 @@ def everything() -> list[tuple[str, Checks]]:
 
 
 def parameters() -> list[tuple[str, Checks]]:
-    """Go through what the gateway reads from paths, queries and headers."""
+    """Return the schema nodes of the gateway's path, query and header parameters."""
     return [
         part
         for module in walk_packages(routes.__path__, f"{routes.__name__}.")
@@ -81,7 +81,7 @@ def parameters() -> list[tuple[str, Checks]]:
 
 
 def is_json(part: Checks) -> bool:
-    """Tell a document of somebody's own: the size of the whole body bounds it."""
+    """Return whether the node is free-form JSON, which is bounded by the size limit of the whole body."""
     return part["type"] == "dict" and part["values_schema"]["type"] == "any"
 
 
@@ -101,7 +101,7 @@ def is_bounded(part: Checks) -> bool:
             return kind not in {"datetime", "date", "time", "timedelta", "decimal", "complex", "generator"}
 
 
-def test_the_walk_finds_what_is_there() -> None:
+def test_schema_walk_finds_nested_fields() -> None:
     found = everything()
     assert {"heartbeat/1.attempts.token", "SubmitRequest.runs.priority", "demand/1.lanes.sites"} <= {
         one for one, _ in found
@@ -109,21 +109,21 @@ def test_the_walk_finds_what_is_there() -> None:
     assert {part["type"] for _, part in found} >= {"str", "int", "float", "list", "dict", "any"}
 
 
-def test_everything_that_travels_is_bounded() -> None:
+def test_every_message_and_api_field_is_bounded() -> None:
     unbounded = {f"{place}: {part['type']}" for place, part in everything() if not is_bounded(part)}
     assert unbounded == set()
 
 
-def test_every_parameter_of_a_request_is_bounded() -> None:
+def test_every_request_parameter_is_bounded() -> None:
     found = parameters()
     assert {"get_log_page(name)", "get_log_page(start)", "list_alerts(before)", "drain(name)"} <= {
         place for place, _ in found
     }
-    in_heads = {"str", "list"}  # a request's head has at most 64 KiB
+    in_heads = {"str", "list"}  # These are bounded by the 64 KiB limit on the request line and headers.
     assert {place for place, part in found if part["type"] not in in_heads and not is_bounded(part)} == set()
 
 
-def test_no_pattern_lets_a_line_end_through() -> None:
+def test_no_pattern_accepts_trailing_newline() -> None:
     patterns = {part["pattern"]: place for place, part in everything() if "pattern" in part}
     assert len(patterns) > 4
     for pattern, place in patterns.items():
@@ -141,8 +141,8 @@ def takes(check: TypeAdapter[Any], text: str) -> bool:
 
 
 @pytest.mark.parametrize(("directory", "where"), [("common", ["field_types.py"]), ("services", [])])
-def test_moments_have_one_type(directory: str, where: list[str]) -> None:
-    """Another type of moments would let the ends of the calendar in again."""
+def test_only_one_timestamp_type_is_used(directory: str, where: list[str]) -> None:
+    """Unlike `UtcDatetime`, a plain `AwareDatetime` would accept timestamps at the extremes of the calendar."""
     top = Path(warrener.__file__).parents[2] / directory
     assert [path.name for path in top.rglob("*.py") if "AwareDatetime" in path.read_text()] == where
 
@@ -164,7 +164,7 @@ def test_moments_have_one_type(directory: str, where: list[str]) -> None:
         (1e300, "a moment has a date, a time and an offset from UTC, such as 2026-12-18T09:30:00Z"),
     ],
 )
-def test_a_moment_is_one_in_utc_or_refused_with_a_sentence(text: object, read: str) -> None:
+def test_timestamp_is_converted_to_utc_or_rejected_with_reason(text: object, read: str) -> None:
     try:
         found = TypeAdapter(UtcDatetime).validate_python(text).isoformat()
     except ValidationError as error:
@@ -173,11 +173,11 @@ def test_a_moment_is_one_in_utc_or_refused_with_a_sentence(text: object, read: s
     assert found == read
 
 
-def test_words_for_people_are_cut_and_never_refused() -> None:
+def test_human_readable_text_is_truncated_not_rejected() -> None:
     assert len(ClaimRejection(run="0" * 16, n=0, attempt=1, seq=1, reason="x" * 5_000).reason) == 1_000
 
 
-def test_a_body_is_refused_by_its_length_before_it_is_read() -> None:
+def test_oversized_body_is_rejected_before_parsing() -> None:
     with pytest.raises(
         InvalidMessageError, match=r"^a heartbeat/1 message of 900,000 bytes: at most 524,288 are read$"
     ):

@@ -1,4 +1,4 @@
-"""Values do not change under those who keep them."""
+"""Tests that shared value objects are immutable."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CHANGING = {
     "ScheduleRow",
     "BackfillRow",
 }
-"""What a scheduler or a desk writes on until the store has it."""
+"""The classes that a scheduler or an alert processor modifies before writing them to the store."""
 
 
 def classes() -> Iterator[Any]:
@@ -35,12 +35,12 @@ def classes() -> Iterator[Any]:
             yield from (one for one in vars(import_module(name)).values() if getattr(one, "__module__", "") == name)
 
 
-def test_only_what_is_still_being_written_can_be_changed() -> None:
+def test_only_listed_dataclasses_are_mutable() -> None:
     changing = {one.__name__ for one in classes() if is_dataclass(one) and not one.__dataclass_params__.frozen}
     assert changing == CHANGING
 
 
-def test_no_message_can_be_changed() -> None:
+def test_all_messages_are_immutable() -> None:
     found = [one for one in classes() if isinstance(one, type) and issubclass(one, MessageModel)]
     assert len(found) > 20
     assert [one for one in found if not one.model_config.get("frozen")] == []

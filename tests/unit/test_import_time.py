@@ -1,4 +1,4 @@
-"""What programs load when they start: a killed one is back the sooner, the less it is."""
+"""Tests that services import little at startup, so that they restart quickly after a crash."""
 
 from __future__ import annotations
 
@@ -16,29 +16,29 @@ NEEDLESS = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
 
 
 def printed_by(code: str) -> str:
-    """Return what code prints in a Python of its own, which has loaded nothing yet."""
+    """Run `code` in a fresh Python interpreter, and return its output."""
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_program_starts_without_what_it_does_not_need(program: str) -> None:
+def test_service_does_not_import_unneeded_packages(program: str) -> None:
     poll = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
     assert printed_by(poll) == "[]"
 
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
-def test_a_worker_of_jobs_or_calls_loads_nothing_that_only_other_programs_need(worker: str) -> None:
+def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
     others = ("warrener.db", "warrener.environments.venv", "httpx")
     poll = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
     assert printed_by(poll) == "[]"
 
 
-def test_programs_look_for_cycles_seldom_before_they_load_their_modules() -> None:
+def test_gc_threshold_is_raised_before_heavy_imports() -> None:
     poll = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
     assert printed_by(poll) == f"{GC_THRESHOLDS[0]} False"
 
 
-def test_a_client_loads_no_messages_but_those_that_it_shows() -> None:
+def test_client_imports_only_message_modules_that_it_needs() -> None:
     poll = (
         "import sys, warrener.client.sync_client; "
         "print(*(name for name in sys.modules if 'warrener.messages.' in name))"
@@ -49,7 +49,7 @@ def test_a_client_loads_no_messages_but_those_that_it_shows() -> None:
 
 
 @pytest.mark.parametrize("args", [["runs"], ["status", "01h8xk2m"]])
-def test_a_command_that_looks_reads_no_workflows(args: list[str], tmp_path: Path) -> None:
+def test_read_only_command_does_not_import_yaml_or_jinja(args: list[str], tmp_path: Path) -> None:
     poll = "import atexit, sys; atexit.register(lambda: print('jinja2' in sys.modules, 'yaml' in sys.modules))"
     command = [sys.executable, "-c", f"{poll}\nfrom warrener_services.cli.__main__ import main; main()", *args]
     environment = {**os.environ, "WARRENER_STATE": str(tmp_path)}

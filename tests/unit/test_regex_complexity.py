@@ -1,4 +1,4 @@
-"""Every regular expression of the code takes time in proportion to the text, however the text was chosen."""
+"""Tests that every regular expression in the code runs in linear time, even on adversarial input."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PIECES = (
     '"\\', "'\\", "{%- ", "{{ ", "tasks.", "tasks.a-", "\\u0000", "nvidia", "agent: joined: 1",
 )  # fmt: skip
 END = "\n!"
-"""What most patterns fail at, so that they look back."""
+"""A suffix that most patterns fail to match, which forces them to backtrack."""
 SHORT, LONG = 2_500, 10_000
 SEARCHES = ("search", "match", "sub", "findall", "finditer", "split")
 OF_RE = {f"re.{way}" for way in (*SEARCHES, "fullmatch")}
@@ -35,14 +35,14 @@ OF_RE = {f"re.{way}" for way in (*SEARCHES, "fullmatch")}
 
 @dataclass(frozen=True)
 class PatternUse:
-    """A pattern, and how the code looks for it."""
+    """A pattern, and the `re` method that the code calls it with."""
 
     place: str
     pattern: re.Pattern[Any]
     way: str
 
     def scan(self, text: str) -> None:
-        """Look once through a text."""
+        """Apply the pattern to `text` once."""
         poll: Callable[..., Any] = getattr(self.pattern, self.way)
         there, nothing = (text.encode(), b"") if isinstance(self.pattern.pattern, bytes) else (text, "")
         for _ in (
@@ -82,7 +82,7 @@ def patterns_in(value: object) -> Iterator[re.Pattern[str]]:
 
 
 def uses_by(call: ast.Call, module: ModuleType) -> Iterator[PatternUse]:
-    """Yield what a call spells out: `re.sub("…", …)`, `Field(pattern="…")`."""
+    """Yield the patterns that appear directly in a call, as in `re.sub("…", …)` or `Field(pattern="…")`."""
     place = f"{module.__name__}:{call.lineno}"
     function = ast.unparse(call.func) if getattr(call.func, "attr", "") in (*SEARCHES, "fullmatch") else ""
     if function in OF_RE and isinstance(call.args[0], ast.Constant):
@@ -96,7 +96,7 @@ def uses_by(call: ast.Call, module: ModuleType) -> Iterator[PatternUse]:
 USES = list({(use.pattern, use.way): use for module in modules() for use in uses_in(module)}.values())
 
 
-def test_the_patterns_of_the_code_are_found() -> None:
+def test_patterns_in_code_are_discovered() -> None:
     places = {use.place.partition(":")[0] for use in USES}
 
     assert {
@@ -109,12 +109,12 @@ def test_the_patterns_of_the_code_are_found() -> None:
 
 
 @pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.place}-{use.way}")
-def test_four_times_the_text_takes_at_most_six_times_as_long(use: PatternUse) -> None:
+def test_four_times_the_input_takes_at_most_six_times_as_long(use: PatternUse) -> None:
     assert not [piece for piece in PIECES if grows(use, piece)]
 
 
-def test_no_group_keeps_what_it_took() -> None:
-    """Python before 3.11.5, such as Debian 12's, matches these wrongly."""
+def test_no_pattern_uses_possessive_or_atomic_groups() -> None:
+    """Python versions before 3.11.5, such as the one in Debian 12, match these groups incorrectly."""
     assert not [use.place for use in USES if re.search(r"\)([*+?]|\{[0-9,]+\})\+|\(\?>", str(use.pattern.pattern))]
 
 

@@ -1,4 +1,4 @@
-"""The plug-in that sorts tests into tiers, run on small generated test files."""
+"""Tests for the pytest plug-in that sorts tests into tiers, using small generated test files."""
 
 from __future__ import annotations
 

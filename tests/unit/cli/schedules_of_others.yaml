@@ -1,4 +1,5 @@
-# Schedules of other projects, and reported bugs, with their fires in UTC. `from` is included, `to` is not.
+# Schedules from other projects and their bug reports, with the expected times in UTC.
+# `from` is inclusive and `to` is exclusive.
 
 # pi-hole/pi-hole
 - {cron: "59 1 * * 7", zone: Europe/London, from: 2026-03-20T00:00Z, to: 2026-04-06T00:00Z,

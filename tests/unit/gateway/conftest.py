@@ -1,4 +1,4 @@
-"""A gateway context that shares its store with a `SchedulerHarness`, so that each test controls the scheduler's ticks."""
+"""A gateway context that shares its store with a `SchedulerHarness`, so that tests control the scheduler's ticks."""
 
 from __future__ import annotations
 

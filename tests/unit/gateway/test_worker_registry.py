@@ -70,7 +70,7 @@ def test_older_heartbeat_of_same_instance_is_ignored() -> None:
 
 
 def test_heartbeat_with_huge_sequence_number_does_not_hide_later_ones() -> None:
-    """A forged heartbeat can have any sequence number, and must not mask the real ones that arrive every few seconds."""
+    """A forged heartbeat can have any sequence number, and must not mask the real ones that follow it."""
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(seq=2**53, free=0), NOW)
     roll.record_heartbeat(beat(seq=6, free=2), NOW)

@@ -28,7 +28,7 @@ B_FAILED = Member("b", MemberStatus.FAILED, "10.0.0.2:7946", {"free": "1"})
 
 
 class ScriptedMembership:
-    """A membership source whose `watch_changes` yields the changes, or raises the exceptions, that are put in `script`."""
+    """A membership source whose `watch_changes` yields the changes and raises the exceptions in `script`."""
 
     def __init__(self) -> None:
         self.script: asyncio.Queue[MembershipChange | Exception] = asyncio.Queue()

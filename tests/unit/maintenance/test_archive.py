@@ -118,7 +118,7 @@ def test_expired_files_are_deleted_by_date(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("ahead", [timedelta(0), timedelta(days=30)], ids=["same clock", "the disk's is behind"])
 def test_recently_written_file_is_kept_even_if_its_date_is_old(tmp_path: Path, ahead: timedelta) -> None:
-    """A run that finished long ago may have stayed in the store until now, or may have been restored from the archive."""
+    """A run that finished long ago may have stayed in the store until now, or been restored from the archive."""
     archive = ArchiveWriter(tmp_path, "one")
     archive.append([row(at=NOON - timedelta(days=400))])
     assert archive.delete_expired(datetime.now(UTC) + ahead, timedelta(days=7)) == []

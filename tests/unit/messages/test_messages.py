@@ -1,4 +1,4 @@
-"""Whatever travels comes back as it was, and whatever cannot be read says so."""
+"""Tests that every message round-trips through the wire format, and that malformed messages give clear errors."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def some(item: st.SearchStrategy[Any], least: int = 1) -> st.SearchStrategy[list
 
 
 def few(keys: st.SearchStrategy[str], values: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
-    """Return mappings that stay within the bounds of every message."""
+    """Return a strategy for mappings that are small enough for every message field."""
     return st.dictionaries(keys, values, max_size=10)
 
 
@@ -163,12 +163,12 @@ def bodies(kind: str) -> st.SearchStrategy[MessageBody]:
     return st.fixed_dictionaries(FIELDS[kind]).map(MESSAGE_TYPES[kind].model_validate)
 
 
-def test_every_kind_is_tried() -> None:
+def test_every_message_kind_has_strategy() -> None:
     assert FIELDS.keys() == MESSAGE_TYPES.keys()
 
 
 @pytest.mark.parametrize("kind", sorted(FIELDS))
-def test_a_body_comes_back_as_it_was(kind: str) -> None:
+def test_message_round_trips_and_ignores_unknown_fields(kind: str) -> None:
     @given(bodies(kind), st.text("xyz", min_size=3, max_size=5))
     def comes_back(body: MessageBody, unknown: str) -> None:
         raw = encode(body)
@@ -183,28 +183,28 @@ def test_a_body_comes_back_as_it_was(kind: str) -> None:
 @given(
     st.sampled_from(sorted(MESSAGE_TYPES)), st.binary(max_size=60) | JSON.map(lambda value: json.dumps(value).encode())
 )
-def test_arbitrary_bytes_are_refused_or_read(kind: str, raw: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_rejected(kind: str, raw: bytes) -> None:
     try:
         body = decode(kind, raw, *MESSAGE_TYPES.values())
     except InvalidMessageError as error:
-        assert f"a malformed {kind} message: " in str(error)  # noqa: PT017 - it may be read as well
+        assert f"a malformed {kind} message: " in str(error)  # noqa: PT017 - decoding may also succeed
     else:
         assert kind == body.KIND
 
 
-def test_a_body_that_is_no_json_is_called_so() -> None:
+def test_invalid_json_body_is_reported() -> None:
     with pytest.raises(InvalidMessageError, match="the body: cannot be read as JSON: "):
         decode("submit/1", b'{"owner": ada}', SubmitMessage)
 
 
 @pytest.mark.parametrize("raw", [b"[" * 100_000, b'{"owner":' * 50_000, b'"\\ud800"', b'{"owner":"\\ud800"}', b"1e999"])
-def test_malice_is_refused(raw: bytes) -> None:
+def test_malicious_json_is_rejected(raw: bytes) -> None:
     with pytest.raises(InvalidMessageError):
         decode("submit/1", raw, SubmitMessage)
 
 
 @pytest.mark.parametrize(("kind", "maximum"), [("alert/1", "262,144"), ("heartbeat/1", "524,288")])
-def test_a_message_is_not_read_if_it_is_larger_than_any_of_its_kind(kind: str, maximum: str) -> None:
+def test_message_over_size_limit_of_its_kind_is_rejected(kind: str, maximum: str) -> None:
     raw = b"{}".ljust(int(maximum.replace(",", "")) + 1)
     with pytest.raises(InvalidMessageError, match=f"at most {maximum} are read"):
         decode(kind, raw, MESSAGE_TYPES[kind])
@@ -212,24 +212,24 @@ def test_a_message_is_not_read_if_it_is_larger_than_any_of_its_kind(kind: str, m
         decode(kind, raw[:-1], MESSAGE_TYPES[kind])
 
 
-def test_a_newer_version_says_what_to_do() -> None:
+def test_newer_message_version_error_suggests_upgrade() -> None:
     with pytest.raises(InvalidMessageError, match=r"^a submit/2 message: this program reads submit/1; upgrade it"):
         decode("submit/2", b"{}", SubmitMessage, ClaimBatch)
 
 
 @pytest.mark.parametrize(("kind", "named"), [("what/1", "what/1"), ("", r"\(none\)"), ("orders/1", "orders/1")])
-def test_a_kind_that_does_not_belong_here_says_what_does(kind: str, named: str) -> None:
+def test_unexpected_kind_error_lists_expected_kinds(kind: str, named: str) -> None:
     with pytest.raises(InvalidMessageError, match=rf"kind {named} does not belong here; expected claims/1, submit/1"):
         decode(kind, b"{}", SubmitMessage, ClaimBatch)
 
 
-def test_the_kind_of_the_body_counts() -> None:
+def test_kind_in_body_must_match_message_kind() -> None:
     with pytest.raises(InvalidMessageError, match="kind"):
         decode("logs/1", b'{"kind":"claims/1"}', LogBatch)
 
 
 @pytest.mark.parametrize("field", ["n", "attempt", "offset"])
-def test_numbers_that_no_column_takes_are_refused(field: str) -> None:
+def test_integers_too_large_for_database_are_rejected(field: str) -> None:
     chunk = {"run": "0" * 16, "n": 0, "attempt": 1, "token": "0" * 32, "stream": "stdout", "offset": 0, "text": ""}
     LogChunk.model_validate(chunk)
     raw = json.dumps({"kind": "logs/1", "worker": "w", "boot": "b", "chunks": [{**chunk, field: 2**31}]}).encode()
@@ -238,13 +238,13 @@ def test_numbers_that_no_column_takes_are_refused(field: str) -> None:
 
 
 @pytest.mark.parametrize("key", ["", "a\0b", "line\nbreak", "x" * 201])
-def test_a_key_is_short_and_on_one_line(key: str) -> None:
+def test_run_key_must_be_short_single_line(key: str) -> None:
     raw = json.dumps({"kind": "submit/1", "owner": "me", "workflow": {}, "runs": [{"key": key}]}).encode()
     with pytest.raises(InvalidMessageError, match=r"runs\.0\.key: "):
         decode("submit/1", raw, SubmitMessage)
 
 
-def test_orders_written_by_hand_are_the_same(harness: SchedulerHarness) -> None:
+def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> None:
     harness.submit({
         "plain": call(args={"quote": '"☃\\', "list": [1, None, 2.5]}),
         "full": job(timeout="90s", lease="2m", on_lost="hold", priority=9, weight=3, retry=2),

@@ -1,4 +1,4 @@
-"""Proof instead of belief: keys, signatures and tokens."""
+"""Tests for the keys, signatures and claim tokens that authenticate messages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def directory(tmp_path: Path) -> Path:
     return directory
 
 
-def test_keys_are_for_their_owner_only(directory: Path) -> None:
+def test_keys_are_readable_only_by_owner(directory: Path) -> None:
     names = {"submit.key", "claims.key", "orders.key", "orders.pub", "gossip.key"}
     assert {path.name for path in directory.iterdir()} == names
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
@@ -40,13 +40,13 @@ def test_keys_are_for_their_owner_only(directory: Path) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_making_keys_again_changes_nothing(directory: Path) -> None:
+def test_creating_keys_is_idempotent(directory: Path) -> None:
     before = {path.name: path.read_bytes() for path in directory.iterdir()}
     create_keys(directory)
     assert {path.name: path.read_bytes() for path in directory.iterdir()} == before
 
 
-def test_programs_that_make_keys_together_agree(tmp_path: Path) -> None:
+def test_concurrent_key_creation_yields_consistent_keys(tmp_path: Path) -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(create_keys, [tmp_path / "keys"] * 8))
     keys = read_keys(tmp_path / "keys")
@@ -54,7 +54,7 @@ def test_programs_that_make_keys_together_agree(tmp_path: Path) -> None:
     assert not list((tmp_path / "keys").glob(".*"))
 
 
-def test_keys_may_be_open_where_container_engines_mount_secrets(
+def test_world_readable_keys_are_accepted_in_mounted_secrets_directory(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for path in directory.iterdir():
@@ -65,30 +65,30 @@ def test_keys_may_be_open_where_container_engines_mount_secrets(
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o644, 0o660])
 @pytest.mark.parametrize("name", ["submit.key", "claims.key", "orders.key"])
-def test_a_secret_that_others_can_read_is_refused(directory: Path, name: str, mode: int) -> None:
+def test_secret_key_readable_by_others_is_rejected(directory: Path, name: str, mode: int) -> None:
     (directory / name).chmod(mode)
     with pytest.raises(InvalidSettingsError, match=rf"{name} can be read by others; run: chmod 600"):
         read_keys(directory)
 
 
-def test_the_public_key_may_be_read_by_all(directory: Path) -> None:
+def test_public_key_may_be_world_readable(directory: Path) -> None:
     (directory / "orders.pub").chmod(0o644)
     read_verifier(directory)
 
 
-def test_a_missing_key_says_how_to_make_it(tmp_path: Path) -> None:
+def test_missing_key_error_explains_how_to_create_it(tmp_path: Path) -> None:
     with pytest.raises(InvalidSettingsError, match=r"submit\.key; make the keys of a deployment with `warrener keys"):
         read_submit_key(tmp_path)
 
 
 @pytest.mark.parametrize("content", ["", "zz", "00", "00" * 31, "00" * 33])
-def test_a_damaged_key_is_named(directory: Path, content: str) -> None:
+def test_error_names_corrupt_key_file(directory: Path, content: str) -> None:
     (directory / "claims.key").write_text(content)
     with pytest.raises(InvalidSettingsError, match=r"claims\.key"):
         read_keys(directory)
 
 
-def test_a_submission_is_proved_by_its_key(directory: Path) -> None:
+def test_submission_signature_is_verified_with_submit_key(directory: Path) -> None:
     key = read_submit_key(directory)
     signature = key.sign(b"body")
     key.verify(b"body", signature)
@@ -99,7 +99,7 @@ def test_a_submission_is_proved_by_its_key(directory: Path) -> None:
         SubmitKey(b"another").verify(b"body", signature)
 
 
-def test_an_order_is_proved_by_its_scheduler(directory: Path, tmp_path: Path) -> None:
+def test_dispatch_signature_is_verified_with_public_key(directory: Path, tmp_path: Path) -> None:
     signer, verifier = read_keys(directory).signer, read_verifier(directory)
     signature = signer.sign(b"body")
     verifier.verify(b"body", signature)
@@ -113,13 +113,13 @@ def test_an_order_is_proved_by_its_scheduler(directory: Path, tmp_path: Path) ->
             verifier.verify(body, wrong)
 
 
-def test_the_signer_and_the_public_file_belong_together(directory: Path) -> None:
+def test_public_key_file_matches_signer(directory: Path) -> None:
     signer = read_keys(directory).signer
     signer.get_verifier().verify(b"x", signer.sign(b"x"))
     read_verifier(directory).verify(b"x", signer.sign(b"x"))
 
 
-def test_a_token_names_attempt_worker_and_boot() -> None:
+def test_claim_token_depends_on_attempt_worker_and_instance() -> None:
     key = ClaimKey(b"secret")
     token = key.token(REF, WORKER, BOOT)
     assert len(token) == 32
@@ -138,5 +138,5 @@ def test_a_token_names_attempt_worker_and_boot() -> None:
     assert token not in others
 
 
-def test_a_token_of_odd_letters_is_just_wrong() -> None:
+def test_non_ascii_token_compares_unequal_without_raising() -> None:
     assert not is_same_token("0" * 32, "é" * 32)

@@ -1,4 +1,4 @@
-"""A calm program must not grow by what nothing but cycles holds."""
+"""Tests that an idle service still collects reference cycles, so that its memory does not grow."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from warrener.runtime import service
 
 
 class Node:
-    """Holds itself."""
+    """An object that refers to itself."""
 
     def __init__(self) -> None:
         self.own = self
 
 
-async def test_old_cycles_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reference_cycles_are_collected_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "_GC_INTERVAL_S", 0.01)
     before = gc.get_threshold()
     tidying = asyncio.create_task(service.collect_garbage_periodically())
     try:
         async with asyncio.timeout(60):
             await wait_until(gc.get_freeze_count)
-            gc.set_threshold(0)  # Python itself looks for none
+            gc.set_threshold(0)  # Disable Python's automatic garbage collection.
             node = Node()
             gone = asyncio.Event()
             weakref.finalize(node, gone.set)

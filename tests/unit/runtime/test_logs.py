@@ -1,4 +1,4 @@
-"""What programs write to their log."""
+"""Tests for the log output of services."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _logging() -> Iterator[None]:
 
 @pytest.mark.usefixtures("_logging")
 @pytest.mark.parametrize("stream", [io.StringIO, _Terminal])
-def test_a_traceback_shows_no_variable_and_no_password(stream: type[io.StringIO]) -> None:
+def test_traceback_has_no_local_variables_or_passwords(stream: type[io.StringIO]) -> None:
     out = stream()
     configure_logs(stream=out)
     key = "sesame" * 3

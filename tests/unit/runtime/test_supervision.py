@@ -1,4 +1,4 @@
-"""Parts of a program that outlive their mistakes, and end when they are told to."""
+"""Tests for `run_with_restarts`, which restarts a component after errors but stops when it is cancelled."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from warrener.runtime.supervision import run_with_restarts
 
 
-async def test_a_part_that_fails_while_it_is_cancelled_ends_all_the_same() -> None:
+async def test_component_that_raises_during_cancellation_is_not_restarted() -> None:
     begun = asyncio.Event()
 
     async def fails_at_its_end() -> None:

@@ -1,4 +1,4 @@
-"""A client by AMQP has its runs accepted, whatever the broker loses."""
+"""Tests that the AMQP test client gets its runs accepted even if the broker loses messages."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from warrener.messages.submissions import RunSubmission, SubmissionResult, Submi
 RUN = RunId("0123456789abcdef")
 
 
-async def test_a_submission_that_the_broker_loses_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lost_submission_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(amqp_client, "REPLY_TIMEOUT_S", 0.01)
     broker = MemoryBroker()
     async with AmqpClient(broker, SubmitKey(b"submit"), "me", Random(1)) as client, asyncio.TaskGroup() as tasks:
         submitted = await broker.subscribe([SUBMISSIONS_QUEUE], prefetch=10)
         answers = tasks.create_task(client.submit({}, [RunSubmission(key="a")]))
-        await submitted.ack(await submitted.receive(1))  # nobody ever hears of it
+        await submitted.ack(await submitted.receive(1))  # Drop the first submission without replying.
         (again, *_) = await submitted.receive(1)
         body = encode(SubmitReply(results=[SubmissionResult(key="a", run=RUN)]))
         await broker.publish(Message("", again.reply_to or "", SubmitReply.KIND, body, "answer"))

@@ -1,4 +1,4 @@
-"""The stack's files say what they must, for both generations of Compose; its secrets fit; its faults have a seed."""
+"""Tests for the Docker Compose stack: its files (for Compose v1 and v2), its secrets and its fault generator."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DOCKERFILE = (ROOT / "services/Dockerfile").read_text()
 WORKERS = [name for name in SERVICES if name.startswith(("env-setup", "data-staging", "job-submission"))]
 
 
-def test_there_is_every_program_and_two_of_those_that_work_and_decide() -> None:
+def test_stack_has_every_service_and_two_of_each_scheduler_and_worker() -> None:
     served = [service["command"][1] for service in SERVICES.values() if service.get("command", [""])[0] == "serve"]
     assert sorted(served) == sorted(
         ["scheduler", "env_setup", "data_staging", "job_submission"] * 2 + ["gateway", "gossip"]
@@ -35,7 +35,7 @@ def test_there_is_every_program_and_two_of_those_that_work_and_decide() -> None:
 
 
 @pytest.mark.parametrize("name", LASTING)
-def test_every_service_is_watched_limited_and_restarted(name: str) -> None:
+def test_every_service_has_health_check_limits_and_restart_policy(name: str) -> None:
     service = SERVICES[name]
     assert service["healthcheck"]["test"][0] == "CMD"
     assert {"mem_limit", "cpus", "pids_limit"} <= service.keys()
@@ -48,20 +48,20 @@ def test_every_service_is_watched_limited_and_restarted(name: str) -> None:
         assert service["read_only"] is True
 
 
-def test_images_have_versions_and_ours_has_that_of_the_project() -> None:
+def test_images_are_tagged_and_own_image_has_project_version() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     images = {service["image"] for service in SERVICES.values()}
     assert images == {f"warrener-stack:{version}", "rabbitmq:4-management", "postgres:17"}
 
 
-def test_every_variable_is_a_setting() -> None:
+def test_every_warrener_variable_is_known_setting() -> None:
     known = {f"WARRENER_{name.upper()}{suffix}" for name in Settings.model_fields for suffix in ("", "_FILE")}
     used = {name for service in SERVICES.values() for name in service.get("environment", {})}
     assert {name for name in used if name.startswith("WARRENER_")} <= known
     assert set(re.findall(r"WARRENER_\w+(?==)", DOCKERFILE)) <= known
 
 
-def test_no_secret_stands_in_the_file() -> None:
+def test_compose_file_contains_no_secrets() -> None:
     text = (ROOT / "docker-compose.yml").read_text()
     assert not re.search(r"://[^/\s]*:[^/\s]*@", text)
     for service in SERVICES.values():
@@ -70,7 +70,7 @@ def test_no_secret_stands_in_the_file() -> None:
                 assert value.startswith("/run/secrets"), name
 
 
-def test_the_secrets_are_those_that_are_made(tmp_path: Path) -> None:
+def test_declared_secrets_match_generated_secrets(tmp_path: Path) -> None:
     make_secrets(tmp_path / "stack")
     wanted = {Path(secret["file"]) for secret in COMPOSE["secrets"].values()}
     assert {path.name for path in wanted} == {path.name for path in (tmp_path / "stack").iterdir()}
@@ -80,7 +80,7 @@ def test_the_secrets_are_those_that_are_made(tmp_path: Path) -> None:
             assert (secret["source"] if isinstance(secret, dict) else secret) in COMPOSE["secrets"]
 
 
-def test_only_the_gateway_is_published_and_only_on_the_loopback() -> None:
+def test_only_gateway_port_is_published_and_only_on_loopback() -> None:
     published = {name: service["ports"] for name, service in SERVICES.items() if "ports" in service}
     assert published == {"gateway": ["127.0.0.1:${STACK_PORT:-8080}:8080"]}
     more = yaml.safe_load(PORTS.read_text())["services"]
@@ -88,20 +88,21 @@ def test_only_the_gateway_is_published_and_only_on_the_loopback() -> None:
 
 
 @pytest.mark.parametrize("name", WORKERS)
-def test_workers_reach_no_database_and_hold_no_key_that_signs(name: str) -> None:
+def test_workers_have_no_database_access_or_signing_key(name: str) -> None:
     worker = SERVICES[name]
     assert not set(SERVICES["database"]["networks"]) & set(worker["networks"])
     assert set(worker["secrets"]) == {"broker", "orders.pub", "gossip.key"}
     assert any(volume.endswith(":/site") for volume in worker["volumes"])
 
 
-def test_workers_have_names_of_their_own() -> None:
+def test_workers_have_distinct_names() -> None:
     names = [SERVICES[name]["environment"]["WARRENER_WORKER"] for name in WORKERS]
     assert len(set(names)) == len(WORKERS)
 
 
-def test_both_generations_of_compose_know_every_word() -> None:
-    assert not {"version", "name", "include"} & COMPOSE.keys()  # one warns of the first, the other refuses the rest
+def test_file_uses_only_keys_supported_by_compose_v1_and_v2() -> None:
+    # Compose v2 warns about `version`, and v1 rejects the other two.
+    assert not {"version", "name", "include"} & COMPOSE.keys()
     conditions = {
         condition["condition"] for service in SERVICES.values() for condition in service.get("depends_on", {}).values()
     }
@@ -113,21 +114,21 @@ def test_both_generations_of_compose_know_every_word() -> None:
         assert "start_interval" not in service["healthcheck"]
 
 
-def test_the_image_is_built_once_and_before_it_is_needed() -> None:
+def test_image_is_built_once_before_services_that_use_it() -> None:
     assert [name for name, service in SERVICES.items() if "build" in service] == ["mail"]
     for name, service in LASTING.items():
         if service["image"].startswith("warrener") and name != "mail":
             assert "mail" in service["depends_on"], name
 
 
-def test_the_image_needs_no_buildkit_and_is_pinned() -> None:
+def test_dockerfile_is_pinned_and_does_not_need_buildkit() -> None:
     assert not re.search(r"^# *syntax=|RUN +--|COPY +--(?!from=)|<<", DOCKERFILE, re.MULTILINE)
     assert "--require-hashes" in DOCKERFILE
     assert re.search(r"^USER \d+:\d+$", DOCKERFILE, re.MULTILINE)
     assert not re.search(r":latest|FROM (?!\$\{BASE\})", DOCKERFILE)
 
 
-def test_the_engine_is_given_no_secret_to_build_with() -> None:
+def test_build_context_excludes_secrets() -> None:
     first, *others = [
         line for line in (ROOT / ".dockerignore").read_text().splitlines() if line and not line.startswith("#")
     ]
@@ -135,7 +136,7 @@ def test_the_engine_is_given_no_secret_to_build_with() -> None:
     assert not any(".warrener" in line for line in others)
 
 
-def test_secrets_fit_one_another_and_stay(tmp_path: Path) -> None:
+def test_generated_secrets_are_consistent_and_not_overwritten(tmp_path: Path) -> None:
     directory = tmp_path / "stack"
     assert "broker" in make_secrets(directory)
     stored = {path.name: path.read_text() for path in directory.iterdir()}
@@ -145,7 +146,7 @@ def test_secrets_fit_one_another_and_stay(tmp_path: Path) -> None:
     assert {path.name: path.read_text() for path in directory.iterdir()} == stored
 
 
-def test_what_is_missing_is_made_with_all_that_belongs_to_it(tmp_path: Path) -> None:
+def test_missing_secret_is_regenerated_with_its_related_secrets(tmp_path: Path) -> None:
     directory = tmp_path / "stack"
     make_secrets(directory)
     stored = {path.name: path.read_text() for path in directory.iterdir()}
@@ -157,19 +158,19 @@ def test_what_is_missing_is_made_with_all_that_belongs_to_it(tmp_path: Path) -> 
     assert urlsplit(now["store"].strip()).password == now["database-password"].strip()
 
 
-def test_the_folder_of_secrets_is_its_owners_alone(tmp_path: Path) -> None:
+def test_secrets_directory_is_accessible_only_to_owner(tmp_path: Path) -> None:
     directory = tmp_path / "stack"
     make_secrets(directory)
     assert directory.stat().st_mode & 0o777 == 0o700
     assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o444}
 
 
-def test_every_key_of_a_deployment_is_among_the_secrets(tmp_path: Path) -> None:
+def test_every_installation_key_is_compose_secret(tmp_path: Path) -> None:
     create_keys(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} <= COMPOSE["secrets"].keys()
 
 
-def test_the_same_seed_gives_the_same_faults_and_each_kind_meets_each_service() -> None:
+def test_faults_are_reproducible_and_cover_each_kind_and_service() -> None:
     def first(seed: int) -> list[Fault]:
         return list(islice(generate_faults(["a", "b", "c"], Random(seed), short=False), 9))
 

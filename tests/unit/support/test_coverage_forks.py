@@ -1,4 +1,4 @@
-"""Measuring coverage does not stop a program that forks beside its threads."""
+"""Tests that measuring coverage does not deadlock a multithreaded process that forks."""
 
 from __future__ import annotations
 
@@ -21,6 +21,6 @@ sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
-def test_a_child_goes_on_that_is_forked_while_the_tracer_has_its_lock(tmp_path: Path) -> None:
+def test_child_forked_while_tracer_lock_is_held_does_not_hang(tmp_path: Path) -> None:
     measured = {"COVERAGE_PROCESS_START": "pyproject.toml", "COVERAGE_FILE": str(tmp_path / "coverage")}
     subprocess.run([sys.executable, "-c", FORKS], cwd=ROOT, env=os.environ | measured, check=True)

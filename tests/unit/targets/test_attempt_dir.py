@@ -1,4 +1,4 @@
-"""The folder of an attempt appears whole or not at all, whoever clears unfinished ones away meanwhile."""
+"""Tests that an attempt directory is created atomically, even while unfinished ones are being cleaned up."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def left_long_ago(directory: Path) -> Path:
     return directory
 
 
-def test_an_intent_in_the_making_is_not_cleared_away(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directory_being_created_is_not_cleaned_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     attempts = tmp_path / "attempts"
 
     def write_and_list(*where: Any, **how: Any) -> None:
@@ -36,13 +36,15 @@ def test_an_intent_in_the_making_is_not_cleared_away(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.parametrize("name", [".new-1", ".old-1"])
-def test_what_a_dead_worker_left_unfinished_goes(tmp_path: Path, name: str) -> None:
+def test_unfinished_directory_of_dead_worker_is_removed(tmp_path: Path, name: str) -> None:
     left_long_ago(tmp_path / name)
     assert not list(iter_attempts(tmp_path))
     assert not list(tmp_path.iterdir())
 
 
-def test_a_worker_that_wakes_cannot_publish_half_an_intent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_worker_cannot_publish_partly_removed_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     new, unlink = left_long_ago(tmp_path / ".new-1"), os.unlink
     could_publish = []
 

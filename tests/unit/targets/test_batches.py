@@ -1,4 +1,4 @@
-"""How attempts come to a batch system and back, without one."""
+"""Tests for submitting, polling and cancelling batch jobs, with a scripted batch system."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
 
 
 class ScriptedCommandRunner:
-    """A way to a batch system that answers as a test says, and notes what was asked and when."""
+    """A command runner that returns scripted results, and records each command with its time."""
 
     def __init__(self, answer: Callable[[str, BatchCommand[Any]], CommandResult]) -> None:
         self._answer = answer
@@ -50,7 +50,7 @@ class ScriptedCommandRunner:
 
 
 class InMemory:
-    """The folders of batches, without a disk."""
+    """An in-memory replacement for `BatchStore`."""
 
     def __init__(self) -> None:
         self.sizes: list[int] = []
@@ -76,7 +76,7 @@ def takes_all(command: str, query: BatchCommand[Any]) -> CommandResult:
     return CommandResult(0, "7" if command == "sbatch" else HEADER)
 
 
-# ── budget ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Rate limits ──
 
 
 def sparing(reach: ScriptedCommandRunner) -> RateLimitedRunner:
@@ -84,7 +84,7 @@ def sparing(reach: ScriptedCommandRunner) -> RateLimitedRunner:
 
 
 @virtual_time
-async def test_a_batch_system_hears_no_more_than_its_budget() -> None:
+async def test_commands_to_batch_system_are_rate_limited() -> None:
     reach = ScriptedCommandRunner(takes_all)
     way = sparing(reach)
     await asyncio.gather(
@@ -96,7 +96,7 @@ async def test_a_batch_system_hears_no_more_than_its_budget() -> None:
 
 
 @virtual_time
-async def test_one_that_wants_fewer_requests_gets_half_as_many_for_ten_minutes() -> None:
+async def test_rate_limit_warning_halves_request_rate_for_ten_minutes() -> None:
     text = ["squeue: error: RPC rate limited 3 times. Sleeping for 4 seconds then trying again."]
     reach = ScriptedCommandRunner(lambda _, __: CommandResult(0, HEADER, text.pop() if text else ""))
     way = sparing(reach)
@@ -107,7 +107,7 @@ async def test_one_that_wants_fewer_requests_gets_half_as_many_for_ten_minutes()
     assert len([at_s for at_s in times if at_s < SLOWDOWN_DURATION_S]) == 30
 
 
-# ── submitting ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Submitting ──
 
 
 def submitter(reach: ScriptedCommandRunner, directories: InMemory, present: Callable[[], JobCounts]) -> BatchSubmitter:
@@ -127,14 +127,14 @@ async def submit_in_a_stream(to: BatchSubmitter, number: int, every_s: float) ->
 
 
 @virtual_time
-async def test_one_that_comes_alone_is_submitted_at_once() -> None:
+async def test_single_attempt_is_submitted_without_waiting_for_batch() -> None:
     reach, directories = ScriptedCommandRunner(takes_all), InMemory()
     await submit_in_a_stream(submitter(reach, directories, lambda: JobCounts(0, 0)), 3, every_s=20.0)
     assert reach.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
 
 
 @virtual_time
-async def test_batches_whose_jobs_have_begun_are_confirmed_while_the_batch_system_is_silent() -> None:
+async def test_batch_with_started_job_is_confirmed_while_batch_system_is_down() -> None:
     reach, directories = ScriptedCommandRunner(lambda _, __: CommandResult(None)), InMemory()
     to = submitter(reach, directories, lambda: JobCounts(0, 0))
     late, earlier, behind = (directories.create([attempt(number)]) for number in range(3))
@@ -156,7 +156,7 @@ async def test_batches_whose_jobs_have_begun_are_confirmed_while_the_batch_syste
     ("owner", "number"),
     [("{} 1 77_1 node", "77"), ("", None), ("damaged", None), ("wr000000000000 1 77_1", None), ("{} 1 x", None)],
 )
-def test_only_a_job_of_its_own_proves_a_batch(tmp_path: Path, owner: str, number: str | None) -> None:
+def test_only_job_of_same_batch_confirms_submission(tmp_path: Path, owner: str, number: str | None) -> None:
     directories, attempts = BatchStore(tmp_path / "batches"), [tmp_path / "waits", tmp_path / "taken"]
     for directory in attempts:
         directory.mkdir()
@@ -170,7 +170,7 @@ def test_only_a_job_of_its_own_proves_a_batch(tmp_path: Path, owner: str, number
 
 
 @virtual_time
-async def test_a_stream_comes_in_large_batches_once_many_wait() -> None:
+async def test_batches_grow_when_many_jobs_are_queued() -> None:
     reach, directories = ScriptedCommandRunner(takes_all), InMemory()
     await submit_in_a_stream(
         submitter(reach, directories, lambda: JobCounts(*[sum(directories.sizes)] * 2)), 10_000, every_s=0.01
@@ -187,13 +187,13 @@ async def test_a_stream_comes_in_large_batches_once_many_wait() -> None:
         "ClusterName needs to be specified\nsbatch: fatal: Unable to process configuration file",
     ],
 )
-def test_a_job_waits_while_its_host_cannot_speak_to_slurm(description: str) -> None:
+def test_submission_is_deferred_while_host_cannot_reach_slurm(description: str) -> None:
     query = SlurmBatchSystem().build_submit_command(JobArray("wr1", Path("/batches/wr1"), 1, "true"))
     assert isinstance(query.parse(CommandResult(1, stderr=description)), SubmitDeferred)
 
 
 @virtual_time
-async def test_a_site_that_is_full_is_left_alone_until_a_tenth_of_ours_has_left() -> None:
+async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -> None:
     description = "sbatch: error: AssocMaxSubmitJobLimit\nsbatch: error: Batch job submission failed: Job violates"
     reach, directories, there = (
         ScriptedCommandRunner(lambda *_: CommandResult(1, stderr=description)),
@@ -212,11 +212,11 @@ async def test_a_site_that_is_full_is_left_alone_until_a_tenth_of_ours_has_left(
     assert len(reach.calls) > request
 
 
-# ── cancelling ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Cancelling ──
 
 
 @virtual_time
-async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_others() -> None:
+async def test_whole_array_is_cancelled_in_one_command_before_partial_arrays() -> None:
     rows = [f"{array}_{location}|PENDING|Priority||wr{array:012}" for array in (7, 8) for location in range(12)]
     reach = ScriptedCommandRunner(
         lambda command, _: CommandResult(0, HEADER + "\n".join(rows) if command == "squeue" else "")
@@ -235,7 +235,7 @@ async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_oth
 
 
 @virtual_time
-async def test_a_flood_of_cancels_costs_a_question_now_and_then_and_one_after_its_end() -> None:
+async def test_burst_of_cancels_causes_few_polls_and_one_final_poll() -> None:
     reach, started_s = ScriptedCommandRunner(takes_all), asyncio.get_running_loop().time()
     queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, lambda _: asyncio.sleep(0))
     for step in range(80):
@@ -247,7 +247,7 @@ async def test_a_flood_of_cancels_costs_a_question_now_and_then_and_one_after_it
 
 
 @virtual_time
-async def test_rows_with_our_name_but_a_foreign_id_are_neither_believed_nor_cancelled() -> None:
+async def test_jobs_with_our_name_but_foreign_id_are_ignored() -> None:
     name = "wr000000000001"
     rows = f"9_0|PENDING|PartitionTimeLimit||{name} \n7_0|PENDING|Priority||{name} "
     reach = ScriptedCommandRunner(lambda command, _: CommandResult(0, "" if command == "scancel" else HEADER + rows))
@@ -270,12 +270,13 @@ def test_batch_counts_as_removed_only_while_the_parent_directory_is_readable(tmp
     assert BatchStore(here).find_removed(waiting) == {gone}
 
 
-def test_a_file_that_stays_keeps_no_batch_and_goes_with_the_next(tmp_path: Path) -> None:
+def test_busy_file_does_not_block_batch_removal_and_is_deleted_later(tmp_path: Path) -> None:
     directories, first, second = BatchStore(tmp_path), "wr000000000001", "wr000000000002"
     for name in (first, second):
         (tmp_path / name).mkdir()
         (tmp_path / name / "log").touch()
-    with patch("os.unlink", side_effect=OSError(errno.EBUSY, "busy")):  # as on NFS, while a node has the file open
+    # This happens on NFS while a node has the file open.
+    with patch("os.unlink", side_effect=OSError(errno.EBUSY, "busy")):
         directories.remove(first)
     assert directories.find_removed({first: f"{tmp_path}/{first}"}) == {first}
     assert len(list(tmp_path.glob("*/log"))) == 2
@@ -284,21 +285,21 @@ def test_a_file_that_stays_keeps_no_batch_and_goes_with_the_next(tmp_path: Path)
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"member": 1}', pytest.param("[" * 100_000, id="nested")])
-def test_a_batch_that_a_job_has_damaged_is_left_out(tmp_path: Path, text: str) -> None:
+def test_batch_with_corrupt_metadata_is_skipped(tmp_path: Path, text: str) -> None:
     (tmp_path / "wr000000000001").mkdir()
     (tmp_path / "wr000000000001" / "batch.json").write_text(text)
     assert not list(BatchStore(tmp_path).iter_batches())
     assert BatchStore(tmp_path).find_started_id("wr000000000001") is None
 
 
-def test_a_batch_goes_from_a_disk_that_has_no_room_for_another_name(tmp_path: Path) -> None:
+def test_batch_is_removed_even_if_disk_is_too_full_to_rename(tmp_path: Path) -> None:
     (tmp_path / "wr000000000001").mkdir()
     with patch("os.rename", side_effect=OSError(errno.ENOSPC, "full")):
         BatchStore(tmp_path).remove("wr000000000001")
     assert not list(tmp_path.iterdir())
 
 
-# ── verdicts ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Saved job results ──
 
 VERDICTS = [
     JobLost("its node has failed", is_target_fault=True),
@@ -310,7 +311,7 @@ VERDICTS = [
 
 
 @pytest.mark.parametrize("first", VERDICTS)
-def test_the_first_verdict_holds(tmp_path: Path, first: JobFinished | JobLost) -> None:
+def test_first_saved_verdict_wins(tmp_path: Path, first: JobFinished | JobLost) -> None:
     assert save_verdict(tmp_path, first) == first
     assert save_verdict(tmp_path, JobLost("later")) == first == read_status_files(tmp_path).verdict
     assert [path.name for path in tmp_path.iterdir()] == ["verdict"]
@@ -320,20 +321,20 @@ def test_the_first_verdict_holds(tmp_path: Path, first: JobFinished | JobLost) -
     "text", ["", "[" * 50_000, '["lost"]', '["ended", 0, null, null, false]', '["ended", -999, null, null, false]'],
     ids=lambda text: text[:16],
 )  # fmt: skip
-def test_a_verdict_that_a_job_has_written_counts_for_nothing(tmp_path: Path, text: str) -> None:
+def test_malformed_verdict_file_is_ignored(tmp_path: Path, text: str) -> None:
     (tmp_path / "verdict").write_text(text)
     assert read_status_files(tmp_path).verdict is None
     assert save_verdict(tmp_path, JobLost("ours")) == JobLost("ours")
 
 
-def test_a_verdict_is_told_though_it_cannot_be_kept(tmp_path: Path) -> None:
+def test_verdict_is_returned_even_if_it_cannot_be_saved(tmp_path: Path) -> None:
     assert save_verdict(tmp_path / "gone", JobLost("ours")) == JobLost("ours")
 
 
-# ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Excluded nodes ──
 
 
-def test_bad_nodes_are_few_and_forgotten_after_some_hours() -> None:
+def test_excluded_nodes_are_limited_and_expire() -> None:
     now_s = [0.0]
     nodes, task = NodeExclusionList(lambda: now_s[0]), TaskRef(RunId("0123456789abcdef"), 1)
     for number in range(7):
@@ -348,7 +349,7 @@ def test_bad_nodes_are_few_and_forgotten_after_some_hours() -> None:
     "Transport endpoint is not connected", "Broken pipe", "Message receive failure", "Unexpected missing socket error",
     "Unable to contact slurm controller (receive failure)",
 ])  # fmt: skip
-def test_a_submission_whose_connection_breaks_is_in_doubt(description: str) -> None:
+def test_submission_is_unconfirmed_if_connection_breaks(description: str) -> None:
     query = SlurmBatchSystem().build_submit_command(JobArray("wr", Path("/batch"), 1, "true"))
     assert isinstance(
         query.parse(CommandResult(1, stderr=f"sbatch: error: Batch job submission failed: {description}")),

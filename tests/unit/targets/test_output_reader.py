@@ -1,4 +1,4 @@
-"""The record of a job that has put files of its own among those of its runner."""
+"""Tests for reading a job's output files, including many extra files that the job itself created."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from warrener.targets.output_reader import LocalOutputReader
 
 
 class Counted(list[int]):
-    """A list that counts how often somebody goes through it."""
+    """A list that counts how often it is iterated."""
 
     passes = 0
 
@@ -33,19 +33,19 @@ def crowded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalOutputReade
     return LocalOutputReader(tmp_path)
 
 
-def test_many_files_are_gone_through_once(crowded: LocalOutputReader) -> None:
+def test_many_files_are_scanned_in_one_pass(crowded: LocalOutputReader) -> None:
     assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
     assert Counted.passes == 1
 
 
-def test_many_files_are_skipped_as_far_as_there_is_enough_behind_them(crowded: LocalOutputReader) -> None:
+def test_skip_to_tail_skips_files_while_enough_output_remains(crowded: LocalOutputReader) -> None:
     crowded.skip_to_tail(11)
     assert crowded._file_number == 99
     assert crowded.read(1000) == [OutputChunk("stdout", b"hi")]
     assert Counted.passes == 2
 
 
-def test_a_file_is_not_passed_over_that_was_seen_before_its_first_line(tmp_path: Path) -> None:
+def test_file_first_seen_while_empty_is_not_skipped(tmp_path: Path) -> None:
     reader, file = LocalOutputReader(tmp_path), tmp_path / "printed.0"
     file.touch()
     assert not reader.read(100)

@@ -1,4 +1,4 @@
-"""Which addresses staging may connect to."""
+"""Tests for which network addresses data staging may connect to."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_special_addresses_are_not_public(address: str) -> None:
 
 
 @pytest.mark.parametrize("address", PUBLIC)
-def test_addresses_of_the_internet_are_public(address: str) -> None:
+def test_internet_addresses_are_public(address: str) -> None:
     assert is_public(ip_address(address))
 
 
@@ -36,17 +36,17 @@ async def loopback(_host: str, _port: int) -> list[str]:
 
 
 @pytest.mark.parametrize("entry", ["data.example", "data.example:81"])
-async def test_an_allowed_host_may_be_private(entry: str) -> None:
+async def test_allowlisted_host_may_have_private_address(entry: str) -> None:
     assert await resolve_allowed_addresses("data.example", 81, frozenset({entry}), loopback) == ["127.0.0.1"]
 
 
-async def test_an_allowance_holds_for_its_port_only() -> None:
+async def test_allowlist_entry_with_port_applies_only_to_that_port() -> None:
     with pytest.raises(TaskFailedError) as failed:
         await resolve_allowed_addresses("data.example", 80, frozenset({"data.example:81"}), loopback)
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_host_that_cannot_be_found_is_worth_a_retry() -> None:
+async def test_unresolvable_host_is_retriable_failure() -> None:
     with pytest.raises(
         TaskFailedError, match=r"no\.invalid cannot be found: th(ere is no host|is host's name service)"
     ) as failed:

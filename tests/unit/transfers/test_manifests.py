@@ -1,4 +1,4 @@
-"""The files that a place names: patterns, and hosts that would lead us astray."""
+"""Tests for listing the files that match a staging location, including listings from malicious hosts."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ async def paths(location: str) -> list[str]:
         (".*", [".hidden"]),
     ],
 )
-async def test_a_pattern_finds_what_a_shell_would(start: str, pattern: str, found: list[str]) -> None:
+async def test_pattern_matches_like_shell_glob(start: str, pattern: str, found: list[str]) -> None:
     assert get_base_dir(start + pattern) == start
     assert await paths(start + pattern) == found
 
 
-async def test_the_escape_of_a_url_is_a_real_star() -> None:
+async def test_percent_encoded_star_is_literal() -> None:
     assert await paths("file:data/*%2A.txt") == ["notes*.txt"]
     assert await paths("file:data/n*%2A.*") == ["notes*.txt"]
     assert join_location("file:data/", "notes*.txt") == "file:data/notes%2A.txt"
@@ -82,7 +82,7 @@ async def test_the_escape_of_a_url_is_a_real_star() -> None:
         (DirectoryEntry("tty", "other", 1, 0), "a pipe, a socket or a device"),
     ],
 )
-async def test_odd_names_and_links_are_refused_with_a_sentence(seen: DirectoryEntry, text: str) -> None:
+async def test_unsafe_names_and_special_files_are_rejected(seen: DirectoryEntry, text: str) -> None:
     async def odd(_path: str, _most: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry("good", "file", 1, 0), seen]
 
@@ -91,7 +91,7 @@ async def test_odd_names_and_links_are_refused_with_a_sentence(seen: DirectoryEn
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_host_without_an_end_of_names_or_folders_is_given_up() -> None:
+async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
     async def many(_path: str, maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry(f"f{number}", "file", 1, 0) for number in range(maximum)]
 
@@ -110,7 +110,7 @@ async def test_a_host_without_an_end_of_names_or_folders_is_given_up() -> None:
             await list_matching_files(endless, "sftp://host/data/")
 
 
-async def test_a_name_may_have_any_letters() -> None:
+async def test_name_may_contain_non_ascii_characters() -> None:
     async def own(_path: str, _most: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry("日本　語 été\u202f9.png", "file", 1, 0)]
 

@@ -1,4 +1,4 @@
-"""Paths below a root."""
+"""Tests for confining paths to a root directory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PATHS = st.lists(NAMES, max_size=6).map("/".join) | st.text(max_size=20)
 
 
 @given(PATHS)
-def test_a_name_below_a_root_never_leads_out_of_it(text: str) -> None:
+def test_confined_path_never_leaves_root(text: str) -> None:
     root = Path("/root-of-test")
     try:
         file = confine_path(root, text)
@@ -31,7 +31,7 @@ def test_a_name_below_a_root_never_leads_out_of_it(text: str) -> None:
 
 @settings(max_examples=60)
 @given(PATHS)
-def test_what_is_opened_or_made_lies_below_the_root_whatever_links_say(text: str) -> None:
+def test_symlinks_cannot_redirect_reads_or_writes_outside_root(text: str) -> None:
     with tempfile.TemporaryDirectory() as place:
         root, outside = Path(place, "root"), Path(place, "outside")
         for directory in (root / "a/b", outside / "a"):
@@ -54,13 +54,13 @@ def test_what_is_opened_or_made_lies_below_the_root_whatever_links_say(text: str
 
 
 @pytest.mark.parametrize("text", ["a/", "", ".", "a/.", "/a", "../a", "a/../b"])
-def test_what_names_no_file_below_the_root_is_refused(text: str) -> None:
+def test_path_that_is_not_file_below_root_is_rejected(text: str) -> None:
     with pytest.raises(TaskFailedError) as failed:
         confine_path(Path("/r"), text)
     assert failed.value.cause is FailureCause.REFUSED
 
 
-def test_a_root_is_found_by_whole_names(tmp_path: Path) -> None:
+def test_root_is_matched_by_whole_path_components(tmp_path: Path) -> None:
     assert find_containing_root([tmp_path], f"{tmp_path}x/a") is None
     found = find_containing_root([tmp_path / "other", tmp_path], f"{tmp_path}/a//b")
     assert found is not None

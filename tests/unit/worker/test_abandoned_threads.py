@@ -1,4 +1,7 @@
-"""A function in a thread that was stopped runs on: it keeps its slot, and no other attempt begins beside it."""
+"""Tests for a stopped function whose thread keeps running.
+
+The thread keeps its slot, and no other attempt of the same task starts until the thread has finished.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from warrener.worker.functions.worker import CallExecutor, Worker
 
 @pytest.mark.parametrize("is_coroutine", [False, True])
 @pytest.mark.parametrize("stopped_by", ["timeout", "cancel"])
-async def test_a_retry_waits_for_the_thread_of_the_attempt_before(
+async def test_retry_waits_for_thread_of_previous_attempt(
     tmp_path: Path, stopped_by: str, is_coroutine: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.05)

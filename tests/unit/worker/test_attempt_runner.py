@@ -1,4 +1,4 @@
-"""Performing one attempt: what is stopped before it begins, and what an earlier life began."""
+"""Tests for running one attempt: early stops, recovered attempts, timeouts and unusual exceptions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from warrener.worker.models import ActiveAttempt
 
 
 class BlockingExecutor:
-    """Works until it is cancelled; tells whether it was begun, and what for it was ended."""
+    """An executor that runs until it is cancelled, and records its start count and the stop reason."""
 
     kind = TaskKind.JOB
 
@@ -48,7 +48,7 @@ def a_work(*, recovered: bool) -> ActiveAttempt:
     )
 
 
-async def test_what_is_stopped_before_it_begins_never_begins():
+async def test_attempt_stopped_before_start_is_never_executed():
     executor, work = BlockingExecutor(), a_work(recovered=False)
     work.stop("cancelled")
     await AttemptRunner(executor).execute(work)
@@ -58,7 +58,7 @@ async def test_what_is_stopped_before_it_begins_never_begins():
 
 
 @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
-async def test_what_an_earlier_life_began_is_ended_even_if_it_is_stopped_before_it_is_joined(reason):
+async def test_recovered_attempt_stopped_before_reattach_is_still_terminated(reason):
     executor, work = BlockingExecutor(), a_work(recovered=True)
     work.stop(reason)
     await AttemptRunner(executor).execute(work)
@@ -66,7 +66,7 @@ async def test_what_an_earlier_life_began_is_ended_even_if_it_is_stopped_before_
     assert (work.result is None) == (reason == "not yours")
 
 
-def test_the_timeout_of_a_job_does_not_count_while_it_waits_at_its_target():
+def test_timeout_excludes_time_queued_at_target():
     class Queue(BlockingExecutor):
         async def execute(self, assignment: Assignment) -> Any:
             assignment.timeout_start_s = float("inf")
@@ -86,7 +86,7 @@ def test_the_timeout_of_a_job_does_not_count_while_it_waits_at_its_target():
 
 
 class Panic(BaseException):
-    """As a library in Rust raises it: no Exception."""
+    """Like the panic exception of a Rust extension, this does not derive from `Exception`."""
 
 
 class UnprintableError(Exception):
@@ -118,7 +118,7 @@ RAISED: list[Any] = [
 
 
 class RaisingExecutor:
-    """Raises what it is given, or returns it."""
+    """An executor that raises the given value if it is an exception, and otherwise returns it."""
 
     kind = TaskKind.CALL
 
@@ -133,7 +133,7 @@ class RaisingExecutor:
 
 @pytest.mark.parametrize("waits", [False, True])
 @pytest.mark.parametrize("raised", RAISED, ids=lambda error: type(error).__name__)
-async def test_whatever_is_raised_is_the_end_of_the_attempt_and_of_nothing_else(raised, waits):
+async def test_any_exception_fails_only_the_attempt(raised, waits):
     executor, work = RaisingExecutor(raised), a_work(recovered=False)
     if waits:
         await asyncio.sleep(0)
@@ -143,7 +143,7 @@ async def test_whatever_is_raised_is_the_end_of_the_attempt_and_of_nothing_else(
     assert 0 < len(work.result.message) <= 16_000
 
 
-async def test_an_output_that_raises_when_it_is_looked_at_is_a_failure():
+async def test_output_that_raises_during_serialization_fails_attempt():
     work = a_work(recovered=False)
     await AttemptRunner(RaisingExecutor(Odd(a=1)), lambda: False).execute(work)
     assert work.result is not None
@@ -151,7 +151,7 @@ async def test_an_output_that_raises_when_it_is_looked_at_is_a_failure():
 
 
 @pytest.mark.parametrize("waits", [False, True])
-async def test_a_function_that_cancels_its_own_task_spoils_nothing_for_the_next(waits):
+async def test_function_cancelling_own_task_does_not_affect_next_attempt(waits):
     class Cancelling(RaisingExecutor):
         async def execute(self, _assignment: Assignment) -> Any:
             task = asyncio.current_task()
@@ -169,7 +169,7 @@ async def test_a_function_that_cancels_its_own_task_spoils_nothing_for_the_next(
     assert second.result.output == 7
 
 
-async def test_a_stop_of_the_worker_leaves_the_attempt_open():
+async def test_worker_shutdown_leaves_attempt_unfinished():
     work = a_work(recovered=False)
     task = asyncio.create_task(AttemptRunner(BlockingExecutor(), lambda: True).execute(work))
     await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""Workers of one name at the place of their jobs: one keeps them, and the others stand by."""
+"""Tests for failover between workers that share a name and a target. One is active, and the others are on standby."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LEASE_S = 0.6
 
 
 class CuttableFailoverStore(FailoverLeaseDirectory):
-    """The way of a worker to the place; it can be cut."""
+    """A lease directory whose writes block while `open` is cleared, which simulates a lost connection."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -48,7 +48,7 @@ def make_failover(way: FailoverLeaseDirectory, host: str = "one", lease_s: float
 async def standing_by(
     way: FailoverLeaseDirectory, host: str = "two"
 ) -> AsyncIterator[tuple[FailoverCoordinator, asyncio.Event]]:
-    """Let another worker stand by; the event tells that it has the name."""
+    """Start a standby worker, and yield it with an event that is set when it becomes active."""
     other, has_it = make_failover(way, host), asyncio.Event()
 
     async def hold() -> None:
@@ -64,9 +64,10 @@ async def standing_by(
         await asyncio.wait({holding})
 
 
-async def test_the_others_stand_by_while_one_lives_and_begin_at_once_when_it_has_ended(tmp_path: Path) -> None:
+async def test_standby_waits_for_active_worker_and_role_is_free_immediately_after_exit(tmp_path: Path) -> None:
     first = make_failover(CuttableFailoverStore(tmp_path / "hpc"), lease_s=30)
-    async with asyncio.timeout(10):  # a third of the lease
+    # This is a third of the lease, so the test fails if anything waits for the lease to expire.
+    async with asyncio.timeout(10):
         async with first.hold_active_role(), standing_by(FailoverLeaseDirectory(tmp_path / "hpc")) as (_, has_it):
             await wait_until(lambda: list((tmp_path / "hpc" / "by").glob("two")))
             await first._renew()
@@ -77,7 +78,7 @@ async def test_the_others_stand_by_while_one_lives_and_begin_at_once_when_it_has
             pass
 
 
-async def test_a_silent_one_loses_its_name_and_says_nothing_in_it_before(tmp_path: Path) -> None:
+async def test_disconnected_worker_loses_lease_before_standby_takes_over(tmp_path: Path) -> None:
     way, lost = CuttableFailoverStore(tmp_path / "hpc"), []
     first = make_failover(way)
 
@@ -100,7 +101,7 @@ async def test_a_silent_one_loses_its_name_and_says_nothing_in_it_before(tmp_pat
     assert not first.has_valid_lease()
 
 
-async def test_the_next_one_has_the_proofs_of_the_lives_before_it(tmp_path: Path) -> None:
+async def test_new_active_worker_inherits_tokens_of_previous_instances(tmp_path: Path) -> None:
     instances = [EndedInstance(run=REF.run, n=n, attempt=1, boot=InstanceId(f"b{n}"), token="a" * 32) for n in range(2)]
     for instance in instances:
         one = make_failover(FailoverLeaseDirectory(tmp_path / "hpc"))
@@ -114,7 +115,7 @@ async def test_the_next_one_has_the_proofs_of_the_lives_before_it(tmp_path: Path
         assert await spool.list_instances() == []
 
 
-async def test_a_process_of_this_host_that_has_ended_is_not_waited_for(tmp_path: Path) -> None:
+async def test_exited_process_on_same_host_is_detected(tmp_path: Path) -> None:
     way = FailoverLeaseDirectory(tmp_path / "hpc")
     one = make_failover(way, lease_s=30)
     dead = subprocess.Popen([sys.executable, "-c", ""])
@@ -123,10 +124,11 @@ async def test_a_process_of_this_host_that_has_ended_is_not_waited_for(tmp_path:
         text = one._record.model_copy(update={"process": tuple(ProcessIdentity(dead.pid, "1", one._record.process[2]))})
         assert text.has_exited
         assert not one._record.has_exited
-        assert not text.model_copy(update={"pids": 1}).has_exited  # in another container, nobody can tell
+        # The state of a process in another PID namespace is unknown.
+        assert not text.model_copy(update={"pids": 1}).has_exited
 
 
-async def test_a_full_disk_silences_no_keeper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_active_worker_keeps_heartbeating_on_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -145,19 +147,19 @@ async def test_a_full_disk_silences_no_keeper(tmp_path: Path, monkeypatch: pytes
         assert ActiveWorkerState.parse(after.payload).token == 1
 
 
-async def test_of_many_that_take_a_number_one_has_it(tmp_path: Path) -> None:
+async def test_only_one_of_many_workers_acquires_each_token(tmp_path: Path) -> None:
     ways = [FailoverLeaseDirectory(tmp_path / "hpc") for _ in range(20)]
     for token in range(1, 6):
         assert sum(await asyncio.gather(*(way.acquire(token) for way in ways))) == 1
         assert sum(not way.is_fenced() for way in ways if way.token) == 1
 
 
-def test_words_that_cannot_be_read_free_no_name(tmp_path: Path) -> None:
+def test_unreadable_record_does_not_count_as_exited(tmp_path: Path) -> None:
     assert not ActiveWorkerState(token=-1).has_exited
 
 
 @pytest.mark.parametrize("args", ["", '{"token": 1, "lease_s": 99999}'])
-async def test_nothing_that_a_job_puts_there_keeps_a_worker_from_its_name(args: str, tmp_path: Path) -> None:
+async def test_files_planted_by_job_do_not_prevent_becoming_active(args: str, tmp_path: Path) -> None:
     directory = tmp_path / "hpc"
     (directory / "007").mkdir(parents=True)
     (directory / "٣").mkdir()
@@ -171,7 +173,7 @@ async def test_nothing_that_a_job_puts_there_keeps_a_worker_from_its_name(args: 
         await wait_until(one.has_valid_lease)
 
 
-async def test_whatever_stands_by_there_is_told_in_a_heartbeat(tmp_path: Path) -> None:
+async def test_standby_host_list_is_bounded_and_skips_invalid_names(tmp_path: Path) -> None:
     beside = tmp_path / "by"
     beside.mkdir()
     for name in (*(f"host-{n}" for n in range(150)), "x" * 250, "no\udcfftext"):
@@ -184,7 +186,7 @@ async def test_whatever_stands_by_there_is_told_in_a_heartbeat(tmp_path: Path) -
         assert all(host.startswith("host-") for host in hosts)
 
 
-async def test_callers_share_a_check_of_the_keeper_but_none_that_began_before_them(tmp_path: Path) -> None:
+async def test_concurrent_callers_share_fencing_check_but_not_earlier_one(tmp_path: Path) -> None:
     polls, goes_on = [], threading.Event()
 
     class Slow(FailoverLeaseDirectory):

@@ -1,4 +1,7 @@
-"""A budget of slots that several workers live on: what runs is never interrupted, and no slot is lost or doubled."""
+"""Tests for sharing one slot budget between the task queues of a multi-kind worker.
+
+Rebalancing never interrupts a running attempt, and never loses or duplicates a slot.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ QUEUE_BOUNDS = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}
 
 
 class Member:
-    """A worker as the budget sees it."""
+    """A fake worker for one task queue, with only the attributes that `MultiKindWorker` uses."""
 
     def __init__(self, slots: tuple[int, int]) -> None:
         self.slots = SlotPool(*slots)
@@ -38,7 +41,7 @@ class Member:
 
 
 class Worker:
-    """A worker of three kinds, with a clock moved by hand."""
+    """A `MultiKindWorker` with three task queues and a manually advanced clock."""
 
     def __init__(self, **bounds: SlotBounds) -> None:
         self.now_s = 100.0
@@ -78,18 +81,18 @@ def worker() -> Worker:
     return Worker()
 
 
-def test_it_begins_evenly(worker: Worker) -> None:
+def test_slots_start_evenly_divided(worker: Worker) -> None:
     assert worker.counts == {"env": 3, "stage": 3, "job": 3}
 
 
-def test_free_slots_move_at_once_and_schedulers_are_told(worker: Worker) -> None:
+def test_free_slots_move_immediately_and_change_is_announced(worker: Worker) -> None:
     worker.record_demand(job=50)
     worker.several.rebalance()
     assert worker.counts == worker.offered == {"env": 1, "stage": 1, "job": 7}
     assert {task_queue: member.slot_updates[-1] for task_queue, member in worker.members.items()} == worker.counts
 
 
-def test_a_taken_slot_moves_when_it_is_free_and_is_not_offered_meanwhile(worker: Worker) -> None:
+def test_busy_slot_moves_once_free_and_is_not_offered_meanwhile(worker: Worker) -> None:
     dispatches = [worker.begin("env") for _ in range(3)]
     worker.record_demand(job=50)
     worker.several.rebalance()
@@ -102,7 +105,7 @@ def test_a_taken_slot_moves_when_it_is_free_and_is_not_offered_meanwhile(worker:
     assert worker.counts == worker.offered == {"env": 1, "stage": 1, "job": 7}
 
 
-def test_what_is_heavier_than_its_shrunken_lane_gives_back_what_it_took(worker: Worker) -> None:
+def test_task_larger_than_its_shrunken_queue_returns_all_its_slots(worker: Worker) -> None:
     heavy = worker.begin("env", weight=3)
     worker.record_demand(job=50)
     worker.several.rebalance()
@@ -110,7 +113,7 @@ def test_what_is_heavier_than_its_shrunken_lane_gives_back_what_it_took(worker: 
     assert (worker.counts, worker.members["env"].slots.free) == ({"env": 1, "stage": 1, "job": 7}, 1)
 
 
-def test_the_next_shift_comes_only_after_a_while(worker: Worker) -> None:
+def test_rebalancing_respects_cooldown(worker: Worker) -> None:
     worker.record_demand(job=50)
     worker.several.rebalance()
     worker.now_s += 2.9
@@ -122,21 +125,21 @@ def test_the_next_shift_comes_only_after_a_while(worker: Worker) -> None:
     assert worker.counts == {"env": 7, "stage": 1, "job": 1}
 
 
-def test_an_old_word_moves_nothing(worker: Worker) -> None:
+def test_expired_demand_moves_no_slots(worker: Worker) -> None:
     worker.record_demand(job=50)
     worker.now_s += DEMAND_TTL_S
     worker.several.rebalance()
     assert worker.counts["job"] == 3
 
 
-def test_what_is_bound_to_another_site_attracts_no_slots(worker: Worker) -> None:
+def test_demand_pinned_to_another_site_moves_no_slots(worker: Worker) -> None:
     task_queues = {"job": QueueDemand(in_flight=0, ready=50, queued=50, sites={"there": 50})}
     worker.several.record_demand(SchedulerDemand(scheduler="s", lanes=task_queues))
     worker.several.rebalance()
     assert worker.counts["job"] == 3
 
 
-def test_a_drained_kind_gets_no_slots_and_gives_its_own(worker: Worker) -> None:
+def test_drained_kind_gains_no_slots_and_gives_up_its_own(worker: Worker) -> None:
     worker.members["job"].accepts_work = False
     worker.record_demand(job=50)
     worker.several.rebalance()
@@ -146,14 +149,14 @@ def test_a_drained_kind_gets_no_slots_and_gives_its_own(worker: Worker) -> None:
     assert worker.counts == {"env": 7, "stage": 1, "job": 1}
 
 
-def test_bounds_that_cannot_be_kept_are_refused() -> None:
+def test_unsatisfiable_bounds_are_rejected() -> None:
     with pytest.raises(InvalidSettingsError, match="at least 11 slots together, of 9"):
         Worker(job=SlotBounds(9))
     with pytest.raises(InvalidSettingsError, match="at least 4 slots and at most 2"):
         Worker(job=SlotBounds(4, 2))
 
 
-def test_at_random_no_slot_is_lost_or_doubled(worker: Worker) -> None:
+def test_random_operations_never_lose_or_duplicate_slots(worker: Worker) -> None:
     rng = Random(7)
     running: list[tuple[str, Dispatch]] = []
     for _ in range(2_000):

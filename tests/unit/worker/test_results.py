@@ -1,4 +1,4 @@
-"""Endings travel, whatever came out."""
+"""Tests that every attempt result can be sent as a report, whatever the task returned or raised."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ from warrener.worker.results import (
 
 
 def travelled(ending: AttemptResult) -> Any:
-    """Send an ending as the scheduler will receive it."""
+    """Encode and decode a result, and return the report that the scheduler would receive."""
     report = ending.to_report(FakeScheduler().make_dispatch().ref, "0" * 32)
     raw = encode(ReportBatch(worker="w1", boot="b", reports=[report]))  # type: ignore[arg-type]
     assert len(raw) <= ending.size_bytes + 200
     return decode(ReportBatch.KIND, raw, ReportBatch).reports[0]
 
 
-def test_the_part_that_failed_is_the_cause_of_the_report() -> None:
+def test_failed_job_step_is_cause_in_report() -> None:
     report = travelled(build_failure_from_error(TaskFailedError(FailureCause.AFTER, "no", exit_code=4), 1.0))
     assert (report.cause, report.exit_code) == (FailureCause.AFTER, 4)
 
 
-def test_the_exits_of_the_parts_are_told_in_any_case() -> None:
+def test_exit_summary_is_included_on_success_and_failure() -> None:
     failed = build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it exited\nlast line", exit_code=3), 1.0)
     assert travelled(add_exit_summary(build_success(1, 1.0), "main exit 3")).message == "main exit 3"
     assert travelled(add_exit_summary(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
@@ -57,7 +57,7 @@ json_values = st.recursive(
 
 
 @given(json_values)
-def test_every_json_output_arrives_as_it_was(value: Any) -> None:
+def test_any_json_output_round_trips(value: Any) -> None:
     report = travelled(build_success(value, 1.0))
     assert report.outcome is AttemptOutcome.SUCCEEDED
     assert report.output == value
@@ -68,7 +68,7 @@ def test_every_json_output_arrives_as_it_was(value: Any) -> None:
     [object(), {1, 2}, float("inf"), "\ud800", {("a",): 1}, nested(150), nested(10_000), b"bytes", [10**5000]],
     ids=lambda value: type(value).__name__,
 )
-def test_an_output_that_is_not_json_fails_with_a_sentence(value: Any) -> None:
+def test_non_json_output_fails_attempt_with_reason(value: Any) -> None:
     report = travelled(build_success(value, 1.0))
     if value == nested(150):
         assert report.output == value
@@ -78,29 +78,29 @@ def test_an_output_that_is_not_json_fails_with_a_sentence(value: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [{1: "a", "1": "b"}, [{"x": {None: 1, "null": 2}}], {True: 1, "true": 2}])
-def test_no_value_is_lost_to_keys_that_json_writes_alike(value: Any) -> None:
+def test_keys_that_collide_in_json_fail_attempt(value: Any) -> None:
     report = travelled(build_success(value, 1.0))
     assert (report.outcome, report.cause) == (AttemptOutcome.FAILED, FailureCause.ERROR)
     assert "two keys that are one in JSON" in report.message
 
 
-def test_other_keys_arrive_as_text() -> None:
+def test_non_string_keys_are_converted_to_strings() -> None:
     assert travelled(build_success({1: "a", None: "b"}, 0)).output == {"1": "a", "null": "b"}
 
 
-def test_tuples_arrive_as_lists() -> None:
+def test_tuples_are_converted_to_lists() -> None:
     assert travelled(build_success((1, (2, 3)), 0)).output == [1, [2, 3]]
 
 
 @given(st.text(st.characters(codec=None), max_size=50).map(lambda text: text * 500))
-def test_every_message_arrives_cleaned_and_cut(text: str) -> None:
+def test_failure_message_is_sanitized_and_truncated(text: str) -> None:
     report = travelled(build_failure_from_error(TaskFailedError(FailureCause.ENV, text, exit_code=2), 1.0))
     assert (report.cause, report.exit_code) == (FailureCause.ENV, 2)
     assert len(report.message) <= MAX_MESSAGE_CHARS
     assert "\0" not in report.message
 
 
-def test_a_deep_traceback_is_cut_to_its_end() -> None:
+def test_long_traceback_keeps_exception_and_last_frame() -> None:
     def deep(n: int) -> None:
         if n == 0:
             raise ValueError("x" * 100_000)
@@ -114,7 +114,7 @@ def test_a_deep_traceback_is_cut_to_its_end() -> None:
     assert len(report.message) <= MAX_MESSAGE_CHARS
 
 
-def test_a_traceback_begins_with_the_function_and_names_what_it_came_from() -> None:
+def test_failure_message_starts_with_exception_and_its_cause() -> None:
     def thumbnail() -> None:
         try:
             {}["size"]
@@ -129,7 +129,7 @@ def test_a_traceback_begins_with_the_function_and_names_what_it_came_from() -> N
     assert "^^^" not in build_failure_from_error(caught.value, 1.0).message
 
 
-def test_what_was_used_travels_with_the_ending() -> None:
+def test_report_includes_resource_usage_and_progress() -> None:
     request = RequestedResources(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
     used = ResourceUsage(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, asked=request)
     progress = ProgressReport(share=1 / 3, words="\U0001f407" * 100, left_s=1 / 3)
@@ -138,6 +138,6 @@ def test_what_was_used_travels_with_the_ending() -> None:
 
 
 @pytest.mark.parametrize(("code", "reported"), [(-9, -9), (2**40, None), ("1", None)])
-def test_an_exit_code_that_cannot_be_is_left_out(code: Any, reported: int | None) -> None:
+def test_invalid_exit_code_is_omitted(code: Any, reported: int | None) -> None:
     report = travelled(build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it failed", exit_code=code), 1.0))
     assert report.exit_code == reported

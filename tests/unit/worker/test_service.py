@@ -1,4 +1,4 @@
-"""A worker's own end: planned, by a signal, or because something in it ended that must not."""
+"""Tests for how a worker shuts down, either on cancellation or because one of its components ended unexpectedly."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
 async def _end_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | None, *_: object) -> None:
-    """End a time-out as Debian 12's Python does, which takes no notice of earlier cancellations of the task."""
+    """Exit an `asyncio.Timeout` as Python 3.11.2 (Debian 12) does, which ignores earlier cancellations of the task."""
     if self._timeout_handler is not None:
         self._timeout_handler.cancel()
         self._timeout_handler = None
@@ -36,7 +36,7 @@ async def _end_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | N
         raise TimeoutError
 
 
-def test_a_cancelled_worker_says_its_last_words_also_when_its_work_outlasts_the_grace(
+def test_cancelled_worker_sends_final_heartbeat_even_if_grace_period_expires(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(asyncio.Timeout, "__aexit__", _end_as_in_3_11_2)
@@ -59,7 +59,7 @@ def test_a_cancelled_worker_says_its_last_words_also_when_its_work_outlasts_the_
     run_in_virtual_time(main)
 
 
-def test_a_worker_whose_intake_ends_by_itself_ends_too() -> None:
+def test_worker_stops_if_dispatch_intake_ends_unexpectedly() -> None:
     async def main() -> None:
         owner = FakeScheduler()
         await owner.listen()
@@ -80,7 +80,7 @@ def test_a_worker_whose_intake_ends_by_itself_ends_too() -> None:
     run_in_virtual_time(main)
 
 
-def test_what_misses_a_cancellation_does_not_hold_up_the_end_for_ever() -> None:
+def test_task_that_swallows_cancellation_does_not_block_shutdown() -> None:
     async def deaf_once() -> None:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()

@@ -1,4 +1,4 @@
-"""Slots, and what waits for them."""
+"""Tests for `SlotPool`, which tracks a worker's slots and the dispatches that wait for them."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ def offer(slots: SlotPool, owner: FakeScheduler, numbers: range, **fields: Any) 
     return bundle
 
 
-def test_there_is_room_while_the_slots_are_more_than_what_waits_needs() -> None:
+def test_pool_has_capacity_while_slots_exceed_waiting_dispatches() -> None:
     slots, owner = SlotPool(4), FakeScheduler()
     offer(slots, owner, range(3))
-    assert slots.has_capacity.is_set()  # they will be begun in a moment: a slow one must not send the others away
+    # The waiting dispatches are about to start, and a slow one must not cause further dispatches to be turned away.
+    assert slots.has_capacity.is_set()
     offer(slots, owner, range(3, 4))
     assert not slots.has_capacity.is_set()
     begun = [slots.take_next(lambda _: False) for _ in range(4)]
@@ -30,7 +31,7 @@ def test_there_is_room_while_the_slots_are_more_than_what_waits_needs() -> None:
     assert slots.has_capacity.is_set()
 
 
-def test_a_heavy_order_that_waits_leaves_no_room() -> None:
+def test_waiting_multi_slot_dispatch_uses_up_capacity() -> None:
     slots, owner = SlotPool(4), FakeScheduler()
     offer(slots, owner, range(2))
     offer(slots, owner, range(2, 3), weight=3)
@@ -42,14 +43,14 @@ def test_a_heavy_order_that_waits_leaves_no_room() -> None:
     assert slots.has_capacity.is_set()
 
 
-def test_what_came_before_is_passed_over_and_no_longer_counted() -> None:
+def test_duplicate_dispatches_are_skipped_and_free_their_capacity() -> None:
     slots, owner = SlotPool(2), FakeScheduler()
     offer(slots, owner, range(2))
     assert slots.take_next(lambda _: True) is None
     assert (slots.free, slots.has_capacity.is_set()) == (2, True)
 
 
-def test_withheld_slots_are_not_filled_and_what_runs_runs_on() -> None:
+def test_withheld_slots_are_not_filled_and_running_attempts_continue() -> None:
     slots, owner = SlotPool(4), FakeScheduler()
     offer(slots, owner, range(4))
     assert slots.take_next(lambda _: False) is not None
@@ -62,7 +63,7 @@ def test_withheld_slots_are_not_filled_and_what_runs_runs_on() -> None:
     assert slots.take_next(lambda _: False) is not None
 
 
-def test_without_an_open_slot_there_is_no_room() -> None:
+def test_pool_has_no_capacity_if_all_slots_are_withheld() -> None:
     slots = SlotPool(4)
     slots.set_limits(by_load=4, limit=None)
     assert not slots.has_capacity.is_set()
@@ -70,7 +71,7 @@ def test_without_an_open_slot_there_is_no_room() -> None:
     assert slots.has_capacity.is_set()
 
 
-def test_a_limit_holds_also_when_the_count_grows() -> None:
+def test_limit_still_applies_after_pool_grows() -> None:
     slots = SlotPool(2, max_slots=8)
     slots.set_limits(by_load=0, limit=1)
     slots.grow(6)

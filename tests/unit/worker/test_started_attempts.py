@@ -1,4 +1,4 @@
-"""What a worker remembers of the attempts that it began."""
+"""Tests for `RecentAttemptSet`, in which a worker remembers the attempts that it has started."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from warrener.worker.attempts import MAX_RECENT_ATTEMPTS, RECENT_ATTEMPT_TTL_S, 
 RUN = RunId("0" * 16)
 
 
-def test_the_last_ones_are_remembered_whatever_their_number() -> None:
+def test_most_recent_attempts_are_kept_and_older_ones_evicted() -> None:
     begun = RecentAttemptSet()
     for n in range(3 * MAX_RECENT_ATTEMPTS):
         begun.add(AttemptRef(RUN, n, 1), 0.0)
@@ -16,7 +16,7 @@ def test_the_last_ones_are_remembered_whatever_their_number() -> None:
     assert AttemptRef(RUN, 0, 1) not in begun
 
 
-def test_each_is_remembered_for_ten_minutes_and_none_for_ever() -> None:
+def test_attempts_are_kept_for_ttl_and_then_expire() -> None:
     begun = RecentAttemptSet()
     for n in range(10):
         begun.add(AttemptRef(RUN, n, 1), n * RECENT_ATTEMPT_TTL_S / 2)

@@ -1,4 +1,4 @@
-"""The files that a workflow names beside it."""
+"""Tests for inlining the item lists and sub-workflows that a workflow file refers to."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def over(definition: WorkflowDefinition) -> object:
         ("lines: list", "", []),
     ],
 )
-def test_the_lines_of_a_file_are_items(tmp_path: Path, fields: str, text: str, items: list[object]) -> None:
+def test_lines_of_file_become_map_items(tmp_path: Path, fields: str, text: str, items: list[object]) -> None:
     written(tmp_path, "list", text)
     assert over(load_workflow(written(tmp_path, "w.yaml", MAP % fields))) == items
 
@@ -53,27 +53,27 @@ def test_the_lines_of_a_file_are_items(tmp_path: Path, fields: str, text: str, i
         ("lines: list", "\n".join(map(str, range(1001))), "1,?001 items"),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path: Path, fields: str, text: str, description: str) -> None:
+def test_missing_or_invalid_items_file_is_reported(tmp_path: Path, fields: str, text: str, description: str) -> None:
     written(tmp_path, "list", text)
     with pytest.raises(InvalidWorkflowError, match=description):
         load_workflow(written(tmp_path, "w.yaml", MAP % fields)).plan({}, run=RunContext("0123456789abcdef", "ana"))
 
 
-def test_a_workflow_in_a_file_brings_its_own_lists(tmp_path: Path) -> None:
+def test_items_file_of_included_workflow_is_inlined(tmp_path: Path) -> None:
     written(tmp_path, "list", "mon\ntue")
     written(tmp_path, "parts/inner.yaml", MAP % "lines: list")
     outer = load_workflow(written(tmp_path, "w.yaml", OUTER)).definition
     assert outer["workflows"]["inner"]["tasks"]["day"]["for_each"] == {"over": ["mon", "tue"]}
 
 
-def test_workflows_in_files_that_name_one_another_are_refused(tmp_path: Path) -> None:
+def test_included_workflow_cannot_include_another_file(tmp_path: Path) -> None:
     written(tmp_path, "parts/inner.yaml", OUTER)
     with pytest.raises(InvalidWorkflowError, match="cannot name another one"):
         load_workflow(written(tmp_path, "w.yaml", OUTER))
 
 
 @pytest.mark.parametrize("name", ["../secret", "/etc/hostname", "link"])
-def test_no_file_outside_of_its_folder_is_read(tmp_path: Path, name: str) -> None:
+def test_files_outside_workflow_directory_are_not_read(tmp_path: Path, name: str) -> None:
     written(tmp_path, "secret", "x")
     (tmp_path / "inside").mkdir()
     (tmp_path / "inside/link").symlink_to(tmp_path / "secret")
@@ -82,7 +82,7 @@ def test_no_file_outside_of_its_folder_is_read(tmp_path: Path, name: str) -> Non
             load_workflow(written(tmp_path, "inside/w.yaml", text))
 
 
-def test_a_text_from_others_reads_no_file(tmp_path: Path) -> None:
+def test_workflow_given_as_text_cannot_read_files(tmp_path: Path) -> None:
     file = written(tmp_path, "secret", "x")
     for text in (MAP % f"lines: {file}", OUTER.replace("parts/inner.yaml", str(file))):
         with pytest.raises(InvalidWorkflowError, match=r"only who submits|expected a mapping"):

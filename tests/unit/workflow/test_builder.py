@@ -1,4 +1,4 @@
-"""Workflows built in Python are the ones that YAML gives."""
+"""Tests that the Python builder API produces the same workflows as YAML."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_the_builder_gives_the_same_definition_as_yaml():
     assert weather().definition() == load_workflow(YAML).definition
 
 
-def test_what_is_written_as_yaml_is_read_as_the_same():
+def test_built_workflow_round_trips_through_yaml():
     assert load_workflow(weather().to_yaml()).digest == weather().parse().digest
 
 
@@ -75,30 +75,30 @@ def test_calls_are_named_after_their_function():
     assert flow.parse().task_names == ("count", "count-2", "x")
 
 
-def test_a_name_is_taken_once():
+def test_duplicate_task_name_is_rejected():
     flow = Workflow("w")
     flow.call("app.count", name="a")
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.a: the workflow has a task of this name"):
         flow.call("app.count", name="a")
 
 
-def test_a_call_takes_the_fields_of_a_task():
+def test_call_accepts_task_fields():
     flow = Workflow("w")
     task = flow.call("app.count", task={"retry": 3, "timeout": timedelta(hours=1)})
     assert task.to_dict() == {"retry": 3, "timeout": 3600, "call": {"function": "app.count"}}
 
 
-def test_an_unknown_parameter_is_refused_at_once():
+def test_unknown_parameter_is_rejected_immediately():
     with pytest.raises(KeyError, match="params has no 'yaer'; it has year"):
         weather().params["yaer"]
 
 
-def test_a_reference_is_not_a_value():
+def test_output_reference_cannot_be_iterated():
     with pytest.raises(TypeError, match="known only when the task runs"):
         list(Task("a").output)
 
 
-def test_problems_are_told_when_the_workflow_is_parsed():
+def test_problems_are_reported_when_workflow_is_parsed():
     flow = Workflow("w")
     flow.task("a", job={"argvs": ["x"]})
     with pytest.raises(InvalidWorkflowError, match="did you mean 'argv'"):
@@ -111,16 +111,16 @@ TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0")
 
 
 @given(st.dictionaries(TEXT, TEXT | st.lists(TEXT | st.integers(-9, 9) | st.floats(-9, 9)), max_size=5))
-def test_any_text_survives_yaml(args):
+def test_any_text_round_trips_through_yaml(args):
     flow = Workflow("w", description="Ünïcode")
     flow.task("a", call={"function": "x.y", "args": {"inner": args}})
     if any("{" in text for text in str(args)):
-        return  # templates are judged elsewhere
+        return  # Templates are tested elsewhere.
     assert load_workflow(flow.to_yaml()).definition == flow.definition()
 
 
 @given(st.lists(TEXT | st.integers(0, 3), min_size=1, max_size=3))
-def test_any_step_into_an_output_finds_its_value(steps):
+def test_any_path_into_output_resolves_to_its_value(steps):
     flow = Workflow("w")
     reference, value = flow.task("a", job={"argv": ["x"]}).output, "found"
     for step in steps:
@@ -132,7 +132,7 @@ def test_any_step_into_an_output_finds_its_value(steps):
     assert resolve_spec(spec, {"a": {"output": value}}, eval_budget=EvaluationBudget())["args"] == {"it": "found"}
 
 
-def test_an_expectation_is_a_duration_of_the_task_or_of_all() -> None:
+def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
     wf = Workflow("w", defaults={"expect": timedelta(minutes=2)})
     wf.task("own", expect="1.5s", job={"argv": ["a"]})
     wf.task("general", job={"argv": ["a"]})
@@ -141,19 +141,19 @@ def test_an_expectation_is_a_duration_of_the_task_or_of_all() -> None:
 
 
 @pytest.mark.parametrize("expect", ["soon", -1, True])
-def test_a_strange_expectation_is_refused(expect: object) -> None:
+def test_invalid_expected_duration_is_rejected(expect: object) -> None:
     wf = Workflow("w")
     wf.task("a", expect=expect, job={"argv": ["a"]})
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expect: "):
         wf.parse()
 
 
-def test_the_names_that_users_need_are_at_the_top():
+def test_public_names_are_exported_from_top_level_package():
     assert warrener.InvalidWorkflowError is InvalidWorkflowError
     assert all(getattr(warrener, name).__name__ == name for name in warrener.__all__)
 
 
-def test_branches_are_written_as_yaml_has_them() -> None:
+def test_branches_built_in_python_match_yaml() -> None:
     wf = Workflow("branches", params={"items": [1, 2]})
     kind = wf.switch("kind", wf.params["items"][0], cases={1: "one", 2: "two"}, default="other")
     one = wf.call("x.y", name="one", needs=[kind.case("one")])
@@ -183,7 +183,7 @@ def test_branches_are_written_as_yaml_has_them() -> None:
     assert load_workflow(text).digest == wf.parse().digest == load_workflow(wf.to_yaml()).digest
 
 
-def test_conditions_are_computed_as_python_would() -> None:
+def test_condition_operators_evaluate_as_in_python() -> None:
     wf = Workflow("w", params={"n": 3, "name": "it's {{ 1 }}", "none": None})
     n, name, none = (wf.params[one] for one in ("n", "name", "none"))
     holds = [n > 2, n >= 3, ~(n < 3), n <= 3, n != 4, name == "it's {{ 1 }}", none == None, (n > 5) | (n == 3.0)]  # noqa: E711
@@ -198,7 +198,7 @@ def test_conditions_are_computed_as_python_would() -> None:
         n == object()  # noqa: B015
 
 
-def test_the_number_of_the_attempt_is_a_reference():
+def test_attempt_number_can_be_referenced():
     flow = Workflow("w")
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
     (task,) = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
@@ -209,7 +209,7 @@ def test_the_number_of_the_attempt_is_a_reference():
     ]
 
 
-def test_a_job_in_python_names_its_program_as_in_yaml() -> None:
+def test_job_application_built_in_python_matches_yaml() -> None:
     flow = Workflow("w", params={"steps": 10})
     job = {"program": "gromacs", "args": ["mdrun", flow.params["steps"]], "target": "hpc", "options": {"qos": "long"}}
     flow.task("t", job=job)
@@ -217,7 +217,7 @@ def test_a_job_in_python_names_its_program_as_in_yaml() -> None:
     assert flow.parse().task_templates[0].section["program"] == "gromacs"
 
 
-def test_every_field_of_yaml_can_be_said_in_python() -> None:
+def test_every_yaml_field_is_available_in_python() -> None:
     text = {name: [name] for name in TaskFieldsSpec.model_fields}
     assert Workflow("w").task("a", **text).to_dict() == {name.removeprefix("task_"): one for name, one in text.items()}
     by_methods = {"workflow", "tasks", "closing", "workflows"}
@@ -234,7 +234,7 @@ def _running(name: str, *children: Workflow, command: str = "true") -> Workflow:
     return wf
 
 
-def test_two_different_workflows_of_one_name_are_refused_at_any_depth() -> None:
+def test_different_workflows_with_same_name_are_rejected_at_any_depth() -> None:
     one, other = _running("i"), _running("i", command="false")
     for children in ([one, other], [one, _running("between", other)], [_running("i", one)]):
         with pytest.raises(InvalidWorkflowError, match=r"workflows\.i: two different workflows"):
@@ -242,14 +242,14 @@ def test_two_different_workflows_of_one_name_are_refused_at_any_depth() -> None:
     assert list(_running("w", one, one, _running("i")).parse().children) == ["i"]
 
 
-def test_a_workflow_that_runs_itself_is_refused() -> None:
+def test_recursive_workflow_is_rejected() -> None:
     wf = Workflow("w")
     wf.task("again", workflow=_running("i", wf))
     with pytest.raises(InvalidWorkflowError, match="runs itself"):
         wf.parse()
 
 
-def test_a_workflow_of_yaml_keeps_its_empty_fields_and_can_be_built_on() -> None:
+def test_workflow_from_yaml_keeps_empty_fields_and_can_be_extended() -> None:
     text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], job: {argv: [x]}}}}"
     wf = Workflow.from_yaml(text)
     assert wf.parse().digest == load_workflow(text).digest
@@ -257,12 +257,12 @@ def test_a_workflow_of_yaml_keeps_its_empty_fields_and_can_be_built_on() -> None
     assert [task.needs for task in wf.parse().task_templates] == [(), (0,)]
 
 
-def test_the_name_of_a_file_in_place_of_yaml_is_told_from_a_wrong_workflow() -> None:
+def test_file_name_passed_to_from_yaml_suggests_using_path() -> None:
     with pytest.raises(InvalidWorkflowError, match=r"give Path\('plots.yaml'\)"):
         Workflow.from_yaml("plots.yaml")
 
 
-def test_a_workflow_and_its_tasks_are_printed_briefly() -> None:
+def test_workflow_and_task_have_short_repr() -> None:
     wf = Workflow("plots")
     last = wf.task("b", needs=[wf.task("a", approve=True)], approve=True)
     assert repr([wf, last]) == "[<Workflow plots, tasks: 2>, Task(name='b', approve=True)]"

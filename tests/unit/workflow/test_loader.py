@@ -1,4 +1,4 @@
-"""Workflows from YAML: the same definition, and problems with their lines."""
+"""Tests for loading workflows from YAML, including the line numbers in errors."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_yaml_gives_the_same_definition_as_json():
     assert (second.policy.retry.count, second.needs) == (2, (0,))
 
 
-def test_a_file_is_read_and_named_in_its_problems(tmp_path):
+def test_file_is_loaded_and_named_in_errors(tmp_path):
     path = tmp_path / "w.yaml"
     path.write_text(GOOD, encoding="utf-8-sig")
     assert load_workflow(path).name == "hello"
@@ -59,7 +59,7 @@ def test_a_file_is_read_and_named_in_its_problems(tmp_path):
     assert caught.value.problems == (f"{path}:14: tasks.second.nees: unknown field 'nees'; did you mean 'needs'?",)
 
 
-def test_a_file_that_cannot_be_read_is_told(tmp_path):
+def test_unreadable_file_is_reported(tmp_path):
     with pytest.raises(InvalidWorkflowError, match=r"none\.yaml: cannot be read: No such file"):
         load_workflow(tmp_path / "none.yaml")
     (tmp_path / "bytes.yaml").write_bytes(b"workflow: \xff")
@@ -67,7 +67,7 @@ def test_a_file_that_cannot_be_read_is_told(tmp_path):
         load_workflow(tmp_path / "bytes.yaml")
 
 
-def test_every_problem_has_its_line():
+def test_every_problem_has_line_number():
     text = """\
 workflow: w
 tasks:
@@ -132,25 +132,25 @@ tasks:
     ],
 )
 @pytest.mark.parametrize("loader", [yaml.SafeLoader, _LOADER])
-def test_what_is_no_plain_yaml_is_told_with_its_line(text, description, loader, monkeypatch):
+def test_invalid_or_unsupported_yaml_is_reported_with_line_number(text, description, loader, monkeypatch):
     monkeypatch.setattr("warrener.workflow.loader._LOADER", loader)
     found = problems(text)
     assert len(found) == 1
     assert description in found[0]
 
 
-def test_only_a_plain_sign_of_merging_merges():
+def test_only_unquoted_merge_key_merges():
     assert parse_yaml('{"<<": {a: 1}, c: 3}', "x")[0] == {"<<": {"a": 1}, "c": 3}
     assert parse_yaml("{<<: [{b: 2}, {b: 4, d: 5}], c: 3}", "x")[0] == {"c": 3, "b": 2, "d": 5}
 
 
-def test_numbers_of_a_command_stay_as_they_were_written():
+def test_numbers_in_command_are_kept_as_written():
     text = "workflow: w\ntasks: {a: {job: {argv: [echo, 007, 1.10, 1e3, true, 12:30], env: {V: 3.10}}}}"
     spec = load_workflow(text).plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[0].section
     assert spec == {"argv": ["echo", "007", "1.10", "1e3", "true", "12:30"], "env": {"V": "3.10"}}
 
 
-def test_aliases_add_a_bounded_number_of_characters():
+def test_size_added_by_aliases_is_limited():
     assert "aliases such as *a add more than" in problems(f"x: [&a {'x' * 500_000}{', *a' * 2_000}]")[0]
     assert (
         "aliases such as *b add more than"
@@ -158,7 +158,7 @@ def test_aliases_add_a_bounded_number_of_characters():
     )
 
 
-def test_a_bomb_of_anchors_is_stopped_early():
+def test_billion_laughs_attack_is_rejected_quickly():
     bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n" + "".join(
         f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]\n" for n in range(1, 12)
     )
@@ -177,12 +177,12 @@ def test_a_bomb_of_anchors_is_stopped_early():
         ("2020-01-01", "2020-01-01"), ("10m", "10m"), ("٣", "٣"),
     ],
 )  # fmt: skip
-def test_plain_words_mean_what_they_mean_in_json(token, value):
+def test_plain_scalars_are_typed_as_in_json(token, value):
     assert parse_plain_scalar(token) == value
     assert type(parse_plain_scalar(token)) is type(value)
 
 
-# libyaml does not read JSON's pairs of surrogate escapes
+# Use only the Basic Multilingual Plane, because libyaml cannot read JSON's escaped surrogate pairs.
 TEXT = st.text(st.characters(max_codepoint=0xFFFF, exclude_categories=["Cs"]), max_size=8)
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**60), 2**60) | TEXT,
@@ -192,12 +192,12 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_json_is_yaml(value):
+def test_json_is_parsed_as_yaml(value):
     assert parse_yaml(json.dumps(value), "x")[0] == value
 
 
 @given(st.text(max_size=60) | st.text(alphabet="ab:-[]{}&*!|>'\"#%@`?,\n \t<", max_size=40) | JSON.map(yaml.safe_dump))
-def test_any_text_is_a_workflow_or_an_invalid_one(text):
+def test_arbitrary_text_raises_only_validation_error(text):
     with suppress(InvalidWorkflowError):
         load_workflow(text, "f.yaml")
 

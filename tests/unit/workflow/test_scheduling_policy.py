@@ -1,4 +1,4 @@
-"""The scheduling file, and the classes of tasks."""
+"""Tests for the scheduling policy file and its task classes."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPla
     return apply_task_classes(plan, FILE).tasks[0]
 
 
-def test_a_class_fills_only_the_fields_that_nobody_wrote() -> None:
+def test_class_fills_only_unset_fields() -> None:
     usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "grace": 5})
     assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
     assert (own.priority, own.policy.retry.count, own.policy.grace_s) == (4, 0, 5)
     assert planned({"class": "io", "limits": "tape"}).task_queue == "disk*2,tape@job"
 
 
-def test_no_task_gets_around_the_bounds_of_classes() -> None:
+def test_task_cannot_bypass_restrictions_of_its_class() -> None:
     assert planned({"class": "io", "limits": "disk"}).task_queue == "disk*2@job"
     with pytest.raises(InvalidWorkflowError, match="more than the class batch allows: 6"):
         planned({"class": "batch", "priority": 9})
@@ -54,7 +54,7 @@ def test_no_task_gets_around_the_bounds_of_classes() -> None:
         )
 
 
-def test_the_submission_goes_before_the_workflow_and_that_before_the_first_rule() -> None:
+def test_submission_overrides_workflow_which_overrides_first_matching_rule() -> None:
     assert planned({}, "bot", project="re-1").priority == 8
     assert planned({}, project="re-1").policy.task_class == "batch"
     assert planned({"class": "io"}, "bot").policy.task_class == "io"
@@ -69,7 +69,7 @@ def test_the_submission_goes_before_the_workflow_and_that_before_the_first_rule(
         ({"priority": 7}, "allows: 6"),
     ],
 )
-def test_a_class_says_who_may_use_what(fields: dict[str, Any], description: str) -> None:
+def test_forbidden_or_unknown_class_and_excess_priority_are_rejected(fields: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         planned(fields)
 
@@ -86,6 +86,6 @@ def test_a_class_says_who_may_use_what(fields: dict[str, Any], description: str)
         ({"floor": "60%"}, "from 0% to 25%"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(file: dict[str, Any], description: str) -> None:
+def test_invalid_policy_is_rejected_with_location(file: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         parse_scheduling_policy(file)

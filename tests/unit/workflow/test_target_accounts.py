@@ -1,4 +1,4 @@
-"""Targets whose owners have accounts of their own: each job goes to the worker of its owner's account."""
+"""Tests for targets with per-owner accounts, where each job goes to the worker of its owner's account."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def get_task_queue(owner, target, described=DESCRIBED, **fields):
     return apply_targets(definition.plan({}, run=RunContext("0123456789abcdef", owner)), described).tasks[0].task_queue
 
 
-def test_a_job_stands_in_the_lane_of_its_owners_account_and_still_belongs_to_its_target():
+def test_job_goes_to_task_queue_of_owners_account_on_its_target():
     task_queues = [
         get_task_queue("ada", "hpc"),
         get_task_queue("bob@example.org", "hpc", limits=["licence"]),
@@ -33,13 +33,13 @@ def test_a_job_stands_in_the_lane_of_its_owners_account_and_still_belongs_to_its
     assert [get_queue_target(parse_task_queue(task_queue)) for task_queue in task_queues] == ["hpc", "hpc", "plain"]
 
 
-def test_an_owner_without_an_account_is_refused():
+def test_owner_without_account_is_rejected():
     with pytest.raises(InvalidWorkflowError, match="the owner 'ada42' has no account on hpc"):
         get_task_queue("ada42", "hpc")
 
 
 @pytest.mark.parametrize("described", [DESCRIBED, EMPTY_TARGETS_CONFIG])
-def test_no_job_can_name_an_account(described):
+def test_job_cannot_select_account_through_target_name(described):
     with pytest.raises(InvalidWorkflowError, match="is no name of a target"):
         get_task_queue("eve", "hpc--ada42", described)
 
@@ -52,7 +52,7 @@ def test_no_job_can_name_an_account(described):
     ({"here": HPC}, "needs a name of its own"),
     ({"hpc": HPC, "hpc--ada42": {}}, "is no name of a target"),
 ])  # fmt: skip
-def test_a_file_that_would_mix_accounts_up_is_refused(targets, description):
+def test_invalid_account_configuration_is_rejected(targets, description):
     with pytest.raises(InvalidWorkflowError, match=description):
         parse_targets_config({"targets": targets})
 
@@ -60,6 +60,6 @@ def test_a_file_that_would_mix_accounts_up_is_refused(targets, description):
 @pytest.mark.parametrize(
     ("target", "account", "faults"), [("hpc", "chem", 0), ("hpc", "", 1), ("plain", "", 0), ("plain", "chem", 1)]
 )
-def test_the_doctor_warns_of_claimed_owners_and_of_a_worker_without_jobs(target, account, faults):
+def test_doctor_warns_of_trusted_owners_and_reports_mismatched_account(target, account, faults):
     found = [finding.status for finding in evaluate_accounts(DESCRIBED, Settings(target=target, account=account))]
     assert (found.count("warning"), found.count("fault")) == (1, faults)

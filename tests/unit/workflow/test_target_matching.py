@@ -1,4 +1,4 @@
-"""Jobs and the targets file: what they name has to be there, and their target has to honour it."""
+"""Tests for applying the targets file to jobs: applications, options, default resources and resource limits."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def refusals(job, described=DESCRIBED, **fields):
     return wrong.value.problems
 
 
-def test_a_program_becomes_its_command_on_the_target():
+def test_application_is_resolved_to_its_command_on_target():
     task = planned({"program": "gromacs", "args": ["mdrun", 3], "target": "hpc", "options": {"partition": "gpu"}})
     spec = JobSpec.model_validate(json.loads(task.spec_json))
     assert spec.argv == ("gmx", "mdrun", "3")
@@ -64,20 +64,20 @@ def test_a_program_becomes_its_command_on_the_target():
 
 
 @pytest.mark.parametrize("target", [{}, {"target": "here"}])
-def test_a_program_may_be_where_jobs_run_that_name_no_target(target):
+def test_application_can_be_defined_for_default_target(target):
     task = planned({"program": "gromacs", **target})
     assert task.section["argv"] == ["/opt/gmx", "-q"]
     assert task.task_queue == "job"
 
 
-def test_defaults_are_filled_in_beside_what_a_job_says():
+def test_target_defaults_fill_unset_resources():
     task = planned({"argv": ["a"], "target": "hpc", "resources": {"cpus": 4}})
     assert task.section["resources"] == {"cpus": 4, "memory": 2 * GIB}
     assert parse_policy(task.policy_json).timeout_s == 3600
     assert task.policy == parse_policy(task.policy_json)
 
 
-def test_a_deployment_without_a_targets_file_works_as_before():
+def test_plan_is_unchanged_without_targets_file():
     definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": {"argv": ["a"], "target": "any"}}}})
     plan = definition.plan({}, run=RunContext("0123456789abcdef", "me"))
     assert apply_targets(plan, EMPTY_TARGETS_CONFIG) == plan
@@ -108,17 +108,17 @@ def test_a_deployment_without_a_targets_file_works_as_before():
         ),
     ],
 )  # fmt: skip
-def test_what_a_target_does_not_have_is_refused_with_its_place(job, description):
+def test_request_that_target_cannot_satisfy_is_rejected_with_location(job, description):
     assert refusals(job) == (f"tasks.t.job.{description}",)
 
 
-def test_a_job_may_not_run_longer_than_its_target_lets_it():
+def test_timeout_over_time_limit_of_target_is_rejected():
     description = "tasks.t.timeout: 3d is longer than a job may run on hpc: 2d"
     assert refusals({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)
     assert refusals({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (description,)
 
 
-def test_time_limit_bounds_the_sum_of_all_parts():
+def test_time_limit_bounds_sum_of_all_job_steps():
     job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "1d5m"}, "checkpoint": {"grace": "61m"}}
     assert planned(job, timeout="23h")
     assert refusals(job, timeout="1d") == (
@@ -129,7 +129,7 @@ def test_time_limit_bounds_the_sum_of_all_parts():
     )
 
 
-def test_default_times_of_parts_are_a_margin_beyond_the_limit():
+def test_default_step_timeouts_do_not_count_towards_time_limit():
     assert planned({"argv": ["a"], "target": "hpc", "after": {"argv": ["b"]}, "checkpoint": {}}, timeout="2d")
 
 
@@ -139,13 +139,13 @@ def test_default_timeout_and_parameters_count_towards_the_sum():
     assert "lower one of them" in refusals(job, given={"time": "48h"})[0]
 
 
-def test_growing_timeout_leaves_room_for_the_other_parts():
+def test_timeout_growth_leaves_time_for_other_job_steps():
     job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "1d5m"}}
     task = planned(job, timeout="1h", retry={"count": 9, "grow": {"timeout": "2x"}})
     assert task.policy.retry.grow.max.timeout.total_seconds() == 24 * 3600
 
 
-def test_without_a_targets_file_programs_and_options_are_refused():
+def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = refusals({"program": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener targets apply`" in description
     (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
@@ -154,14 +154,14 @@ def test_without_a_targets_file_programs_and_options_are_refused():
     )
 
 
-def test_a_parameter_cannot_ask_for_more_either():
+def test_resource_limit_applies_to_parameter_values():
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "{{ params.memory }}"}}
     assert planned(job, given={"memory": "4GiB"}).section["resources"]["memory"] == 4 * GIB
     (description,) = refusals(job, given={"memory": "1TiB"})
     assert description.startswith("tasks.t.job.resources.memory: 1 TiB is more")
 
 
-def test_what_is_known_late_is_bounded_late():
+def test_resource_limit_applies_to_values_resolved_at_run_time():
     tasks = {
         "first": {"job": {"argv": ["a"]}},
         "then": {
@@ -186,7 +186,7 @@ def test_what_is_known_late_is_bounded_late():
         )
 
 
-def test_growth_ends_at_the_most_that_a_target_gives():
+def test_retry_growth_stops_at_maximum_of_target():
     retry = {"count": 9, "grow": {"memory": "4x", "timeout": "10x"}}
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "8GiB"}}
     policy = parse_policy(planned(job, timeout="1h", retry=retry).policy_json)
@@ -218,12 +218,12 @@ def test_growth_ends_at_the_most_that_a_target_gives():
         ({"argv": ["a"], "conda": "x"}, "'conda' is not built yet"),
     ],
 )
-def test_a_workflow_cannot_say_what_belongs_to_admins(job, description):
+def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):
     with pytest.raises(InvalidWorkflowError, match=description.replace("(", r"\(")):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": job}}})
 
 
-def test_a_workflow_can_be_checked_without_its_parameters():
+def test_jobs_can_be_validated_without_parameter_values():
     job = {"program": "gromax", "args": ["{{ params.x }}"], "target": "hpc", "resources": {"cpus": "{{ params.x }}"}}
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": {"job": job}}}
@@ -232,14 +232,14 @@ def test_a_workflow_can_be_checked_without_its_parameters():
     assert problem.path == ("tasks", "t", "job", "program")
 
 
-def test_the_jobs_of_workflows_within_are_checked_with_it():
+def test_jobs_of_sub_workflows_are_validated():
     inner = {"inner": {"tasks": {"t": {"job": {"argv": ["a"], "target": "hcp"}}}}}
     definition = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "inner"}}})
     (problem,) = validate_sub_workflow_jobs(definition, DESCRIBED)
     assert problem.path == ("workflows", "inner", "tasks", "t", "job", "target")
 
 
-def test_workflows_that_run_one_another_are_each_checked_once():
+def test_shared_sub_workflows_are_validated_once():
     names = [f"w{n}" for n in range(18)]
     inner = {
         name: {"tasks": {"job": {"job": {"argv": ["a"], "target": "hcp"}}} | {f"to-{x}": {"workflow": x} for x in rest}}
@@ -251,7 +251,7 @@ def test_workflows_that_run_one_another_are_each_checked_once():
     assert len(list(validate_jobs(definition, DESCRIBED))) == len(names)
 
 
-def test_jobs_with_one_text_are_fitted_once():
+def test_identical_jobs_share_one_resolved_spec():
     tasks = {f"t{n}": {"job": {"argv": ["a"], "target": "hpc"}} for n in range(3)}
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
         {}, run=RunContext("0123456789abcdef", "me")
@@ -274,13 +274,13 @@ PARALLEL = parse_targets_config(
     ({"target": "hpc", "options": {"gpu": "a100"}}, "it chooses a kind of GPU, and asks for none"),
     ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "their kind among the options"),
 ])  # fmt: skip
-def test_a_parallel_job_that_its_target_cannot_honour_is_refused(job, description):
+def test_parallel_job_that_target_cannot_run_is_rejected(job, description):
     (problem,) = refusals({"argv": ["x"], **job}, PARALLEL)
     assert description in problem
 
 
 @pytest.mark.parametrize("described", [PARALLEL, EMPTY_TARGETS_CONFIG])
-def test_a_parallel_job_passes_where_admins_allow_it_or_say_nothing(described):
+def test_parallel_job_is_accepted_within_limits_or_without_targets_file(described):
     job = {"argv": ["x"], "target": "hpc", "resources": {"nodes": 4, "tasks": "{{ params.n }}"}}
     assert planned(job, described, given={"n": "64"}).section["resources"] == {"nodes": 4, "tasks": 64}
 
@@ -288,6 +288,6 @@ def test_a_parallel_job_passes_where_admins_allow_it_or_say_nothing(described):
 @pytest.mark.parametrize(
     ("resources", "description"), [({"tasks": 8}, "1 for each of its nodes"), ({"tasks": 1}, "2 nodes need")]
 )
-def test_the_tasks_of_a_job_fit_the_nodes_that_it_gets(resources, description):
+def test_task_count_of_job_is_checked_against_default_nodes(resources, description):
     described = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "largest": {"nodes": 8}}}})
     assert description in refusals({"argv": ["x"], "resources": resources}, described)[0]

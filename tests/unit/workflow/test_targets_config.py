@@ -1,4 +1,4 @@
-"""The targets file: what it may say, and what is refused."""
+"""Tests for parsing and validating the targets file, and for showing changes to it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def hpc(**fields):
     return refusals({"targets": {"hpc": fields}})
 
 
-def test_a_file_is_read():
+def test_valid_file_is_parsed():
     found = parse_targets_config({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
     assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
     assert found.targets["hpc"].default_resources == {"cpus": 1, "memory": 2 * 1024**3}
@@ -34,12 +34,12 @@ def test_a_file_is_read():
 
 
 @pytest.mark.parametrize("value", [None, {}, {"targets": {}}])
-def test_an_empty_file_describes_nothing(value):
+def test_empty_file_gives_empty_config(value):
     assert parse_targets_config(value) == EMPTY_TARGETS_CONFIG
     assert not parse_targets_config(value)
 
 
-def test_all_problems_are_told_at_once_with_their_places():
+def test_all_problems_are_reported_together_with_locations():
     wrong = {
         "targets": {"HPC": {}, "hpc": {"defualts": {}, "options": {"partition": ["a b"]}}},
         "programs": {"gromacs": {"hcp": {"argv": []}}},
@@ -61,7 +61,7 @@ def test_all_problems_are_told_at_once_with_their_places():
     "value", ["--wrap=x", "a\n#SBATCH --uid=0", "a b", "a,b", "", "a\0b", "$(id)", "x" * 65, "{{ params.p }}", "gpu\n"]
 )
 @pytest.mark.parametrize("option", ["partition", "qos", "account"])
-def test_no_value_of_an_option_is_more_than_a_name(option, value):
+def test_option_value_must_be_plain_name(option, value):
     assert refusals({"targets": {"hpc": {"options": {option: [value]}}}})
 
 
@@ -72,19 +72,19 @@ def test_only_known_options_can_be_offered():
 
 
 @pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
-def test_a_module_is_a_name_and_never_a_piece_of_shell(module):
+def test_module_name_cannot_contain_shell_syntax(module):
     programs = {"p": {"here": {"argv": ["p"], "modules": [module]}}}
     (description,) = refusals({"programs": programs})
     assert description.startswith("programs.p.here.modules")
 
 
 @pytest.mark.parametrize("line", ["a\nb", "a\rb", "a\x1b[2Jb", "", " ", "x" * 501])
-def test_a_line_is_one_line(line):
+def test_init_command_must_be_single_printable_line(line):
     assert hpc(init=[line])[0].startswith("targets.hpc.init[0]: ")
 
 
 @pytest.mark.parametrize("token", ["containers", "image", "conda"])
-def test_words_that_come_later_are_refused_by_name(token):
+def test_unimplemented_fields_are_rejected_by_name(token):
     (description,) = hpc(**{token: "per owner"})
     assert (
         description
@@ -92,12 +92,12 @@ def test_words_that_come_later_are_refused_by_name(token):
     )
 
 
-def test_how_a_worker_reaches_its_target_stands_elsewhere():
+def test_connection_field_error_points_to_worker_setting():
     (description,) = hpc(reach={"ssh": "login.example.org"})
     assert "WARRENER_JOBS_AT" in description
 
 
-def test_silence_has_a_bound_where_words_have_one():
+def test_maximum_requires_default_that_does_not_exceed_it():
     (description,) = hpc(largest={"memory": "4GiB"})
     assert description == (
         "targets.hpc: largest.memory needs a defaults.memory: a job that says nothing would have no bound"
@@ -108,16 +108,16 @@ def test_silence_has_a_bound_where_words_have_one():
 
 
 @pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"programs": {"p": 1}}])
-def test_other_shapes_are_refused(value):
+def test_malformed_structure_is_rejected(value):
     assert refusals(value)
 
 
-def test_a_file_is_bounded():
+def test_file_size_is_limited():
     many = {f"t{n}": {"init": ["x" * 500] * 20} for n in range(30)}
     assert refusals({"targets": many}) == ("the targets file: it has more than 256 KiB",)
 
 
-def test_changes_are_told_place_by_place():
+def test_diff_lists_each_changed_path():
     before = {"targets": {"hpc": {"largest": {"cpus": 4, "gpus": 1}}, "old": {}}}
     after = {"targets": {"hpc": {"largest": {"cpus": 8}, "init": ["a"]}}}
     assert diff_configs(before, after) == [
@@ -129,7 +129,7 @@ def test_changes_are_told_place_by_place():
     assert diff_configs(None, {}) == diff_configs(after, after) == []
 
 
-def test_a_change_at_the_end_of_a_long_value_is_seen_and_shown() -> None:
+def test_diff_shows_change_at_end_of_long_value() -> None:
     before, after = ({"allow": [*["somebody"] * 20, last]} for last in ("ada", "eve"))
     (line,) = diff_configs(before, after)
     old, new = line.split(" → ")

@@ -1,4 +1,4 @@
-"""The budget of warnings about requirements."""
+"""Tests for `MatchBudget`, which limits the work spent on warnings about unsatisfiable requirements."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from warrener.workflow.templates.requirements import parse_requirement
 from warrener.workflow.worker_matching import MatchBudget
 
 
-def test_only_the_workers_that_were_looked_at_are_charged() -> None:
+def test_budget_is_charged_only_for_evaluated_workers() -> None:
     places = [PlacementNode("w", ONE_SLOT, ONE_SLOT, attributes={"cpus": 8})] * 50
     fits, large = (PlacementCandidate(requires=(parse_requirement(f"cpus >= {cpus}"),)) for cpus in (8, 9))
     budget = MatchBudget(100 * fits.evaluation_cost)

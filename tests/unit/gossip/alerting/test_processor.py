@@ -206,7 +206,7 @@ def test_corrupt_alert_row_does_not_block_other_notifications() -> None:
 
 
 class FlakyStore:
-    """Wraps a store, and awaits `sick[method]` before each call, so that a test can make single methods fail or hang."""
+    """Wraps a store, and awaits `sick[method]` before each call, so that a test can make a method fail or hang."""
 
     def __init__(self, store: SqlStore) -> None:
         self._store = store

@@ -45,56 +45,56 @@ def found(verdict: CampaignReport) -> dict[str, int]:
     return {kind: len(some) for kind, some in verdict.violations.items() if some}
 
 
-def test_a_run_that_ended_as_it_should_is_found_right(tmp_path: Path) -> None:
+def test_correct_run_has_no_violations(tmp_path: Path) -> None:
     verdict = verdict_of(tmp_path, start(), start(what="end"), stored())
     assert found(verdict) == {}
     assert (verdict.trials, verdict.bound, verdict.runs, verdict.tasks) == (1, 1.0, 1, 1)
 
 
-def test_the_bound_is_three_over_the_number_of_trials(tmp_path: Path) -> None:
+def test_failure_rate_bound_follows_rule_of_three(tmp_path: Path) -> None:
     many = {"what": "over", "name": "messages", "target": "all", "trial": 0, "trials": 999}
     verdict = verdict_of(tmp_path, stored(), many)
     assert verdict.bound == 3 / 1000
 
 
-def test_no_bound_is_given_when_something_failed(tmp_path: Path) -> None:
+def test_no_bound_is_reported_if_there_are_violations(tmp_path: Path) -> None:
     assert verdict_of(tmp_path).bound is None
 
 
-def test_an_accepted_run_that_the_store_does_not_have_is_lost(tmp_path: Path) -> None:
+def test_accepted_run_missing_from_store_counts_as_lost(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path)) == {"lost": 1}
 
 
-def test_an_accepted_run_that_did_not_end_is_lost(tmp_path: Path) -> None:
+def test_accepted_run_that_never_finished_counts_as_lost(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, stored("running", [["first", "job", "running", 1, None]]))) == {"lost": 1}
 
 
-def test_a_submission_that_was_not_answered_is_unexpected(tmp_path: Path) -> None:
+def test_unanswered_submission_counts_as_unexpected(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, begun=BEGUN[:2])) == {"unexpected": 1}
 
 
-def test_two_runs_for_one_key_are_doubled(tmp_path: Path) -> None:
+def test_two_runs_for_one_key_count_as_duplicate(tmp_path: Path) -> None:
     other = {"what": "accepted", "key": "k", "run": "d1bbbbbbbbbbbbbb"}
     assert found(verdict_of(tmp_path, other, stored()))["doubled"] == 1
 
 
-def test_an_attempt_that_started_twice_is_doubled(tmp_path: Path) -> None:
+def test_attempt_started_twice_counts_as_duplicate(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, start(), start(), stored())) == {"doubled": 1}
 
 
-def test_a_second_attempt_is_not_doubled(tmp_path: Path) -> None:
+def test_second_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
     verdict = verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks))
     assert (found(verdict), verdict.requeued, verdict.overlapped) == ({}, 1, 0)
 
 
-def test_an_attempt_that_worked_when_the_next_had_begun_is_counted(tmp_path: Path) -> None:
+def test_overlapping_attempts_are_counted(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
     verdict = verdict_of(tmp_path, start(), start(attempt=2), start(what="end"), stored(tasks=tasks))
     assert verdict.overlapped == 1
 
 
-def test_a_job_that_runs_on_while_its_worker_is_killed_is_counted(tmp_path: Path) -> None:
+def test_job_that_survives_worker_restart_counts_as_recovered(tmp_path: Path) -> None:
     again = {"what": "again", "target": "job-meadow-1", "host": "meadow-1"}
     verdict = verdict_of(tmp_path, start(), again, start(what="end"), stored())
     assert (found(verdict), verdict.recovered) == ({}, 1)
@@ -111,7 +111,7 @@ def test_a_job_that_runs_on_while_its_worker_is_killed_is_counted(tmp_path: Path
         (["failed"], {"unexpected": 1}),
     ],
 )
-def test_events_may_tell_of_the_ends_instead_of_the_store(
+def test_final_states_can_come_from_events_instead_of_store(
     received: list[str], wrong: dict[str, int], tmp_path: Path
 ) -> None:
     begun = [{**BEGUN[0], "witness": "events"}, *BEGUN[1:]]
@@ -123,7 +123,7 @@ def test_events_may_tell_of_the_ends_instead_of_the_store(
 @pytest.mark.parametrize(
     ("state", "wrong"), [("succeeded", {}), ("failed", {"unexpected": 1}), ("running", {"lost": 1})]
 )
-def test_what_a_client_heard_must_be_what_the_store_has(state: str, wrong: dict[str, int], tmp_path: Path) -> None:
+def test_state_received_by_client_must_match_store(state: str, wrong: dict[str, int], tmp_path: Path) -> None:
     begun = [{**BEGUN[0], "witness": "events"}, *BEGUN[1:]]
     received = {"what": "heard", "key": "k", "state": "succeeded"}
     verdict = verdict_of(tmp_path, received, stored(state), begun=begun)
@@ -131,43 +131,45 @@ def test_what_a_client_heard_must_be_what_the_store_has(state: str, wrong: dict[
     assert verdict.ends == {"succeeded": 1}
 
 
-def test_a_late_result_that_was_applied_is_doubled(tmp_path: Path) -> None:
+def test_applied_stale_result_counts_as_duplicate(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 1]]
     assert found(verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks))) == {"doubled": 1}
 
 
-def test_a_call_that_must_start_once_and_started_twice_is_doubled(tmp_path: Path) -> None:
+def test_at_most_once_call_started_twice_counts_as_duplicate(tmp_path: Path) -> None:
     tasks = [["fourfold", "call", "succeeded", 1, 12]]
     twice = [start("call", "fourfold", 0)] * 2
     assert found(verdict_of(tmp_path, *twice, stored(tasks=tasks))) == {"doubled": 1}
 
 
-def test_a_direct_call_may_start_twice(tmp_path: Path) -> None:
+def test_direct_call_may_start_twice(tmp_path: Path) -> None:
     tasks = [["double", "call", "succeeded", 1, 6]]
     twice = [start("call", "double", 0)] * 2
     assert found(verdict_of(tmp_path, *twice, stored(tasks=tasks))) == {}
 
 
-def test_a_wrong_result_is_unexpected(tmp_path: Path) -> None:
+def test_wrong_result_counts_as_unexpected(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, stored(tasks=[["double", "call", "succeeded", 1, 7]]))) == {"unexpected": 1}
 
 
-def test_a_wrong_end_is_unexpected(tmp_path: Path) -> None:
+def test_wrong_final_state_counts_as_unexpected(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, stored("failed", [["first", "job", "failed", 1, None]]))) == {"unexpected": 1}
 
 
 @pytest.mark.parametrize(("attempts", "wrong"), [(3, {}), (2, {"unexpected": 1})])
-def test_a_task_is_poison_after_three_workers_died(attempts: int, wrong: dict[str, int], tmp_path: Path) -> None:
+def test_poison_failure_is_valid_only_after_three_attempts(
+    attempts: int, wrong: dict[str, int], tmp_path: Path
+) -> None:
     poison = stored("failed", [["first", "job", "failed", attempts, None, "poison"]])
     verdict = verdict_of(tmp_path, poison)
     assert (found(verdict), verdict.poisoned) == (wrong, 1 if attempts == 3 else 0)
 
 
-def test_an_open_task_of_a_run_that_ended_is_stuck(tmp_path: Path) -> None:
+def test_unfinished_task_of_finished_run_counts_as_stuck(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, stored(tasks=[["first", "job", "running", 1, None]]))) == {"stuck": 1}
 
 
-def test_a_figure_beyond_its_limit_or_never_seen_is_late(tmp_path: Path) -> None:
+def test_measurement_over_limit_or_missing_counts_as_late(tmp_path: Path) -> None:
     slow = {"what": "figure", "name": "known, s", "value": 16.0, "limit": 15, "target": "meadow-1"}
     never = {**slow, "value": None}
     verdict = verdict_of(tmp_path, stored(), slow, never)
@@ -175,30 +177,30 @@ def test_a_figure_beyond_its_limit_or_never_seen_is_late(tmp_path: Path) -> None
     assert verdict.to_dict()["figures"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
 
 
-def test_an_attempt_that_was_taken_from_a_live_worker_is_doubled(tmp_path: Path) -> None:
+def test_attempt_requeued_from_live_worker_counts_as_duplicate(tmp_path: Path) -> None:
     begun = [{**BEGUN[0], "single": True}, *BEGUN[1:]]
     tasks = [["first", "job", "succeeded", 2, 2]]
     assert found(verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks), begun=begun)) == {"doubled": 1}
 
 
-def test_an_attempt_that_no_worker_claimed_is_not_doubled(tmp_path: Path) -> None:
+def test_unclaimed_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
     begun = [{**BEGUN[0], "single": True}, *BEGUN[1:]]
     tasks = [["first", "job", "succeeded", 2, 2, None, 1]]
     assert found(verdict_of(tmp_path, start(attempt=2), stored(tasks=tasks), begun=begun)) == {}
 
 
-def test_what_the_campaign_itself_found_wrong_counts(tmp_path: Path) -> None:
+def test_violation_recorded_by_campaign_is_counted(tmp_path: Path) -> None:
     assert found(verdict_of(tmp_path, stored(), {"what": "wrong", "text": "half a row", "kind": "stuck"})) == {
         "stuck": 1
     }
 
 
-def test_a_history_without_an_end_proves_nothing(tmp_path: Path) -> None:
+def test_history_without_end_marker_counts_as_unexpected(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps({"at": 1.0, **line}) + "\n" for line in [*BEGUN, stored()]))
     assert found(check_history(path)) == {"unexpected": 1}
 
 
-def test_the_counts_of_a_campaign_are_summed_in_its_line(tmp_path: Path) -> None:
+def test_campaign_counters_are_summed_in_report(tmp_path: Path) -> None:
     counted = [{"what": "counted", "names": names} for names in (["kills", "cuts"], ["kills"])]
     assert verdict_of(tmp_path, *counted).to_dict()["counts"] == {"cuts": 1, "kills": 2}

@@ -1,4 +1,4 @@
-"""Ports for private servers."""
+"""Tests for allocating ports to the servers that tests start."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ print(find_free_port())
 """
 
 
-def test_a_port_whose_server_does_not_listen_yet_is_given_to_no_other_program(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allocated_port_is_not_given_to_other_process_before_it_is_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(random, "SystemRandom", lambda: random.Random(1))
     ours = find_free_port()
     other = subprocess.run(

@@ -1,4 +1,4 @@
-"""A server is frozen with all its children."""
+"""Tests that freezing a server also freezes all its child processes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.servers import process
 from tests.support.servers.process import ManagedProcess, list_descendants
 
 
-def test_a_child_that_the_first_count_has_missed_is_frozen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_child_missed_by_first_process_listing_is_frozen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     server = ManagedProcess.start("a server", ["sh", "-c", "sleep 600 & wait"], log=tmp_path / "log", cwd=tmp_path)
     try:
         server.wait_until(lambda: bool(list_descendants(server.pid)))

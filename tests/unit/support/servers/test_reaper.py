@@ -1,4 +1,4 @@
-"""Servers end with the program that started them, also if it is killed."""
+"""Tests that servers exit with the process that started them, even if that process is killed."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ time.sleep(60)
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
-def test_servers_end_with_their_program(tmp_path: Path, number: signal.Signals) -> None:
+def test_servers_exit_with_parent_process(tmp_path: Path, number: signal.Signals) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM, tmp_path], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     ) as program:

@@ -1,4 +1,4 @@
-"""The beginning of a channel, with a real Python on the other side of two pipes."""
+"""Tests for the RPC channel to a remote host, using a real Python subprocess connected by pipes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from warrener.targets.remote.channel import RpcChannel
 @pytest.mark.parametrize(
     ("before", "description"), [("", "Not a directory"), ("import sys; sys.version_info = (3, 9)", "and it is 3.9")]
 )
-async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, description: str, tmp_path: Path) -> None:
+async def test_remote_reads_whole_handshake_before_reporting_error(
+    before: str, description: str, tmp_path: Path
+) -> None:
     (tmp_path / "file").touch()
     there = await asyncio.create_subprocess_exec(
         sys.executable, "-c", before + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
@@ -29,7 +31,7 @@ async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, des
     text = {"root": str(tmp_path / "file" / "x"), "more than a pipe holds": "x" * 200_000}
     with pytest.raises(UnavailableError, match=description):
         await RpcChannel(there.stdout, there.stdin, lambda: None).handshake(text)
-    await there.stdin.drain()  # raises if a part was not read
+    await there.stdin.drain()  # This raises if the remote side did not read everything.
     await there.communicate()
 
 
@@ -42,7 +44,7 @@ async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, des
         "maintenance.remote_cleanup_server",
     ],
 )
-def test_a_program_needs_nothing_but_python_and_what_travels_with_it(program: str, tmp_path: Path) -> None:
+def test_remote_module_needs_only_standard_library_and_helper_archive(program: str, tmp_path: Path) -> None:
     subprocess.run(["tar", "x"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
     subprocess.run([sys.executable, "-E", "-S", "-c", f"import warrener.{program}"], cwd=tmp_path, check=True)
 
@@ -66,7 +68,7 @@ def main(options):
 """
 
 
-async def test_a_look_that_nobody_waits_for_ends_there_and_a_change_goes_on(tmp_path: Path) -> None:
+async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path: Path) -> None:
     there = await asyncio.create_subprocess_exec(
         sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
     )

@@ -1,4 +1,4 @@
-"""Jobs on their way to another host."""
+"""Tests for encoding jobs that are sent to a remote host."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from warrener.targets.batch.slurm import SlurmBatchSystem
 from warrener.targets.remote.codec import decode_job, encode_job
 
 
-def test_a_job_arrives_with_everything_that_it_asks_of_its_batch_system() -> None:
+def test_job_round_trips_with_resources_and_batch_options() -> None:
     request = {"partition": "gpu", "account": "chem1"}
     job = Job(["a"], Path("/there"), before=BeforeCommand(["b"]), resources=JobResources(cpus=2), options=request)
     there = decode_job(json.loads(json.dumps(encode_job(job))))

@@ -1,4 +1,4 @@
-"""The cache of files on the host of the jobs: what stays in it, and what goes."""
+"""Tests for the input file cache on the remote host, including eviction and full disks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener.targets.remote.file_cache import JobFileCache
 
 
 def bring(cache: JobFileCache, attempt: Path, data: bytes) -> bool:
-    """Give an attempt a file; return whether it had to travel."""
+    """Provide a file to an attempt, and return whether it had to be uploaded."""
     file, directory = JobFile("data", "file", 0o600, len(data), sha256(data).hexdigest()), attempt / "files"
     if missing := cache.fill_from_cache(directory, [file]):
         cache.write(directory, file.sha256, 0, data)
@@ -29,7 +29,7 @@ def bring(cache: JobFileCache, attempt: Path, data: bytes) -> bool:
     return bool(missing)
 
 
-def test_the_cache_stays_below_its_mark_and_keeps_what_an_attempt_holds(tmp_path: Path) -> None:
+def test_cache_stays_within_size_limit_and_keeps_files_in_use(tmp_path: Path) -> None:
     cache = JobFileCache(tmp_path / "inputs", "hpc", 500)
     bring(cache, tmp_path / "long", b"x" * 100)
     for n in range(20):
@@ -39,7 +39,7 @@ def test_the_cache_stays_below_its_mark_and_keeps_what_an_attempt_holds(tmp_path
     assert not bring(cache, tmp_path / "late", b"x" * 100)
 
 
-def test_a_file_that_is_larger_than_the_cache_serves_job_after_job(tmp_path: Path) -> None:
+def test_file_larger_than_cache_is_reused_by_consecutive_jobs(tmp_path: Path) -> None:
     cache, travelled = JobFileCache(tmp_path / "inputs", "hpc", 10), []
     for n in range(3):
         travelled.append(bring(cache, tmp_path / "job", b"x" * 100))
@@ -50,13 +50,13 @@ def test_a_file_that_is_larger_than_the_cache_serves_job_after_job(tmp_path: Pat
 
 
 @pytest.mark.parametrize("spoil", [os.mkfifo, Path.mkdir, lambda path: path.symlink_to("/dev/zero"), Path.touch])
-def test_a_file_comes_anew_whatever_a_job_has_put_in_its_place(tmp_path: Path, spoil: Callable[[Path], None]) -> None:
+def test_file_is_uploaded_again_if_job_tampered_with_cache_entry(tmp_path: Path, spoil: Callable[[Path], None]) -> None:
     (tmp_path / "inputs").mkdir()
     spoil(tmp_path / "inputs" / sha256(b"right").hexdigest())
     assert bring(JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "job", b"right")
 
 
-def test_a_disk_that_fills_up_meanwhile_gets_all_its_room_back(small_disk: Path) -> None:
+def test_cache_is_emptied_if_disk_fills_during_upload(small_disk: Path) -> None:
     cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     bring(cache, small_disk / "earlier", b"x" * 1000)
     cache.remove(small_disk / "earlier")
@@ -65,7 +65,7 @@ def test_a_disk_that_fills_up_meanwhile_gets_all_its_room_back(small_disk: Path)
     assert not [path for path in small_disk.rglob("*") if path.is_file()]
 
 
-def test_room_is_promised_to_one_attempt_only(small_disk: Path) -> None:
+def test_disk_space_is_reserved_for_one_attempt_only(small_disk: Path) -> None:
     cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     one, other = ([JobFile("data", "file", 0o600, 400_000, digit * 64)] for digit in "12")
     assert cache.fill_from_cache(small_disk / "one/files", one)
@@ -75,7 +75,7 @@ def test_room_is_promised_to_one_attempt_only(small_disk: Path) -> None:
     assert cache.fill_from_cache(small_disk / "other/files", other)
 
 
-def test_the_half_file_of_a_cancelled_job_gives_way_after_some_minutes(small_disk: Path) -> None:
+def test_partial_upload_of_cancelled_job_is_evicted_after_some_minutes(small_disk: Path) -> None:
     cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     cache.write(small_disk / "cancelled/files", "0" * 64, 0, bytes(800_000))
     (part,) = small_disk.glob("inputs/.*")
@@ -88,7 +88,7 @@ def test_the_half_file_of_a_cancelled_job_gives_way_after_some_minutes(small_dis
     assert bring(cache, small_disk / "job", bytes(200_000))
 
 
-def test_a_copy_from_before_a_cut_waits_for_its_turn_and_spares_a_job_that_has_begun(tmp_path: Path) -> None:
+def test_copy_from_lost_connection_waits_for_lock_and_skips_started_job(tmp_path: Path) -> None:
     cache, attempt = JobFileCache(tmp_path / "inputs", "hpc", 500), tmp_path / "work/job"
     bring(cache, attempt, b"input")
     file = JobFile("data", "file", 0o600, 5, sha256(b"input").hexdigest())
@@ -101,7 +101,7 @@ def test_a_copy_from_before_a_cut_waits_for_its_turn_and_spares_a_job_that_has_b
     assert (attempt / "files/data").read_text() == "result"
 
 
-def test_a_cleaning_spares_held_and_arriving_files(tmp_path: Path) -> None:
+def test_cleanup_keeps_files_in_use_and_uploads_in_progress(tmp_path: Path) -> None:
     cache, keeping = JobFileCache(tmp_path / "inputs", "hpc", 10**9), RetentionPolicy(older_than_s=0)
     for name in ("held", "unused"):
         bring(cache, tmp_path / name, name.encode())

@@ -1,4 +1,4 @@
-"""The helper at a site tells of its jobs page by page."""
+"""Tests for the remote helper's paginated job listing."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from warrener.targets.remote import target_server
 NOBODY: Any = None
 
 
-async def test_no_job_is_passed_over_while_others_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pagination_skips_no_job_while_others_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(target_server, "_PAGE_CHARACTERS", 1)
     jobs = {n: JobHandle(AttemptRef(RunId("0" * 16), n, 1), "note") for n in range(12)}
 

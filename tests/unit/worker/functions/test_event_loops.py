@@ -1,4 +1,4 @@
-"""Coroutine functions run on loops of their own, and one that blocks its loop delays the others for a time only."""
+"""Tests that async functions run on separate event loops, and that a blocked loop delays other calls only briefly."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def an_assignment(name: str) -> Assignment:
 
 
 class Blocking:
-    """Loops, and a gate that a function can wait for without giving way to anybody."""
+    """An event loop pool, and an async function that blocks its loop until `gate` is set."""
 
     def __init__(self) -> None:
         self.blamed: list[str] = []
@@ -56,7 +56,7 @@ def blocking(monkeypatch: pytest.MonkeyPatch) -> Iterator[Blocking]:
     blocking.loops.close()
 
 
-async def test_what_comes_while_a_loop_is_blocked_runs_on_another(blocking: Blocking) -> None:
+async def test_new_call_runs_on_another_loop_while_one_is_blocked(blocking: Blocking) -> None:
     async def quick() -> int:
         return threading.get_ident()
 
@@ -70,7 +70,7 @@ async def test_what_comes_while_a_loop_is_blocked_runs_on_another(blocking: Bloc
     assert await blocker == "late"
 
 
-async def test_what_waits_on_a_loop_that_stays_blocked_is_lost_and_the_blocker_is_named(blocking: Blocking) -> None:
+async def test_call_on_blocked_loop_fails_as_lost_and_names_blocker(blocking: Blocking) -> None:
     waits = asyncio.Event()
 
     async def wait() -> None:
@@ -87,10 +87,10 @@ async def test_what_waits_on_a_loop_that_stays_blocked_is_lost_and_the_blocker_i
     assert await blocker == "late"
 
 
-async def test_a_loop_that_answers_before_the_look_is_over_is_not_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loop_that_responds_during_probe_is_not_considered_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
     loop = event_loops._LoopThread()
     await wait_until(loop._loop.is_running)
-    with monkeypatch.context() as patch:  # as if its thread got its turn at that very moment
+    with monkeypatch.context() as patch:  # Simulate the loop's thread responding while the probe is still in progress.
         patch.setattr(loop._loop, "call_soon_threadsafe", lambda answer: answer())
         for _ in range(event_loops.ABANDON_AFTER_PROBES):
             loop.probe()
@@ -99,7 +99,7 @@ async def test_a_loop_that_answers_before_the_look_is_over_is_not_blocked(monkey
     assert not is_blocked
 
 
-async def test_a_call_that_is_cancelled_can_clean_up(blocking: Blocking) -> None:
+async def test_cancelled_call_can_clean_up(blocking: Blocking) -> None:
     begun, cleaned = threading.Event(), threading.Event()
 
     async def careful() -> None:
@@ -118,10 +118,11 @@ async def test_a_call_that_is_cancelled_can_clean_up(blocking: Blocking) -> None
     assert task.cancelled()
 
 
-async def test_a_call_that_swallows_its_cancellation_is_ended_for_the_worker_and_told_when_it_returns(
+async def test_call_that_ignores_cancellation_is_abandoned_and_tracked_until_done(
     blocking: Blocking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_loops, "BLOCKED_AFTER_PROBES", 1_000_000)  # however slow this machine is, the loop turns
+    # The loop must never count as blocked, however slow this machine is.
+    monkeypatch.setattr(event_loops, "BLOCKED_AFTER_PROBES", 1_000_000)
     begun, over = threading.Event(), threading.Event()
 
     async def stubborn() -> None:
@@ -141,7 +142,7 @@ async def test_a_call_that_swallows_its_cancellation_is_ended_for_the_worker_and
     await asyncio.wait_for(asyncio.wrap_future(assignment.lingering_thread), 10)
 
 
-async def test_the_time_that_a_call_waited_for_others_on_its_loop_is_not_its_own(
+async def test_duration_excludes_time_spent_waiting_for_other_calls(
     blocking: Blocking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = 100.0
@@ -158,7 +159,7 @@ async def test_the_time_that_a_call_waited_for_others_on_its_loop_is_not_its_own
     assert [assignment.duration_s for assignment in assignments] == [1, 2, 3]
 
 
-async def test_a_function_that_blocked_its_loop_is_told_so_when_it_fails(
+async def test_failure_message_mentions_that_function_blocked_its_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)

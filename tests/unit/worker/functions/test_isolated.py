@@ -1,4 +1,4 @@
-"""Functions in processes of their own: what they do there ends nothing but themselves."""
+"""Tests for running functions in subprocesses, so that a crash affects only the call that caused it."""
 
 from __future__ import annotations
 
@@ -151,7 +151,8 @@ class Caller:
 async def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Caller]:
     (tmp_path / "apart_app.py").write_text(APP)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(process_state, "is_subprocess", True)  # `run` at the end of the module returns at once
+    # This makes `worker.run()` at the end of the module exit immediately.
+    monkeypatch.setattr(process_state, "is_subprocess", True)
     with pytest.raises(SystemExit):
         import_module("apart_app")
     monkeypatch.setattr(process_state, "is_subprocess", False)
@@ -167,7 +168,7 @@ def _is_alive(pid: int) -> bool:
         return False
 
 
-async def test_arguments_go_there_and_results_come_back_and_the_process_is_used_again(call: Caller) -> None:
+async def test_arguments_and_results_are_passed_and_process_is_reused(call: Caller) -> None:
     first = await call("pid")
     assert first != os.getpid()
     assert await call("adds", a=1) == {"sum": 2}
@@ -178,29 +179,29 @@ async def test_arguments_go_there_and_results_come_back_and_the_process_is_used_
     assert "".join(text for stream, text in call.printed if stream == "stderr") == "err\n"
 
 
-async def test_what_it_prints_at_once_comes_in_pieces(call: Caller) -> None:
+async def test_large_output_is_split_into_chunks(call: Caller) -> None:
     await call("floods")
     assert sum(len(text) for _, text in call.printed) == 200_001
     assert max(len(text) for _, text in call.printed) <= 64 * 1024
 
 
-async def test_whatever_way_it_prints_is_its_log(call: Caller) -> None:
+async def test_output_via_buffer_descriptor_or_child_process_is_logged(call: Caller) -> None:
     await call("speaks_otherwise")
     assert sorted("".join(text for _, text in call.printed).splitlines()) == ["by a child", "by number", "bytes"]
 
 
-async def test_it_may_be_a_client_of_warrener(call: Caller) -> None:
-    """What its process has in its environment is no unknown setting."""
+async def test_isolated_function_can_read_warrener_settings(call: Caller) -> None:
+    """The subprocess must not have any environment variable that `Settings` rejects as unknown."""
     assert await call("reads_settings") is True
 
 
-async def test_what_is_printed_after_its_end_is_in_nobodys_log(call: Caller) -> None:
+async def test_output_after_call_has_ended_is_discarded(call: Caller) -> None:
     await call("leaves_a_talker")
-    await asyncio.sleep(0.5)  # for what must not come
+    await asyncio.sleep(0.5)  # There is no event to wait for, because the test checks that nothing arrives.
     assert call.printed == []
 
 
-async def test_what_a_call_leaves_behind_does_not_harm_the_next(call: Caller) -> None:
+async def test_closed_stdout_and_pending_alarm_do_not_affect_next_call(call: Caller) -> None:
     await call("closes")
     assert await call("alarm") == 0
     await call("prints")
@@ -208,14 +209,14 @@ async def test_what_a_call_leaves_behind_does_not_harm_the_next(call: Caller) ->
 
 
 @pytest.mark.parametrize("function", ["goes_on", "goes_on_here", "goes_on_waiting"])
-async def test_it_says_how_far_it_is_and_hears_how_far_the_last_attempt_came(call: Caller, function: str) -> None:
+async def test_function_reports_progress_and_reads_progress_of_last_attempt(call: Caller, function: str) -> None:
     assert await call(function) is None
     assert call.last.progress is not None
     assert (call.last.progress.fraction, call.last.progress.message) == (0.75, "more")
     assert list(await call(function, progress="0.2500 epoch 1")) == [0.25, "epoch 1"]
 
 
-async def test_its_death_is_the_failure_of_its_call_alone(call: Caller) -> None:
+async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
     for function, code, text in (
         ("exits", 3, "exit code 3"), ("crashes", 139, "SIGSEGV"), ("is_killed", 137, "memory is full"),
     ):  # fmt: skip
@@ -231,20 +232,20 @@ async def test_its_death_is_the_failure_of_its_call_alone(call: Caller) -> None:
         assert caught.value.cause is FailureCause.ERROR
 
 
-async def test_a_call_that_was_set_apart_says_why(call: Caller) -> None:
+async def test_call_isolated_by_scheduler_has_note_with_reason(call: Caller) -> None:
     assert await call("here", isolated=True) != os.getpid()
     assert "workers fell silent during earlier attempts" in call.last.failure_note
     await call("pid", isolated=True)
     assert call.last.failure_note == ""
 
 
-async def test_its_death_is_noticed_though_what_it_forked_lives_on(call: Caller) -> None:
+async def test_exit_is_detected_even_if_forked_child_survives(call: Caller) -> None:
     async with asyncio.timeout(30):
         with pytest.raises(TaskFailedError, match="exit code 3"):
             await call("forks_and_exits")
 
 
-async def test_a_process_that_died_while_it_had_nothing_to_do_fails_no_call(call: Caller) -> None:
+async def test_process_that_died_while_idle_is_replaced(call: Caller) -> None:
     first = await call("pid")
     os.kill(first, signal.SIGKILL)
     await wait_until(lambda: not _is_alive(first))
@@ -252,7 +253,7 @@ async def test_a_process_that_died_while_it_had_nothing_to_do_fails_no_call(call
 
 
 @pytest.mark.parametrize("function", ["spins", "detaches"])
-async def test_a_stop_ends_it_with_everything_that_it_started(call: Caller, function: str, tmp_path: Path) -> None:
+async def test_cancel_kills_process_and_its_descendants(call: Caller, function: str, tmp_path: Path) -> None:
     file = tmp_path / "pids"
     task = asyncio.create_task(call(function, file=str(file)))
     await wait_until(lambda: file.exists() and file.read_text())
@@ -263,13 +264,13 @@ async def test_a_stop_ends_it_with_everything_that_it_started(call: Caller, func
         await wait_until(lambda pid=pid: not _is_alive(pid))
 
 
-async def test_a_process_that_has_grown_is_not_used_again(call: Caller) -> None:
+async def test_process_with_high_memory_use_is_not_reused(call: Caller) -> None:
     first = await call("pid")
     await call("grows")
     assert await call("pid") != first
 
 
-def test_it_ends_with_its_worker_however_that_ends(tmp_path: Path) -> None:
+def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
     (tmp_path / "apart_app.py").write_text(APP)
     file = tmp_path / "pids"
     program = f"""

@@ -1,6 +1,6 @@
-"""What functions print and log is their tasks' log; what others print goes where it always went."""
+"""Tests that the output and log records of functions go to their task's log, and that other output is unaffected."""
 
-# ruff: noqa: T201 - what is printed is what this is about
+# ruff: noqa: T201 - these tests capture the output of print()
 from __future__ import annotations
 
 import asyncio
@@ -56,7 +56,7 @@ async def waits(text: str) -> None:
 
 async def _later(text: str) -> None:
     await asyncio.sleep(0)
-    sys.stdout.write(f"later {text}\n")  # in one piece: threads print between
+    sys.stdout.write(f"later {text}\n")  # Use a single write, because other threads could print between two writes.
 
 
 @worker.function
@@ -76,7 +76,7 @@ async def call(executor: CallExecutor, function: str, **args: Any) -> dict[str, 
     return {stream: "".join(texts) for stream, texts in stored.items()}
 
 
-async def test_each_call_has_what_it_printed_and_nobody_else(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixture[str]) -> None:
     threads = CallThreadPool(4)
     executor = CallExecutor(worker, threads)
     with capture_output(), capture_output():
@@ -96,7 +96,7 @@ async def test_each_call_has_what_it_printed_and_nobody_else(capsys: pytest.Capt
     threads.shutdown()
 
 
-async def test_a_thread_that_prints_much_loses_nothing_of_it() -> None:
+async def test_large_output_from_thread_is_captured_completely() -> None:
     threads = CallThreadPool(1)
     with capture_output():
         stored = await call(CallExecutor(worker, threads), "floods")
@@ -104,17 +104,17 @@ async def test_a_thread_that_prints_much_loses_nothing_of_it() -> None:
     threads.shutdown()
 
 
-async def test_streams_may_be_used_as_contexts_and_for_bytes() -> None:
+async def test_streams_support_context_manager_and_binary_writes() -> None:
     threads = CallThreadPool(1)
     with capture_output():
         executor = CallExecutor(worker, threads)
-        for _ in range(2):  # nobody has closed them
+        for _ in range(2):  # The second call shows that the first did not close the streams.
             assert (await call(executor, "writes_otherwise"))["stdout"] == "a,b\nbytes\ntext\n"
     executor.close()
     threads.shutdown()
 
 
-async def test_a_call_that_ends_with_others_is_heard_before_its_end() -> None:
+async def test_output_is_delivered_before_completion_when_calls_finish_together() -> None:
     reported: list[str] = []
     loops, over = EventLoopPool(lambda _: None), threading.Event()
 
@@ -133,13 +133,13 @@ async def test_a_call_that_ends_with_others_is_heard_before_its_end() -> None:
                 lambda _, text: reported.append(text),
             )
             loops.submit(one, partial(do, what), lambda *_, name=name: reported.append(name))
-        assert over.wait(60)  # this loop stands still until a and b have ended
+        assert over.wait(60)  # Block this event loop until calls a and b have finished.
         await wait_until(lambda: len(reported) == 4)
     loops.close()
     assert reported.index("words of b") < reported.index("b")
 
 
-async def test_the_worker_logs_while_a_call_waits_within_the_handler() -> None:
+async def test_worker_can_log_while_call_holds_handler_lock() -> None:
     own = threading.Thread(target=logging.getLogger("warrener.worker").warning, args=["alive"])
     with capture_output(), _capture._handler.lock:
         own.start()

@@ -1,4 +1,4 @@
-"""A user's own functions, called by name."""
+"""Tests for registering Python functions with a `Worker` and calling them by name."""
 
 from __future__ import annotations
 
@@ -87,10 +87,11 @@ async def call(function: str, args: Any = None) -> Any:
         threads.shutdown()
 
 
-async def test_plain_and_async_functions_are_called_with_arguments_by_name_or_in_order() -> None:
+async def test_sync_and_async_functions_accept_keyword_or_positional_arguments() -> None:
     assert await call("images.thumbnail", {"path": "a"}) == {"path": "a", "size": 128}
     assert await call("images.thumbnail", ["a", 1]) == {"path": "a", "size": 1}
-    assert await call("images.thumbnail", {"path": "a", "size": "64"}) == {"path": "a", "size": "64"}  # as it was given
+    # The argument is not converted to the annotated type.
+    assert await call("images.thumbnail", {"path": "a", "size": "64"}) == {"path": "a", "size": "64"}
     assert await call("images.deep.fetch", {"url": "u"}) == "u"
     assert await call("images.decorated") == "x"
 
@@ -106,7 +107,7 @@ async def test_plain_and_async_functions_are_called_with_arguments_by_name_or_in
         ("os.system", {}, "has no function 'os.system'"),
     ],
 )
-async def test_what_cannot_be_called_is_refused_and_says_why(function: str, args: Any, text: str) -> None:
+async def test_invalid_call_is_rejected_with_reason(function: str, args: Any, text: str) -> None:
     with pytest.raises(TaskFailedError, match=text) as caught:
         await call(function, args)
     assert caught.value.cause is FailureCause.REFUSED
@@ -121,13 +122,13 @@ async def test_what_cannot_be_called_is_refused_and_says_why(function: str, args
         ("fails", TaskFailedError, "told so"),
     ],
 )
-async def test_whatever_a_function_raises_comes_out(function: str, error: type[Exception], text: str) -> None:
+async def test_any_exception_in_function_is_propagated(function: str, error: type[Exception], text: str) -> None:
     with pytest.raises(error, match=text):
         await call(f"images.{function}")
 
 
 @pytest.mark.parametrize("function", ["exhausted", "exhausted_loop", "closed", "unanswered"])
-async def test_the_failure_says_where_it_was_raised_although_futures_wrap_or_copy_it(function: str) -> None:
+async def test_traceback_includes_function_even_if_future_wraps_exception(function: str) -> None:
     with pytest.raises((RuntimeError, TimeoutError)) as caught:
         await call(f"images.{function}")
     raised = caught.value.with_traceback(without_the_test(caught.value.__traceback__))
@@ -140,7 +141,7 @@ def without_the_test(frames: TracebackType | None) -> TracebackType | None:
     return frames
 
 
-def test_a_worker_without_a_broker_is_refused_with_the_command_for_one_machine(tmp_path: Path) -> None:
+def test_worker_without_broker_exits_and_suggests_warrener_up(tmp_path: Path) -> None:
     (tmp_path / "images.py").write_text('from warrener import Worker\nWorker("images").run()\n')
     environment = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
     command = [sys.executable, "images.py"]
@@ -152,7 +153,7 @@ def test_a_worker_without_a_broker_is_refused_with_the_command_for_one_machine(t
     assert "`warrener up --app images` serves these functions" in done.stderr
 
 
-def test_only_what_can_be_called_by_name_is_registered() -> None:
+def test_invalid_function_registrations_are_rejected() -> None:
     mine = Worker("mine")
     with pytest.raises(InvalidSettingsError, match="cannot name a function"):
         mine.function(lambda: None)
@@ -191,14 +192,14 @@ async def swap_twice(value: str) -> list[str]:
     return [before, swap("again")]
 
 
-async def test_what_a_call_leaves_in_its_context_does_not_reach_the_next() -> None:
+async def test_context_variables_do_not_leak_between_calls() -> None:
     for _ in range(2):
         assert await call("images.swap", {"value": "a"}) == "clean"
         assert await call("images.swap_twice", {"value": "b"}) == ["clean", "b"]
     assert variable.get() == "clean"
 
 
-async def test_a_thread_that_cannot_be_stopped_is_told_of_and_one_that_has_not_begun_never_begins() -> None:
+async def test_cancel_reports_running_thread_and_drops_queued_call() -> None:
     threads, begun, gate = CallThreadPool(1), threading.Event(), threading.Event()
     runs_on: list[Any] = []
 
@@ -218,7 +219,7 @@ async def test_a_thread_that_cannot_be_stopped_is_told_of_and_one_that_has_not_b
     threads.shutdown()
 
 
-def test_a_thread_that_cannot_begin_leaves_neither_its_call_nor_less_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_thread_start_drops_call_and_keeps_pool_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
     threads = CallThreadPool(1)
 
     def refuse(_: threading.Thread) -> None:
@@ -232,7 +233,7 @@ def test_a_thread_that_cannot_begin_leaves_neither_its_call_nor_less_room(monkey
     threads.shutdown()
 
 
-async def test_no_more_threads_than_allowed_work_at_a_time() -> None:
+async def test_thread_pool_respects_maximum_size() -> None:
     threads, lock = CallThreadPool(2), threading.Lock()
     seen: set[int] = set()
 

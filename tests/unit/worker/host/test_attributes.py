@@ -1,4 +1,4 @@
-"""What a worker finds on its host."""
+"""Tests for detecting the attributes of a worker's host."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from warrener.worker.host.attributes import detect_host_attributes
 
 
-def test_the_host_is_looked_at() -> None:
+def test_cores_memory_platform_and_python_are_detected() -> None:
     found = detect_host_attributes()
     assert found.cores >= 1
     assert found.memory_mib > 100
@@ -17,7 +17,7 @@ def test_the_host_is_looked_at() -> None:
     assert found.python.startswith("3.")
 
 
-def test_software_is_what_is_on_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_software_is_detected_on_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "burrow").write_text("#!/bin/sh\n")
     (tmp_path / "burrow").chmod(0o755)
     (tmp_path / "no-program").write_text("")
@@ -25,5 +25,5 @@ def test_software_is_what_is_on_the_path(tmp_path: Path, monkeypatch: pytest.Mon
     assert detect_host_attributes(software=["burrow", "no-program", "warren", "burrow"]).software == ["burrow"]
 
 
-def test_labels_have_values_or_none() -> None:
+def test_labels_have_optional_values() -> None:
     assert detect_host_attributes(labels=["ssd", "rack=a3", "a=b=c"]).labels == {"ssd": "", "rack": "a3", "a": "b=c"}

@@ -1,4 +1,4 @@
-"""How many slots a worker withholds for the load of its host."""
+"""Tests for how many slots a worker withholds when its host is overloaded."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CORES = 4
 
 
 def samples(withholding: LoadThrottle, *, load: float, seconds: int, since: int = 0, **more: float) -> list[int]:
-    """Look once a second at a host with so many runnable threads per core; return what is withheld each time."""
+    """Sample a host with `load` runnable threads per core once per second, and return the withheld slot counts."""
     slots, taken = int(more.get("slots", 8)), int(more.get("taken", 0))
     sample = HostSample(runnable=load * CORES + min(taken, CORES), cores=CORES, memory_free=more.get("free", 0.5))
     return [withholding.update(sample, slots=slots, taken=taken, now_s=since + n) for n in range(1, seconds + 1)]
@@ -30,40 +30,40 @@ def loaded(**more: float) -> LoadThrottle:
     return withholding
 
 
-def test_an_idle_host_withholds_nothing() -> None:
+def test_no_slots_are_withheld_on_idle_host() -> None:
     assert set(samples(LoadThrottle(lambda: THRESHOLDS), load=0, seconds=60)) == {0}
 
 
-def test_a_host_with_a_thread_or_two_for_each_core_withholds_nothing() -> None:
+def test_no_slots_are_withheld_below_low_threshold() -> None:
     assert set(samples(LoadThrottle(lambda: THRESHOLDS), load=2.9, seconds=600)) == {0}
 
 
-def test_a_host_that_is_far_too_busy_leaves_no_slot_within_seconds() -> None:
+def test_all_slots_are_withheld_within_seconds_on_overloaded_host() -> None:
     assert samples(LoadThrottle(lambda: THRESHOLDS), load=16, seconds=6)[-1] == 8
 
 
-def test_a_burst_of_a_second_withholds_nothing() -> None:
+def test_one_second_burst_withholds_no_slots() -> None:
     withholding = LoadThrottle(lambda: THRESHOLDS)
     samples(withholding, load=0, seconds=10)
     assert samples(withholding, load=12, seconds=1, since=10) == [0]
 
 
-def test_own_tasks_do_not_count_against_a_worker() -> None:
+def test_load_from_own_tasks_is_not_counted() -> None:
     assert set(samples(LoadThrottle(lambda: THRESHOLDS), load=0, seconds=600, taken=8)) == {0}
 
 
-def test_too_little_memory_leaves_no_slot_at_once() -> None:
+def test_low_memory_withholds_all_slots_immediately() -> None:
     assert samples(LoadThrottle(lambda: THRESHOLDS), load=0, seconds=1, free=0.02) == [8]
 
 
 @pytest.mark.parametrize(("broker", "left"), [("memory:", 1), ("amqp://rabbit/", 0)])
-def test_one_slot_stays_on_one_machine_however_busy_it_is(broker: str, left: int) -> None:
+def test_embedded_mode_always_keeps_one_slot(broker: str, left: int) -> None:
     thresholds = _build_worker_config(Settings(broker=broker), max_slots=8).thresholds
     assert thresholds is not None
     assert samples(LoadThrottle(thresholds), load=50, seconds=30, free=0.01)[-1] == 8 - left
 
 
-def test_slots_come_back_one_part_after_another_and_in_the_end_all() -> None:
+def test_slots_are_restored_gradually() -> None:
     back = samples(loaded(), load=0, seconds=60, since=30)
     assert back[3] == 8, "not at once"
     assert back[-1] == 0
@@ -71,7 +71,7 @@ def test_slots_come_back_one_part_after_another_and_in_the_end_all() -> None:
 
 
 @given(st.floats(3.5, 7.5), st.integers(0, 2**32))
-def test_a_load_that_swings_a_little_does_not_make_slots_flap(load: float, seed: int) -> None:
+def test_small_load_fluctuations_do_not_cause_flapping(load: float, seed: int) -> None:
     withholding = LoadThrottle(lambda: THRESHOLDS)
     samples(withholding, load=load, seconds=60)
     seen = []
@@ -82,7 +82,7 @@ def test_a_load_that_swings_a_little_does_not_make_slots_flap(load: float, seed:
 
 
 @given(st.lists(st.tuples(st.floats(0, 200), st.floats(0, 1), st.integers(0, 300)), max_size=60), st.integers(1, 64))
-def test_never_more_than_there_is_and_in_the_end_nothing(looks: list[tuple[float, float, int]], slots: int) -> None:
+def test_withheld_slots_stay_in_range_and_return_to_zero(looks: list[tuple[float, float, int]], slots: int) -> None:
     withholding = LoadThrottle(lambda: THRESHOLDS)
     for second, (runnable, free, taken) in enumerate(looks):
         sample = HostSample(runnable, CORES, free)
@@ -91,17 +91,17 @@ def test_never_more_than_there_is_and_in_the_end_nothing(looks: list[tuple[float
 
 
 @given(st.floats(0, 20), st.floats(0, 20), st.floats(0, 1), st.floats(0, 1))
-def test_more_load_and_less_memory_never_withhold_less(low: float, high: float, little: float, much: float) -> None:
+def test_withheld_fraction_is_monotonic_in_load_and_memory(low: float, high: float, little: float, much: float) -> None:
     low, high, little, much = min(low, high), max(low, high), min(little, much), max(little, much)
     assert compute_withheld_fraction(low, much, THRESHOLDS) <= compute_withheld_fraction(high, little, THRESHOLDS)
 
 
 @pytest.mark.parametrize("free", [0.5, 0.09])
-def test_enough_memory_withholds_nothing(free: float) -> None:
+def test_no_slots_are_withheld_with_enough_memory(free: float) -> None:
     assert compute_withheld_fraction(0, free, THRESHOLDS) == 0
 
 
-def test_a_running_worker_can_be_told_to_ignore_the_load_and_to_heed_it_again():
+def test_load_throttling_can_be_toggled_at_runtime():
     withholding = LoadThrottle(_build_worker_config(Settings(broker="amqp://broker"), max_slots=8).thresholds)
     withheld = []
     for configured in ({}, {"honour_load": "false"}, {}):

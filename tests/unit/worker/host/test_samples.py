@@ -1,4 +1,4 @@
-"""What Linux tells of a host."""
+"""Tests for reading a host's load and free memory from /proc and cgroups."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ def group(directory: Path, **files: str) -> None:
         (directory / f"memory.{name}").write_text(text)
 
 
-def test_this_host_tells_how_it_is() -> None:
+def test_current_host_can_be_sampled() -> None:
     sample = sample_host()
     assert sample is not None
     assert sample.runnable >= 0
     assert 0 < sample.memory_free <= 1
 
 
-def test_whoever_looks_does_not_count_and_free_memory_is_a_share(tmp_path: Path) -> None:
+def test_sample_excludes_own_thread_and_gives_free_memory_as_fraction(tmp_path: Path) -> None:
     sample = sample_host(proc(tmp_path), tmp_path / "groups")
     assert sample is not None
     assert (sample.runnable, sample.memory_free) == (4, 0.25)
 
 
-def test_the_limit_of_a_container_counts(tmp_path: Path) -> None:
+def test_cgroup_v2_memory_limit_is_used(tmp_path: Path) -> None:
     group(tmp_path / "groups", max=str(GIB), current=str(GIB - GIB // 10), stat="anon 1\ninactive_file 0\n")
     sample = sample_host(proc(tmp_path), tmp_path / "groups")
     assert sample is not None
     assert round(sample.memory_free, 2) == 0.1
 
 
-def test_the_limit_of_an_old_container_counts(tmp_path: Path) -> None:
+def test_cgroup_v1_memory_limit_is_used(tmp_path: Path) -> None:
     group(
         tmp_path / "groups" / "memory" / "box", limit_in_bytes=str(GIB), usage_in_bytes=str(GIB),
         stat=f"total_inactive_file {GIB // 20}\n",
@@ -53,12 +53,12 @@ def test_the_limit_of_an_old_container_counts(tmp_path: Path) -> None:
     assert round(sample.memory_free, 2) == 0.05
 
 
-def test_no_limit_is_no_limit(tmp_path: Path) -> None:
+def test_unlimited_cgroup_falls_back_to_host_memory(tmp_path: Path) -> None:
     group(tmp_path / "groups", max="max", current="5", stat="inactive_file 0\n")
     sample = sample_host(proc(tmp_path), tmp_path / "groups")
     assert sample is not None
     assert sample.memory_free == 0.25
 
 
-def test_a_system_that_tells_nothing_withholds_nothing(tmp_path: Path) -> None:
+def test_sample_is_none_without_proc(tmp_path: Path) -> None:
     assert sample_host(tmp_path / "nowhere", tmp_path) is None

@@ -1,4 +1,4 @@
-"""What keeps a worker from filling its slots."""
+"""Tests for `SlotLimiter`, which reduces a worker's slots because of a configured limit or host load."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from warrener.worker.slots import SlotPool
 
 
 class ChangeCounter:
-    """Counts how often schedulers should hear of a change."""
+    """An `on_change` callback that counts its calls."""
 
     def __init__(self) -> None:
         self.times = 0
@@ -29,7 +29,7 @@ def restraint(slots: SlotPool, spool: ReportSpool, reported: ChangeCounter, memo
     )  # fmt: skip
 
 
-async def test_a_limit_closes_slots_and_none_opens_them() -> None:
+async def test_limit_reduces_slots_and_clearing_it_restores_them() -> None:
     slots, reported = SlotPool(4), ChangeCounter()
     one = restraint(slots, MemorySpool(), reported)
     await one.apply_limit(SlotLimit(slots=1, reason="a probe"))
@@ -40,7 +40,7 @@ async def test_a_limit_closes_slots_and_none_opens_them() -> None:
     assert (slots.available, one.limit, reported.times) == (4, None, 2)
 
 
-async def test_a_limit_outlives_the_worker(tmp_path: Path) -> None:
+async def test_limit_survives_worker_restart(tmp_path: Path) -> None:
     await restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter()).apply_limit(
         SlotLimit(slots=0, reason="drained")
     )
@@ -54,7 +54,7 @@ async def test_a_limit_outlives_the_worker(tmp_path: Path) -> None:
     assert third.limit is None
 
 
-async def test_a_limit_that_cannot_be_read_is_none(tmp_path: Path) -> None:
+async def test_unreadable_limit_file_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "limit").mkdir()
     (tmp_path / "limit" / "limit.json").write_text("{")
     one = restraint(SlotPool(4), DirectorySpool(tmp_path), ChangeCounter())
@@ -62,7 +62,7 @@ async def test_a_limit_that_cannot_be_read_is_none(tmp_path: Path) -> None:
     assert one.limit is None
 
 
-async def test_load_and_limit_close_the_larger_part(tmp_path: Path) -> None:
+async def test_stricter_of_load_throttle_and_limit_applies(tmp_path: Path) -> None:
     slots, reported = SlotPool(4), ChangeCounter()
     one = restraint(slots, DirectorySpool(tmp_path), reported, memory_free=0.01)
     one.sample_load()

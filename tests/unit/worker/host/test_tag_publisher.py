@@ -1,4 +1,4 @@
-"""A worker's tag: told, told again when it was lost, shortened when there is no room, and taken away."""
+"""Tests for publishing, restoring, shortening and removing a worker's Serf tag."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def shines(gossip: StaticMembership, good: Callable[[dict[str, str]], obje
             await tag_publisher
 
 
-async def test_the_tag_is_there_while_the_worker_is() -> None:
+async def test_tag_is_published_while_running_and_removed_on_stop() -> None:
     gossip, names = pool(), []
     await shines(
         gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG), on_member_name=names.append
@@ -50,7 +50,7 @@ async def test_the_tag_is_there_while_the_worker_is() -> None:
     assert "hare" in names
 
 
-async def test_a_tag_that_the_agent_has_lost_is_told_again() -> None:
+async def test_tag_lost_by_agent_is_published_again() -> None:
     gossip, lost = pool(), []
 
     def lose(reported: dict[str, str]) -> bool:
@@ -63,14 +63,14 @@ async def test_a_tag_that_the_agent_has_lost_is_told_again() -> None:
     await shines(gossip, lose)
 
 
-async def test_where_there_is_little_room_the_tag_is_a_short_one() -> None:
+async def test_short_tag_is_used_if_full_tag_does_not_fit() -> None:
     gossip = pool(other="x" * 470)
     with capture_logs() as logs:
         await shines(gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG, short=True))
     assert "short one" in str(logs)
 
 
-async def test_where_there_is_no_room_it_is_said_plainly_and_once() -> None:
+async def test_tag_that_does_not_fit_is_logged_once() -> None:
     gossip, polls = pool(other="x" * 490), []
     with capture_logs() as logs:
         await shines(gossip, lambda _: polls.append(1) or len(polls) > 30)

@@ -1,4 +1,4 @@
-"""Two processes under one worker's name: the second waits for the end of the first."""
+"""Tests that a second process with the same worker name waits until the first has exited."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 from warrener.worker.persistence.instances import hold_instance_lock
 
 
-async def test_the_second_life_begins_when_the_first_has_ended(tmp_path: Path) -> None:
+async def test_second_instance_starts_after_first_releases_lock(tmp_path: Path) -> None:
     begun = asyncio.Event()
 
     async def second() -> None:
@@ -33,7 +33,7 @@ async def test_the_second_life_begins_when_the_first_has_ended(tmp_path: Path) -
     assert "give one of them another name with WARRENER_WORKER" in text["event"]
 
 
-async def test_what_a_function_forked_does_not_keep_the_name(tmp_path: Path) -> None:
+async def test_process_forked_by_function_does_not_keep_lock(tmp_path: Path) -> None:
     left = get_context("fork").Process(target=time.sleep, args=(60,))
     try:
         async with hold_instance_lock(tmp_path / "w", "w"):
@@ -45,8 +45,9 @@ async def test_what_a_function_forked_does_not_keep_the_name(tmp_path: Path) -> 
         left.join()
 
 
-async def test_a_process_that_is_no_worker_and_has_the_lock_is_named(tmp_path: Path) -> None:
-    program = tmp_path / "auswertung-groß"  # the kernel cuts names after 15 bytes, here within a letter
+async def test_log_names_non_worker_process_that_holds_lock(tmp_path: Path) -> None:
+    # The kernel truncates process names to 15 bytes, which splits the last character of this name.
+    program = tmp_path / "auswertung-groß"
     program.symlink_to(str(shutil.which("flock")))
     async with hold_instance_lock(tmp_path / "w", "w"):
         pass
@@ -70,6 +71,6 @@ async def _live(directory: Path) -> None:
         pass
 
 
-async def test_another_name_waits_for_nobody(tmp_path: Path) -> None:
+async def test_workers_with_different_names_do_not_block_each_other(tmp_path: Path) -> None:
     async with hold_instance_lock(tmp_path / "v", "v"), asyncio.timeout(5), hold_instance_lock(tmp_path / "w", "w"):
         pass

@@ -1,4 +1,4 @@
-"""A life leaves a proof behind, and the next one shows it."""
+"""Tests that each worker instance saves a claim token, which the next instance uses to prove that it has ended."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ async def start_instance(spool: ReportSpool, instance_id: str) -> InstanceHistor
     return instances
 
 
-async def test_the_first_life_has_nothing_to_end(spool):
+async def test_first_instance_has_no_ended_instances(spool):
     assert (await start_instance(spool, "b1")).list_ended(leaving=False) == []
 
 
-async def test_a_life_ends_those_before_it(spool):
+async def test_new_instance_reports_previous_instance_as_ended(spool):
     first = await start_instance(spool, "b1")
     await first.save_token(REF, "a" * 32)
     second = await start_instance(spool, "b2")
@@ -44,28 +44,28 @@ async def test_a_life_ends_those_before_it(spool):
     ]
 
 
-async def test_a_leaving_life_ends_itself(spool):
+async def test_leaving_instance_reports_itself_as_ended(spool):
     instance = await start_instance(spool, "b1")
     await instance.save_token(REF, "a" * 32)
     assert instance.list_ended(leaving=False) == []
     assert [ended.boot for ended in instance.list_ended(leaving=True)] == ["b1"]
 
 
-async def test_what_was_told_is_forgotten(spool):
+async def test_deleted_instances_are_not_reported_again(spool):
     first = await start_instance(spool, "b1")
     await first.save_token(REF, "a" * 32)
     await (await start_instance(spool, "b2")).delete_previous()
     assert (await start_instance(spool, "b3")).list_ended(leaving=False) == []
 
 
-async def test_a_spoilt_proof_proves_nothing(tmp_path):
+async def test_corrupt_instance_file_is_ignored(tmp_path):
     first = await start_instance(DirectorySpool(tmp_path), "b1")
     await first.save_token(REF, "a" * 32)
     (tmp_path / "lives" / "b1.json").write_text("{")
     assert (await start_instance(DirectorySpool(tmp_path), "b2")).list_ended(leaving=False) == []
 
 
-async def test_what_is_granted_at_once_is_proved_once(tmp_path):
+async def test_concurrent_grants_save_only_first_token(tmp_path):
     instance = await start_instance(DirectorySpool(tmp_path), "b1")
     async with asyncio.TaskGroup() as grants:
         for number in range(20):

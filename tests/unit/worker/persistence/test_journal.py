@@ -1,4 +1,4 @@
-"""What was at work when a process died is known to the next one."""
+"""Tests for the journal from which a restarted worker learns which attempts were running when it crashed."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def open_over(memory: bytearray) -> AttemptJournal:
     return notes
 
 
-def test_what_was_begun_and_did_not_end_is_left() -> None:
+def test_unfinished_attempts_are_listed_as_interrupted() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     notes = open_over(memory)
     works = [work(n, f"task {n}") for n in range(3)]
@@ -57,7 +57,7 @@ def test_what_was_begun_and_did_not_end_is_left() -> None:
     ]
 
 
-def test_it_is_left_until_it_was_told_however_many_lives_that_takes() -> None:
+def test_interrupted_attempts_survive_restarts_until_cleared() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     open_over(memory).add(work(0))
     second = open_over(memory)
@@ -68,7 +68,7 @@ def test_it_is_left_until_it_was_told_however_many_lives_that_takes() -> None:
     assert open_over(memory).interrupted == []
 
 
-def test_a_worker_tells_of_more_than_one_heartbeat_carries() -> None:
+def test_interrupted_attempts_are_reported_over_several_heartbeats() -> None:
     async def main() -> None:
         owner, spool = FakeScheduler(), MemorySpool()
         await owner.listen()
@@ -87,7 +87,7 @@ def test_a_worker_tells_of_more_than_one_heartbeat_carries() -> None:
     run_in_virtual_time(main)
 
 
-def test_more_than_there_is_room_for_is_not_noted_and_harms_nothing() -> None:
+def test_attempts_beyond_journal_capacity_are_not_recorded() -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     notes = open_over(memory)
     works = [work(n) for n in range(MAX_JOURNAL_ENTRIES + 10)]
@@ -100,7 +100,7 @@ def test_more_than_there_is_room_for_is_not_noted_and_harms_nothing() -> None:
 
 
 @pytest.mark.parametrize("name", ["ä" * 255, "", "two words", "\N{PILE OF POO}" * 90])
-def test_any_name_fits(name: str) -> None:
+def test_any_task_name_fits_in_entry(name: str) -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     open_over(memory).add(work(0, name))
     (left,) = open_over(memory).interrupted
@@ -110,14 +110,14 @@ def test_any_name_fits(name: str) -> None:
 @pytest.mark.parametrize(
     "note", [b"\xff" * JOURNAL_ENTRY_BYTES, b"b1 " + b"0" * 16 + b" 0", b"b1 " + b"0" * 16 + b" x 1 y z"]
 )
-def test_a_note_that_was_cut_off_is_none(note: bytes) -> None:
+def test_truncated_entry_is_ignored(note: bytes) -> None:
     memory = bytearray(JOURNAL_SIZE_BYTES)
     memory[: len(note)] = note
     assert open_over(memory).interrupted == []
 
 
 @pytest.mark.parametrize("end", ["os._exit(3)", f"os.kill(os.getpid(), {int(signal.SIGKILL)})"])
-def test_notes_outlive_a_process_that_ends_at_once(tmp_path: Path, end: str) -> None:
+def test_entries_survive_abrupt_process_exit(tmp_path: Path, end: str) -> None:
     program = f"""
 import os, sys
 sys.path[:0] = {[str(Path(__file__).parents[4])]!r}
@@ -132,7 +132,7 @@ journal.add(work(7, "the culprit"))
     assert [one.task_name for one in read_interrupted_attempts(tmp_path)] == ["the culprit"]
 
 
-def test_a_spoilt_file_is_used_again(tmp_path: Path) -> None:
+def test_corrupt_journal_file_is_reused(tmp_path: Path) -> None:
     get_journal_path(tmp_path).write_bytes(b"rubbish")
     notes = AttemptJournal()
     notes.open(open_journal(tmp_path))

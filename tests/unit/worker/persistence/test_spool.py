@@ -1,4 +1,4 @@
-"""Reports on disk."""
+"""Tests for the spool directory in which a worker stores its reports."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from warrener.messages.heartbeats import EndedInstance
 from warrener.worker.persistence.spool import DirectorySpool
 
 
-async def test_nobody_else_can_look_into_the_folder(tmp_path: Path) -> None:
+async def test_spool_directory_is_accessible_only_to_owner(tmp_path: Path) -> None:
     await DirectorySpool(tmp_path / "spool" / "w1").put([make_spooled_report(0)])
     assert (tmp_path / "spool" / "w1").stat().st_mode & 0o077 == 0
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b'{"worker":"w1"}', b"\x00" * 4096, b"\xff\xfe"])
-async def test_a_spoiled_file_is_moved_aside_and_the_others_are_loaded(tmp_path: Path, content: bytes) -> None:
+async def test_corrupt_file_is_quarantined_and_others_are_loaded(tmp_path: Path, content: bytes) -> None:
     spool = DirectorySpool(tmp_path)
     await spool.put([make_spooled_report(0), make_spooled_report(1)])
     broken = min(tmp_path.glob("*.json"))
@@ -29,7 +29,7 @@ async def test_a_spoiled_file_is_moved_aside_and_the_others_are_loaded(tmp_path:
     assert list(await spool.load()) == [make_spooled_report(1)]
 
 
-async def test_a_file_under_a_strange_name_is_moved_aside(tmp_path: Path) -> None:
+async def test_file_with_unexpected_name_is_quarantined(tmp_path: Path) -> None:
     spool = DirectorySpool(tmp_path)
     await spool.put([make_spooled_report(0)])
     next(tmp_path.glob("*.json")).rename(tmp_path / "other.json")
@@ -37,14 +37,14 @@ async def test_a_file_under_a_strange_name_is_moved_aside(tmp_path: Path) -> Non
     assert (tmp_path / "bad" / "other.json").exists()
 
 
-async def test_a_draft_of_a_crash_is_cleared_away(tmp_path: Path) -> None:
+async def test_draft_file_left_by_crash_is_removed(tmp_path: Path) -> None:
     (tmp_path / ".x.json.draft").write_bytes(b"half")
     assert list(await DirectorySpool(tmp_path).load()) == []
     assert not list(tmp_path.iterdir())
 
 
-async def test_what_a_job_leaves_in_the_folder_holds_nobody_up(tmp_path: Path) -> None:
-    """A FIFO that nobody writes to, or reads, and a folder in the place of a file."""
+async def test_special_files_in_spool_do_not_block_it(tmp_path: Path) -> None:
+    """A job could leave a FIFO that nobody reads or writes, or a directory in place of a file."""
     instance = EndedInstance(run=make_spooled_report(0).report.run, n=0, attempt=1, boot="b", token="0" * 32)  # type: ignore[arg-type]
     spool = DirectorySpool(tmp_path)
     await spool.put([make_spooled_report(0), make_spooled_report(1)])

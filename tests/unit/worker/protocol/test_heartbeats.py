@@ -1,4 +1,4 @@
-"""Heartbeats and leases of a worker that holds thousands of attempts."""
+"""Tests for the heartbeats and leases of a worker that holds many attempts."""
 
 from __future__ import annotations
 
@@ -37,17 +37,18 @@ BEFORE, TOKEN = InstanceId("b" * 16), "a" * 32
 @pytest.mark.parametrize(
     "progress", [None, ProgressReport(share=1 / 3, words="\x01" * MAX_MESSAGE_LENGTH, left_s=1 / 3, waits=True)]
 )
-def test_a_full_heartbeat_is_small_enough_to_be_read(progress: ProgressReport | None) -> None:
+def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None) -> None:
     held = HeldAttempt(run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, boot=BEFORE, progress=progress)
     some = next(heartbeats._split_into_batches([held] * 10_000))
     beat = Heartbeat(
         worker="w", boot=BEFORE, seq=1, task_kind=TaskKind.JOB, site="s", host="h", slots=1, free=0, attempts=some
     )
-    assert len(encode(beat)) < Heartbeat.MAX_BYTES - 100_000  # the rest is for attributes and ended lives
+    # The remaining space is for host attributes and ended instances.
+    assert len(encode(beat)) < Heartbeat.MAX_BYTES - 100_000
 
 
 def adopting(owner: FakeScheduler, number: int) -> ScriptedExecutor:
-    """Return a performer that finds so many jobs of the life before, each of which says how far it is."""
+    """Return an executor that recovers `number` jobs of the previous worker instance, each with a progress message."""
     executor = ScriptedExecutor()
     for n in range(number):
         executor.actions[n] = run_forever
@@ -59,7 +60,7 @@ def adopting(owner: FakeScheduler, number: int) -> ScriptedExecutor:
 
 
 @pytest.mark.parametrize(("number", "is_told"), [(2, True), (16, True), (17, False)])
-def test_a_life_is_only_ended_beside_all_that_goes_on_of_it(
+def test_ended_instance_is_reported_only_with_all_its_recovered_attempts(
     monkeypatch: pytest.MonkeyPatch, number: int, is_told: bool
 ) -> None:
     monkeypatch.setattr(heartbeats, "MAX_ATTEMPTS_PER_HEARTBEAT", 16)
@@ -76,7 +77,7 @@ def test_a_life_is_only_ended_beside_all_that_goes_on_of_it(
     run_in_virtual_time(main)
 
 
-def test_a_new_lease_causes_no_look_at_all_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_lease_does_not_scan_all_other_leases(monkeypatch: pytest.MonkeyPatch) -> None:
     polls = [
         create_autospec(poll, side_effect=poll)
         for poll in (LeaseTracker._expire_leases, LeaseTracker.get_shortest_lease_s)
@@ -96,7 +97,7 @@ def test_a_new_lease_causes_no_look_at_all_others(monkeypatch: pytest.MonkeyPatc
 
 
 @virtual_time
-async def test_a_short_lease_beside_a_long_one_is_asked_for_and_ended_in_time() -> None:
+async def test_short_lease_is_renewed_and_stopped_on_time_alongside_long_one() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
     async with WorkerHarness(owner, executor, SITE):

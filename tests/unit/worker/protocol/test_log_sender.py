@@ -1,4 +1,4 @@
-"""What an attempt prints, cut into pieces that the store keeps one by one."""
+"""Tests for splitting an attempt's output into log chunks, each of which is stored separately."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOBODY: Any = None
 
 
 @pytest.mark.parametrize(("turns", "pieces"), [(100, 200), (20_000, 4)])
-def test_streams_that_take_turns_all_the_time_follow_one_another(turns: int, pieces: int) -> None:
+def test_heavily_interleaved_streams_are_merged_into_few_chunks(turns: int, pieces: int) -> None:
     dispatch = Dispatch(run="0" * 16, n=0, attempt=1, task_name="a", workflow="w", task_kind=TaskKind.JOB, body={})
     assignment = Assignment(dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log)
     work = ActiveAttempt(assignment, AttemptRef(RunId("0" * 16), 0, 1), 0.0, claimed=True)

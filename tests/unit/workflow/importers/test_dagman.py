@@ -1,4 +1,4 @@
-"""DAGMan's constructs, one by one; what a stranger's files cannot do."""
+"""Tests for importing each DAGMan construct, and for the limits on untrusted input files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SUB = "executable = /bin/echo\narguments = $(word)\nqueue\n"
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A folder with the description a.sub, below one that must not be read."""
+    """Provide a directory with the submit description a.sub. Its parent holds a file that must not be read."""
     (tmp_path / "secret.sub").write_text(SUB)
     inner = tmp_path / "dag"
     inner.mkdir()
@@ -31,7 +31,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def translated(directory: Path, text: str, **others: str) -> DagImportResult:
-    """Translate a DAG; the others are files beside it, with `_` for the dot."""
+    """Import a DAG. Keyword arguments are other files in its directory, with `_` in place of the dot in their names."""
     (directory / "x.dag").write_text(text)
     for name, content in others.items():
         (directory / name.replace("_", ".")).write_text(content)
@@ -52,10 +52,10 @@ def judged(dag: DagImportResult) -> list[str]:
     return [str(verdict) for verdict in dag.report if verdict.status != "yes"]
 
 
-# ── the DAG ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── DAG structure ──
 
 
-def test_a_splice_is_put_between_its_neighbours(directory: Path) -> None:
+def test_splice_is_inlined_between_its_parents_and_children(directory: Path) -> None:
     inner = "JOB B a.sub\nJOB C a.sub\nJOB D a.sub\nPARENT B CHILD C"
     dag = translated(
         directory, "JOB A a.sub\nSPLICE S s.dag\nJOB Z a.sub\nPARENT A CHILD S\nPARENT S CHILD Z", s_dag=inner
@@ -64,13 +64,13 @@ def test_a_splice_is_put_between_its_neighbours(directory: Path) -> None:
     assert needs == {"A": [], "Z": ["S-C", "S-D"], "S-B": ["A"], "S-C": ["S-B"], "S-D": ["A"]}
 
 
-def test_a_name_that_is_invalid_here_stays_in_the_description(directory: Path) -> None:
+def test_invalid_node_name_is_replaced_and_kept_in_description(directory: Path) -> None:
     tasks = translated(directory, "JOB a.b a.sub\nJOB a-b a.sub\nPARENT a.b CHILD a-b").definition["tasks"]
     assert tasks["a-b-2"]["description"] == "a.b"
     assert tasks["a-b"]["needs"] == ["a-b-2"]
 
 
-def test_many_parents_of_many_children_meet_in_a_join(directory: Path) -> None:
+def test_many_to_many_dependency_goes_through_join_task(directory: Path) -> None:
     parents, children = ([f"{side}{n}" for n in range(101)] for side in "pc")
     jobs = "\n".join(f"JOB {name} a.sub" for name in parents + children)
     dag = translated(directory, f"{jobs}\nPARENT {' '.join(parents)} CHILD {' '.join(children)}")
@@ -80,26 +80,26 @@ def test_many_parents_of_many_children_meet_in_a_join(directory: Path) -> None:
     assert dag.definition["tasks"][joint[0]]["needs"] == parents
 
 
-def test_the_last_word_about_a_node_counts(directory: Path) -> None:
+def test_last_retry_command_for_node_wins(directory: Path) -> None:
     text = "JOB A a.sub\nJOB B a.sub\nFINAL F a.sub\nRETRY A 1\nRETRY ALL_NODES 2\nRETRY B 3\nRETRY B 0\n"
     tasks = translated(directory, text).definition["tasks"]
     assert [tasks[name].get("retry") for name in "ABF"] == [2, None, None]
 
 
-def test_a_weak_parent_may_fail(directory: Path) -> None:
+def test_weak_parent_may_fail(directory: Path) -> None:
     dag = translated(directory, "JOB A a.sub\nJOB B a.sub\nWEAK PARENT A CHILD B")
     assert dag.definition["tasks"]["B"]["needs"] == [{"task": "A", "on": "done"}]
     strong = translated(directory, "JOB A a.sub\nJOB B a.sub\nPARENT A CHILD B\nWEAK PARENT A CHILD B")
     assert strong.definition["tasks"]["B"]["needs"] == ["A"]
 
 
-def test_no_script_makes_a_success_of_a_job_that_was_not_carried_over(directory: Path) -> None:
+def test_post_script_cannot_mask_failure_of_untranslated_job(directory: Path) -> None:
     text = "JOB A gone.sub\nJOB B b.sub\nJOB C c.sub\nSCRIPT POST ALL_NODES /bin/true\n"
     tasks = translated(directory, text, b_sub="universe = vm\nqueue", c_sub="queue").definition["tasks"]
     assert ["decides" in tasks[name]["job"]["after"] for name in "ABC"] == [False, False, True]
 
 
-def test_a_script_that_is_deferred_is_tried_again_by_itself(directory: Path) -> None:
+def test_deferred_script_is_retried_in_place(directory: Path) -> None:
     (directory / "look.sh").write_text('#!/bin/sh\necho "$@"\ntest -e there || { >there; exit 4; }\nexit 7\n')
     (directory / "look.sh").chmod(0o700)
     job = task(directory, "JOB A a.sub\nRETRY A 2\nSCRIPT DEFER 4 0 PRE A look.sh $JOB $MAX_RETRIES x$JOB")["job"]
@@ -112,7 +112,7 @@ def test_a_script_that_is_deferred_is_tried_again_by_itself(directory: Path) -> 
     assert (done.returncode, done.stdout) == (7, b"A 2 x$JOB\n" * 2)
 
 
-def test_a_post_script_decides_and_learns_how_the_job_ended(directory: Path) -> None:
+def test_post_script_sets_result_and_receives_job_exit_code(directory: Path) -> None:
     after = task(directory, "JOB A a.sub\nSCRIPT POST A /bin/check $RETURN")["job"]["after"]
     assert after == {
         "shell": '#!/bin/sh\ncd "$DAG_FOLDER" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n',
@@ -120,40 +120,40 @@ def test_a_post_script_decides_and_learns_how_the_job_ended(directory: Path) -> 
     }
 
 
-def test_a_sub_dag_that_is_made_later_is_named(directory: Path) -> None:
+def test_missing_sub_dag_file_is_reported(directory: Path) -> None:
     dag = translated(directory, "SUBDAG EXTERNAL A later.dag")
     (verdict,) = judged(dag)
     assert "there is no file 'later.dag'; if a PRE script makes it, import the DAG after that" in verdict
 
 
-def test_what_the_node_of_a_sub_dag_loses_is_said_by_line(directory: Path) -> None:
+def test_unsupported_options_of_sub_dag_node_are_reported_per_line(directory: Path) -> None:
     text = "SUBDAG EXTERNAL A s.dag\nRETRY A 1 UNLESS-EXIT 2\nPRIORITY A 5\nABORT-DAG-ON A 0\nSCRIPT PRE A x $SUCCESS"
     found = judged(translated(directory, text, s_dag="JOB B a.sub"))
     assert [line.split(": ")[1] for line in found] == ["partly", "partly", "no", "partly"]
 
 
-def test_the_workflows_for_scripts_around_sub_dags_are_bounded(directory: Path) -> None:
+def test_number_of_wrapper_workflows_for_sub_dag_scripts_is_limited(directory: Path) -> None:
     nodes = "".join(f"SUBDAG EXTERNAL n{n} s.dag\n" for n in range(100))
     assert "more than 100 workflows" in problems(directory, f"{nodes}SCRIPT PRE ALL_NODES x", s_dag="JOB B a.sub")[0]
 
 
-def test_a_done_node_waits_for_nobody(directory: Path) -> None:
+def test_done_node_has_no_dependencies(directory: Path) -> None:
     found = task(directory, "JOB A a.sub\nJOB B gone.sub DONE\nPARENT A CHILD B", "B")
     assert found == {"job": {"argv": ["true"]}}
 
 
-def test_commands_about_dagman_itself_are_left_out_with_a_note(directory: Path) -> None:
+def test_commands_that_configure_dagman_are_omitted_with_note(directory: Path) -> None:
     dag = translated(directory, "JOB A a.sub\nCONFIG x.cfg\nDOT x.dot UPDATE\nSERVICE S a.sub\nRETRY S 2")
     assert [line.split(": ")[:2] for line in judged(dag)] == [
         ["x.dag:2", "left out"], ["x.dag:3", "left out"], ["x.dag:4", "no"], ["x.dag:5", "left out"],
     ]  # fmt: skip
 
 
-# ── jobs ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Jobs ──
 
 
 def run(directory: Path, job: dict[str, Any], **env: str) -> str:
-    """Run the command of a job as a worker would, and return what it printed."""
+    """Run a job's command as a worker would, and return its output."""
     script = job["shell"]
     written = {name: value for name, value in job["env"].items() if name != "DAG_FOLDER"}
     environment = {"PATH": "/usr/bin:/bin", "DAG_FOLDER": str(directory), "WARRENER_ATTEMPT": "3", **written, **env}
@@ -172,7 +172,7 @@ def run(directory: Path, job: dict[str, Any], **env: str) -> str:
         ("{{ run.id }} {{{ $HOME `id` ; *", ["{{", "run.id", "}}", "{{{", "$HOME", "`id`", ";", "*"]),
     ],
 )
-def test_a_job_gets_its_arguments_to_the_letter(directory: Path, written: str, args: list[str]) -> None:
+def test_job_receives_arguments_verbatim(directory: Path, written: str, args: list[str]) -> None:
     sub = f"executable = /usr/bin/printf\narguments = $(all)\nall = {written}\nqueue\n"
     quoted = written.startswith('"')
     sub = sub.replace("$(all)", written) if quoted else sub
@@ -183,7 +183,7 @@ def test_a_job_gets_its_arguments_to_the_letter(directory: Path, written: str, a
     WorkflowDefinition.parse(dag.definition)
 
 
-def test_files_and_variables_are_those_of_the_description(directory: Path) -> None:
+def test_input_output_and_environment_come_from_submit_description(directory: Path) -> None:
     (directory / "in put").write_text("hello")
     sub = "executable = /bin/sh\narguments = \"-c 'cat; echo $A-$B'\"\nenvironment = \"A=1 B='{{ x }}'\"\n"
     job = task(directory, "JOB A b.sub", b_sub=f"{sub}input = in put\noutput = $(JOB).out\nqueue")["job"]
@@ -191,13 +191,13 @@ def test_files_and_variables_are_those_of_the_description(directory: Path) -> No
     assert (directory / "A.out").read_text() == "hello1-{{ x }}\n"
 
 
-def test_a_node_works_in_its_folder(directory: Path) -> None:
+def test_node_runs_in_its_directory(directory: Path) -> None:
     (directory / "in").mkdir()
     (directory / "in/b.sub").write_text("executable = /bin/pwd\nqueue")
     assert run(directory, task(directory, "JOB A b.sub DIR in")["job"]) == f"{directory}/in\n"
 
 
-def test_resources_are_asked_for(directory: Path) -> None:
+def test_resource_requests_are_translated(directory: Path) -> None:
     sub = "executable = x\nrequest_cpus = 4\nrequest_memory = 2GB\nrequest_disk = 1048576\nqueue"
     assert task(directory, "JOB A b.sub", b_sub=sub)["job"]["resources"] == {
         "cpus": 4, "memory": "2GiB", "disk": "1048576KiB",
@@ -216,7 +216,7 @@ def test_resources_are_asked_for(directory: Path) -> None:
         ("include : x", "b.sub:1: no: include : x: 'include' of descriptions is not read"),
     ],
 )
-def test_what_a_description_loses_is_said_at_its_line(directory: Path, line: str, verdict: str) -> None:
+def test_unsupported_submit_command_is_reported_with_line_number(directory: Path, line: str, verdict: str) -> None:
     end = "\nendif" if line.startswith("if") else ""
     dag = translated(directory, "JOB A b.sub", b_sub=f"{line}{end}\nexecutable = x\nqueue")
     assert judged(dag)[0].startswith(verdict)
@@ -229,7 +229,7 @@ def test_what_a_description_loses_is_said_at_its_line(directory: Path, line: str
         ('APPEND c="mine"', "nothing mine"),
     ],
 )  # fmt: skip
-def test_a_description_may_depend_on_the_variables_of_its_node(directory: Path, variables: str, args: str) -> None:
+def test_submit_conditionals_can_use_node_variables(directory: Path, variables: str, args: str) -> None:
     sub = """executable = /bin/echo
         if defined a
             if ! $(b:0)
@@ -250,13 +250,13 @@ def test_a_description_may_depend_on_the_variables_of_its_node(directory: Path, 
     assert judged(dag) == []
 
 
-def test_several_jobs_of_one_description_are_one_task(directory: Path) -> None:
+def test_queue_count_above_one_is_reported_as_unsupported(directory: Path) -> None:
     assert judged(translated(directory, "JOB A b.sub", b_sub="executable = x\nqueue 2")) == [
         "b.sub:2: no: queue 2: one job runs, and not 'queue 2'; make nodes of the others"
     ]
 
 
-def test_one_description_may_serve_many_nodes(directory: Path) -> None:
+def test_inline_submit_description_can_be_shared_by_nodes(directory: Path) -> None:
     text = "SUBMIT-DESCRIPTION say {\nexecutable = /bin/echo\narguments = $(JOB)\n}\nJOB A say\nJOB B say\n"
     tasks = translated(directory, text).definition["tasks"]
     assert ["exec /bin/echo A\n" in tasks["A"]["job"]["shell"], "echo B\n" in tasks["B"]["job"]["shell"]] == [
@@ -265,10 +265,10 @@ def test_one_description_may_serve_many_nodes(directory: Path) -> None:
     ]
 
 
-# ── what is wrong ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Invalid input ──
 
 
-def test_all_problems_of_all_files_come_at_once(directory: Path) -> None:
+def test_problems_in_all_files_are_reported_together(directory: Path) -> None:
     text = 'JOB A a.sub\nJOB A a.sub\nJBO C a.sub\nRETRY A many\nPARENT A CHILD Q\nVARS A x="1\nSPLICE S s.dag\n'
     assert problems(directory, f"{text}RETRY X 1\n", s_dag="PARENT A\n") == [
         "x.dag:2: JOB: the name 'A' is taken, at x.dag:1",
@@ -300,7 +300,7 @@ def test_all_problems_of_all_files_come_at_once(directory: Path) -> None:
         ("REJECT", "x.dag:1: REJECT marks this file"),
     ],
 )
-def test_a_wrong_file_is_refused_with_its_line(directory: Path, text: str, problem: str) -> None:
+def test_invalid_file_is_rejected_with_line_number(directory: Path, text: str, problem: str) -> None:
     (directory / "out.sub").symlink_to("../secret.sub")
     os.mkfifo(directory / "fifo")
     (directory / "bytes").write_bytes(b"a\xff")
@@ -308,38 +308,38 @@ def test_a_wrong_file_is_refused_with_its_line(directory: Path, text: str, probl
     assert found[0].startswith(problem)
 
 
-def test_a_link_within_the_folder_is_followed(directory: Path) -> None:
+def test_symlink_within_directory_is_followed(directory: Path) -> None:
     (directory / "b.sub").symlink_to("a.sub")
     assert "exec /bin/echo" in task(directory, "JOB A b.sub")["job"]["shell"]
 
 
-def test_splices_that_double_are_bounded(directory: Path) -> None:
+def test_exponentially_nested_splices_are_rejected(directory: Path) -> None:
     for n in range(18):
         (directory / f"s{n}.dag").write_text(f"SPLICE A s{n + 1}.dag\nSPLICE B s{n + 1}.dag\n")
     (directory / "s18.dag").write_text("JOB A a.sub\n")
     assert "more than 100,000 nodes" in problems(directory, "SPLICE A s0.dag")[0]
 
 
-def test_includes_that_double_are_bounded(directory: Path) -> None:
+def test_exponentially_nested_includes_are_rejected(directory: Path) -> None:
     for n in range(18):
         (directory / f"i{n}.dag").write_text(f"INCLUDE i{n + 1}.dag\nINCLUDE i{n + 1}.dag\n")
     (directory / "i18.dag").write_text("# nothing\n")
     assert "at most 10,000 DAG files" in problems(directory, "INCLUDE i0.dag")[0]
 
 
-def test_one_long_argument_of_many_jobs_is_bounded(directory: Path) -> None:
+def test_total_size_of_job_arguments_is_limited(directory: Path) -> None:
     nodes = "".join(f"JOB n{n} b.sub\n" for n in range(1_100))
     sub = f"executable = x\narguments = {'y' * 65_000}\nqueue"
     assert problems(directory, nodes, b_sub=sub) == ["its jobs have more than 64 MiB with their arguments"]
 
 
-def test_a_long_description_with_branches_is_not_read_for_ever(directory: Path) -> None:
+def test_long_conditional_description_shared_by_many_nodes_is_rejected(directory: Path) -> None:
     nodes = "".join(f"JOB n{n} b.sub\n" for n in range(60))
     sub = f"executable = x\nif true\n{'#' * 9}\nendif\nqueue\n" + "\n" * 200_000
     assert "too long to be read for each node" in problems(directory, nodes, b_sub=sub)[0]
 
 
-def test_macros_that_grow_without_end_are_refused(directory: Path) -> None:
+def test_exponential_and_cyclic_macros_are_rejected(directory: Path) -> None:
     doubles = "\n".join(f"m{n} = $(m{n + 1})$(m{n + 1})" for n in range(30))
     sub = f"executable = x\narguments = $(m0) $(self)\nself = $(self)\n{doubles}\nm30 = xx\nqueue"
     assert "KiB with its macros" in problems(directory, "JOB A b.sub", b_sub=sub)[0]
@@ -362,7 +362,7 @@ def test_macros_that_grow_without_end_are_refused(directory: Path) -> None:
         "{{",
     ],
 )
-def test_reading_takes_time_in_proportion(directory: Path, line: str) -> None:
+def test_import_time_is_linear_in_input_size(directory: Path, line: str) -> None:
     def read(size: int) -> None:
         (directory / "x.dag").write_text(
             "JOB A a.sub\nJOB Z a.sub\n" + "".join(line.replace("{n}", str(n)) for n in range(size))
@@ -373,7 +373,7 @@ def test_reading_takes_time_in_proportion(directory: Path, line: str) -> None:
     assert not is_superlinear(read, 500, 2_000, min_measurable_s=0.005)
 
 
-# ── the order of definitions, and lines that are not carried over ────────────────────────────────────────────
+# ── Order of macro definitions, and unsupported lines ──
 
 
 @pytest.mark.parametrize(
@@ -391,7 +391,7 @@ def test_reading_takes_time_in_proportion(directory: Path, line: str) -> None:
         ('arguments="lost" x="kept"', "", "kept"),
     ],
 )
-def test_a_macro_that_names_itself_gets_its_previous_value(
+def test_self_referencing_macro_gets_its_previous_value(
     directory: Path, variables: str, lines: str, expected: str
 ) -> None:
     sub = f"executable = /bin/echo\narguments = $(x)\n{lines}\nqueue"
@@ -399,7 +399,7 @@ def test_a_macro_that_names_itself_gets_its_previous_value(
     assert job["shell"].endswith(f"exec /bin/echo {expected}\n")
 
 
-def test_a_shared_description_gets_the_previous_value_of_each_node(directory: Path) -> None:
+def test_shared_description_gets_previous_macro_value_of_each_node(directory: Path) -> None:
     dag = 'JOB A b.sub\nJOB B b.sub\nVARS ALL_NODES executable="/bin/$(JOB)" arguments="$(JOB)"'
     tasks = translated(directory, dag, b_sub="arguments = $(arguments).txt\nqueue").definition["tasks"]
     assert [one["job"]["shell"].splitlines()[-1] for one in tasks.values()] == [
@@ -408,19 +408,19 @@ def test_a_shared_description_gets_the_previous_value_of_each_node(directory: Pa
     ]
 
 
-def test_a_macro_that_doubles_itself_is_rejected(directory: Path) -> None:
+def test_macro_that_doubles_itself_is_rejected(directory: Path) -> None:
     sub = "executable = x\nx = ab\n" + "x = $(x)$(x)\n" * 60 + "queue"
     assert "KiB with its macros" in problems(directory, "JOB A b.sub", b_sub=sub)[0]
 
 
-def test_a_command_can_name_one_node_of_a_splice(directory: Path) -> None:
+def test_command_can_refer_to_node_inside_splice(directory: Path) -> None:
     dag = 'SPLICE S s.dag\nSPLICE T s.dag\nVARS S+B word="outer"\nRETRY S+B 2'
     tasks = translated(directory, dag, s_dag='JOB B a.sub\nVARS ALL_NODES word="inner"').definition["tasks"]
     found = {name: (one["job"]["shell"].split()[-1], one.get("retry")) for name, one in tasks.items()}
     assert found == {"S-B": ("outer", 2), "T-B": ("inner", None)}
 
 
-def test_a_final_node_alone_is_an_ordinary_task(directory: Path) -> None:
+def test_final_node_without_other_nodes_becomes_ordinary_task(directory: Path) -> None:
     definition = translated(directory, 'FINAL F a.sub\nVARS F word="$(DAG_STATUS)"').definition
     assert WorkflowDefinition.parse(definition).finally_count is None
     assert definition["tasks"]["F"]["job"]["env"]["DAG_STATUS"] == "0"
@@ -437,6 +437,6 @@ def test_a_final_node_alone_is_an_ordinary_task(directory: Path) -> None:
         ("DONE ALL_NODES", ["x.dag:2: DONE: DAGMan does not accept ALL_NODES"]),
     ],
 )
-def test_only_lines_that_define_a_node_make_its_name_known(directory: Path, lines: str, expected: list[str]) -> None:
+def test_only_lines_that_define_node_make_its_name_known(directory: Path, lines: str, expected: list[str]) -> None:
     found = problems(directory, f"JOB A a.sub\n{lines}")
     assert [one[: len(start)] for one, start in zip(found, expected, strict=True)] == expected

@@ -1,4 +1,4 @@
-"""Imported DAGs on a rig, with their commands really run: each step is told what DAGMan would tell it."""
+"""Runs imported DAGs with real commands, and checks that each step gets the arguments that DAGMan would pass."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PRE, POST, RETRY = "SCRIPT PRE S step pre $RETRY\n", "SCRIPT POST S step post $R
 
 
 def steps(harness: SchedulerHarness, directory: Path, dag: str, failing: str) -> str:
-    """Run a DAG in which some steps fail once; return all steps with their arguments, and the end of the run."""
+    """Run a DAG whose `failing` steps fail once. Return the executed steps, their arguments and the run state."""
     for name, text in {**FILES, "x.dag": dag, "step": STEP, **{f"{one}.fails": "" for one in failing.split()}}.items():
         (directory / name).write_text(text)
     (directory / "step").chmod(0o700)
@@ -67,7 +67,7 @@ def exit_code(dispatch: Dispatch) -> int:
         (POST + RETRY, "b post", "a, b, post 1, b, post 0, succeeded"),
     ],
 )
-def test_scripts_run_around_each_try_of_a_sub_dag(
+def test_pre_and_post_scripts_run_around_each_try_of_sub_dag(
     harness: SchedulerHarness, tmp_path: Path, lines: str, failing: str, expected: str
 ) -> None:
     assert steps(harness, tmp_path, f"SUBDAG EXTERNAL S s.dag\n{lines}", failing) == expected
@@ -76,7 +76,7 @@ def test_scripts_run_around_each_try_of_a_sub_dag(
 @pytest.mark.parametrize(
     ("line", "failing", "reported"), [("", "", "0 0"), ("", "a", "2 1"), ("ABORT-DAG-ON a 5", "a", "3 1")]
 )
-def test_the_final_node_and_its_script_learn_how_the_dag_went(
+def test_final_node_and_its_script_receive_dag_status(
     harness: SchedulerHarness, tmp_path: Path, line: str, failing: str, reported: str
 ) -> None:
     dag = f"""JOB a a.sub

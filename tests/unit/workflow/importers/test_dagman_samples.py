@@ -1,4 +1,4 @@
-"""Every DAG of others that is kept here comes over whole, with what is special about it."""
+"""Tests for importing the sample DAGs from HTCondor and Pegasus, including the special features of each."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def tasks(name: str) -> dict[str, Any]:
         ("pegasus/pipeline.dag", 7, 8, 21),
     ],
 )
-def test_nodes_edges_and_retries_are_all_there(name: str, nodes: int, edges: int, retries: int) -> None:
+def test_node_edge_and_retry_counts_match(name: str, nodes: int, edges: int, retries: int) -> None:
     dag = imported(name)
     assert dag.counts == {"nodes": nodes, "done": 0, "edges": edges, "retries": retries}
     found = dag.definition["tasks"].values()
@@ -51,20 +51,20 @@ def test_nodes_edges_and_retries_are_all_there(name: str, nodes: int, edges: int
     assert len(WorkflowDefinition.parse(dag.definition).task_names) == nodes
 
 
-def test_commands_may_come_before_the_node_that_they_speak_of() -> None:
+def test_commands_may_precede_definition_of_their_node() -> None:
     node = tasks("htcondor/job_dagman_cmd_order.dag")["NodeB"]
     assert {name: node[name] for name in ("needs", "retry", "group", "workflow")} == {
         "needs": ["NodeA"], "retry": 3, "group": "Cat1", "workflow": "node-nodeb",
     }  # fmt: skip
 
 
-def test_a_category_of_a_sub_dag_is_its_own() -> None:
+def test_sub_dag_has_its_own_categories() -> None:
     definition = imported("htcondor/job_dagman_cmd_order.dag").definition
     inner = definition["workflows"]["job-dagman-cmd-order-lower"]
     assert (definition["groups"], inner["groups"]) == ({"Cat1": {"max": 2}}, {"Cat1": {"max": 2}})
 
 
-def test_the_outer_limit_of_a_category_wins_and_a_global_one_goes_across_splices() -> None:
+def test_outer_category_limit_wins_and_global_category_spans_splices() -> None:
     definition = imported("htcondor/job_dagman_splice-cat.dag").definition
     limits = {name: limit["max"] for name, limit in definition["groups"].items()}
     assert limits == {
@@ -75,14 +75,14 @@ def test_the_outer_limit_of_a_category_wins_and_a_global_one_goes_across_splices
     assert definition["tasks"]["D0-D1-A2"]["description"] == "D0+D1+A2"
 
 
-def test_pins_join_the_nodes_of_splices() -> None:
+def test_pins_connect_nodes_of_splices() -> None:
     found = tasks("htcondor/job_dagman_splice_connect-A.dag")
     assert {name: found[f"SpliceC-{name}"]["needs"] for name in ("NodeA", "NodeB", "NodeC")} == {
         "NodeA": ["SpliceB-NodeC"], "NodeB": ["SpliceB-NodeB"], "NodeC": ["SpliceB-NodeA"],
     }  # fmt: skip
 
 
-def test_variables_reach_their_jobs_with_all_their_quotes() -> None:
+def test_vars_reach_jobs_with_quotes_preserved() -> None:
     found = tasks("htcondor/job_dagman_vars.dag")
     assert "'Alberto Contador' 'Andy\tSchleck' Lance_Armstrong" in found["NodeA"]["job"]["shell"]
     assert """'Greg"_LeMond' '\\Laurent_Fignon'""" in found["NodeB"]["job"]["shell"]
@@ -90,7 +90,7 @@ def test_variables_reach_their_jobs_with_all_their_quotes() -> None:
     assert 'NodeF "$((WARRENER_ATTEMPT - 1))"' in found["NodeF"]["job"]["shell"]
 
 
-def test_a_node_without_work_needs_no_description() -> None:
+def test_noop_node_needs_no_submit_description() -> None:
     found = tasks("htcondor/job_dagman_retry-B.dag")
     assert found["NodeE"]["job"]["argv"] == ["true"]
     assert found["NodeF"]["job"]["before"]["shell"].endswith(
@@ -98,7 +98,7 @@ def test_a_node_without_work_needs_no_description() -> None:
     )
 
 
-def test_a_final_node_decides_how_the_run_ends() -> None:
+def test_final_node_sets_result_of_run() -> None:
     definition = imported("htcondor/job_dagman_final-F.dag").definition
     assert definition["finally"] == ["F_C"]
     assert definition["tasks"]["F_C"]["decides"] is True
@@ -106,14 +106,14 @@ def test_a_final_node_decides_how_the_run_ends() -> None:
     assert definition["tasks"]["F_B3"]["priority"] < 4
 
 
-def test_unless_exit_becomes_a_cause_that_is_not_tried_again() -> None:
+def test_unless_exit_becomes_non_retried_cause() -> None:
     task = tasks("htcondor/job_dagman_unlessexit.dag")["NODERET"]
     assert task["retry"] == {
         "count": 1, "on": ["exit", "error", "timeout", "stage", "env", "after"], "not_on": ["exit:3"],
     }  # fmt: skip
 
 
-def test_a_missing_description_is_named_at_its_node_and_the_task_fails() -> None:
+def test_missing_submit_description_is_reported_and_task_fails() -> None:
     dag = imported("htcondor/job_dagman_abort-B.dag")
     lost = [verdict for verdict in dag.report if verdict.status is ImportStatus.UNSUPPORTED]
     assert [verdict.line.number for verdict in lost] == [7, 10, 13, 19]
@@ -121,7 +121,7 @@ def test_a_missing_description_is_named_at_its_node_and_the_task_fails() -> None
     assert dag.definition["tasks"]["A"]["job"]["shell"].endswith("exit 1\n")
 
 
-def test_priorities_keep_their_order() -> None:
+def test_priority_order_is_preserved() -> None:
     found = tasks("pegasus/hierarchical-workflow-0.dag")
     by_theirs = ["curl_ID0000001", "pegasus-plan_diamond_subworkflow", "wc_ID0000002", "register_local_1_0",
                  "register_local_2_0", "stage_in_local_local_1_0", "create_dir_hierarchical-workflow_0_local",
@@ -130,7 +130,7 @@ def test_priorities_keep_their_order() -> None:
     assert levels == sorted({*levels})
 
 
-def test_a_limit_without_a_node_is_left_out_with_a_note() -> None:
+def test_limit_for_unused_category_is_omitted_with_note() -> None:
     dag = imported("pegasus/hierarchical-workflow-0.dag")
     assert "cleanup" not in dag.definition["groups"]
     assert [str(v) for v in dag.report if v.line.number == 8] == [
@@ -138,7 +138,7 @@ def test_a_limit_without_a_node_is_left_out_with_a_note() -> None:
     ]
 
 
-def test_a_rescue_file_leaves_the_rest_to_do() -> None:
+def test_rescue_file_leaves_only_unfinished_nodes_to_run() -> None:
     name = "hierarchical-workflow-0.dag"
     dag = imported(f"pegasus/{name}", rescue=f"{name}.rescue001")
     left = [task for task in dag.definition["tasks"].values() if task["job"] != {"argv": ["true"]}]

@@ -1,4 +1,4 @@
-"""Oozie's constructs, one by one; what a stranger's files cannot do."""
+"""Tests for importing each Oozie construct, and for the limits on untrusted input files."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ END = '<kill name="kill"><message>no</message></kill><end name="end"/>'
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A folder below one that must not be read."""
+    """Provide an application directory. The importer must not read its parent."""
     inner = tmp_path / "app"
     inner.mkdir()
     return inner
@@ -39,7 +39,7 @@ def action(name: str = "a", body: str = SHELL, ok: str = "end", error: str = "ki
 
 
 def translated(directory: Path, *nodes: str, start: str = "a", properties: str = "", top: str = "") -> ImportResult:
-    """Translate a workflow of these nodes, with a kill and an end."""
+    """Import a workflow that consists of these nodes, a kill node and an end node."""
     text = f'<workflow-app xmlns="uri:oozie:workflow:1.0" name="My App">{top}<start to="{start}"/>\n'
     (directory / "workflow.xml").write_text(f"{text}{''.join(nodes)}{END}</workflow-app>")
     if properties:
@@ -63,10 +63,10 @@ def job(directory: Path, body: str, **more: str) -> dict[str, Any]:
     return dict(found.definition["tasks"]["a"]["job"])
 
 
-# ── the token ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Control flow ──
 
 
-def test_an_end_on_the_path_of_a_fork_ends_the_run_and_is_named(directory: Path) -> None:
+def test_end_node_inside_fork_ends_run_and_is_reported(directory: Path) -> None:
     fork = '<fork name="f"><path start="a"/><path start="b"/></fork><join name="j" to="c"/>'
     nodes = fork, action("a", ok="j", error="end"), action("b", ok="j"), action("c")
     found = translated(directory, *nodes, start="f")
@@ -78,7 +78,7 @@ def test_an_end_on_the_path_of_a_fork_ends_the_run_and_is_named(directory: Path)
     assert harness.get_states(run)["c"] in (TaskState.CANCELLED, TaskState.UPSTREAM_FAILED)
 
 
-def test_a_kill_ends_what_runs_beside_it(directory: Path) -> None:
+def test_kill_node_aborts_parallel_branches(directory: Path) -> None:
     fork = '<fork name="f"><path start="a"/><path start="b"/></fork><join name="j" to="end"/>'
     found = translated(directory, fork, action("a", ok="j"), action("b", ok="j"), start="f")
     assert found.definition["tasks"]["kill"]["abort_on"] == {"exit": 1, "as": "failed"}
@@ -102,21 +102,21 @@ def test_a_kill_ends_what_runs_beside_it(directory: Path) -> None:
         ('<start to="end"/>' + action("a"), 'a workflow has one <start to="…"/>, and this one has 2'),
     ],
 )  # fmt: skip
-def test_what_oozie_refuses_is_refused(directory: Path, nodes: str, description: str) -> None:
+def test_workflow_that_oozie_rejects_is_rejected(directory: Path, nodes: str, description: str) -> None:
     reported = problems(directory, nodes, action("b", ok="k" if 'name="k"' in nodes else "end"), action("c"))
     assert any(description in one for one in reported), reported
     assert all(one.startswith("workflow.xml:") for one in reported)
 
 
-def test_a_failure_that_leads_to_the_end_is_allowed(directory: Path) -> None:
+def test_error_transition_to_end_allows_failure(directory: Path) -> None:
     assert translated(directory, action(error="end")).definition["tasks"]["a"]["allow_failure"] is True
 
 
-# ── actions ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Actions ──
 
 
 def run(job: dict[str, Any], directory: Path, **programs: str) -> subprocess.CompletedProcess[str]:
-    """Run a command as a worker would, with stand-ins for its programs; they print their arguments."""
+    """Run a job's command as a worker would, with the given shell scripts in place of the executables that it calls."""
     (directory / "bin").mkdir(exist_ok=True)
     for name, script in programs.items():
         place = directory / "bin" / name
@@ -127,7 +127,7 @@ def run(job: dict[str, Any], directory: Path, **programs: str) -> subprocess.Com
     return subprocess.run(argv, env=env, check=False, capture_output=True, text=True)
 
 
-def test_a_shell_action_runs_in_the_folder_with_its_variables(directory: Path) -> None:
+def test_shell_action_runs_in_app_directory_with_its_variables(directory: Path) -> None:
     (directory / "say.sh").write_text('#!/bin/sh\necho "$WORD" "$@"; exit 3\n')
     (directory / "say.sh").chmod(0o700)
     body = "<shell><exec>say.sh</exec><argument>it's {{ x }}</argument><argument>$HOME</argument>"
@@ -154,7 +154,7 @@ def test_a_shell_action_runs_in_the_folder_with_its_variables(directory: Path) -
         ("<email><to>me</to><subject>s</subject><body>hello</body></email>", "mail -s s me\nhello\n"),
     ],
 )  # fmt: skip
-def test_other_actions_run_their_programs(directory: Path, body: str, printed: str) -> None:
+def test_other_action_types_run_their_executables(directory: Path, body: str, printed: str) -> None:
     echo = 'echo "${0##*/}" "$@"; test "${0##*/}" != mail || cat'
     names = ("hadoop", "pig", "hive", "sqoop", "spark-submit", "java", "ssh", "mail")
     done = run(job(directory, body), directory, **dict.fromkeys(names, echo))
@@ -162,7 +162,7 @@ def test_other_actions_run_their_programs(directory: Path, body: str, printed: s
 
 
 def _run_with_value(directory: Path, body: str, value: str, **programs: str) -> subprocess.CompletedProcess[str]:
-    """Run the job of an action whose property `x` has this value when the job starts."""
+    """Run an action's job with the property `x` set to `value` at run time."""
     spec = job(directory, body, properties="x=1")
     assert "{{ params.x }}" in spec["argv"]
     argv = [value if token == "{{ params.x }}" else token for token in spec["argv"]]
@@ -178,7 +178,7 @@ def _run_with_value(directory: Path, body: str, value: str, **programs: str) -> 
         "<java><main-class>${x}</main-class></java>",
     ],
 )
-def test_a_value_does_not_become_an_option(directory: Path, body: str) -> None:
+def test_property_value_cannot_inject_option(directory: Path, body: str) -> None:
     programs = dict.fromkeys(("ssh", "mail", "hadoop", "java"), "echo started")
     assert _run_with_value(directory, body, "plain", **programs).stdout == "started\n"
     done = _run_with_value(directory, body, "-oProxyCommand=id", **programs)
@@ -187,13 +187,13 @@ def test_a_value_does_not_become_an_option(directory: Path, body: str) -> None:
 
 
 @pytest.mark.parametrize(("element", "printed"), [("arg", "[a;b $(id) 'c'\\]"), ("args", "[a;b][$(id)]['c'\\]")])
-def test_a_value_does_not_become_a_command_of_a_remote_shell(directory: Path, element: str, printed: str) -> None:
+def test_property_value_cannot_inject_remote_shell_command(directory: Path, element: str, printed: str) -> None:
     body = f"<ssh><host>h</host><command>show</command><{element}>${{x}}</{element}></ssh>"
     done = _run_with_value(directory, body, "a;b $(id)\n'c'\\", ssh='shift 3; sh -c "$*"', show='printf "[%s]" "$@"')
     assert done.stdout == printed
 
 
-def test_an_action_that_nothing_here_does_fails_and_says_why(directory: Path) -> None:
+def test_unsupported_action_fails_with_reason(directory: Path) -> None:
     found = translated(directory, action(body="<git><git-uri>x</git-uri></git>"))
     assert judged(found) == ["workflow.xml:3: no: <git>: there is no action 'git' here"]
     script = found.definition["tasks"]["a"]["job"]["shell"]
@@ -201,7 +201,7 @@ def test_an_action_that_nothing_here_does_fails_and_says_why(directory: Path) ->
     assert (done.returncode, done.stderr) == (1, "a: there is no action 'git' here\n")
 
 
-def test_what_an_action_says_beyond_its_program_is_named(directory: Path) -> None:
+def test_unsupported_action_elements_are_reported(directory: Path) -> None:
     more = "<job-xml>x.xml</job-xml>\n<file>/lib/x.jar#y.jar</file>\n<name-node>n</name-node>\n"
     found = translated(directory, action(body=f"<shell><exec>true</exec>\n{more}</shell>", cred="c"))
     assert [description.partition(": ")[2].partition(":")[0] for description in judged(found)] == [
@@ -212,7 +212,7 @@ def test_what_an_action_says_beyond_its_program_is_named(directory: Path) -> Non
     ]
 
 
-def test_retries_are_in_minutes(directory: Path) -> None:
+def test_retry_intervals_are_in_minutes(directory: Path) -> None:
     def retry(**text: str) -> Any:
         return translated(directory, action(**text)).definition["tasks"]["a"].get("retry")
 
@@ -223,7 +223,7 @@ def test_retries_are_in_minutes(directory: Path) -> None:
     assert retry(retry_max="0") is None
 
 
-def test_an_output_reaches_the_decision_that_asks_for_it(directory: Path) -> None:
+def test_captured_output_reaches_decision_that_uses_it(directory: Path) -> None:
     body = "<shell><exec>echo</exec><argument>size = 7</argument><capture-output/></shell>"
     case = """<case to="b">${wf:actionData("a")["size"] gt 5}</case>"""
     choice = f'<decision name="d"><switch>{case}<default to="end"/></switch></decision>'
@@ -237,14 +237,14 @@ def test_an_output_reaches_the_decision_that_asks_for_it(directory: Path) -> Non
     assert json.loads((directory / "output").read_text()) == {"size": "7"}
 
 
-def test_an_output_that_need_not_be_there_is_named(directory: Path) -> None:
+def test_reference_to_output_that_may_be_missing_is_reported(directory: Path) -> None:
     body = "<shell><exec>echo</exec><capture-output/></shell>"
     requests = "<shell><exec>echo</exec><argument>${wf:actionData('a')['x']}</argument></shell>"
     found = translated(directory, action(body=body, ok="b", error="b"), action("b", body=requests))
     assert "no: <shell>: 'a' need not have run before" in judged(found)[0]
 
 
-# ── properties ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── Properties ──
 
 
 def test_properties_become_parameters(directory: Path) -> None:
@@ -258,7 +258,7 @@ def test_properties_become_parameters(directory: Path) -> None:
     assert judged(found) == ["job.properties:5: left out: unused=1: no task asks for it"]
 
 
-# ── workflows within workflows ───────────────────────────────────────────────────────────────────────────────
+# ── Sub-workflows ──
 
 SUB = "<sub-workflow><app-path>${nameNode}/apps/inner</app-path>%s</sub-workflow>"
 
@@ -269,7 +269,7 @@ def inner(directory: Path, body: str) -> None:
     (directory / "inner" / "workflow.xml").write_text(text)
 
 
-def test_a_sub_workflow_gets_its_properties(directory: Path) -> None:
+def test_sub_workflow_receives_its_properties(directory: Path) -> None:
     inner(directory, "<shell><exec>${one}</exec><argument>${two}</argument></shell>")
     one = "<property><name>one</name><value>1${x}</value></property>"
     given = f"<propagate-configuration/><configuration>{one}</configuration>"
@@ -282,17 +282,17 @@ def test_a_sub_workflow_gets_its_properties(directory: Path) -> None:
     assert "needs the property 'one', and nobody gives it" in judged(translated(directory, action(body=SUB % "")))[0]
 
 
-def test_a_sub_workflow_that_is_not_there_fails(directory: Path) -> None:
+def test_missing_sub_workflow_is_reported(directory: Path) -> None:
     (description,) = judged(translated(directory, action(body=SUB % "")))
     assert "there is no workflow '${nameNode}/apps/inner' below the folder" in description
 
 
-def test_workflows_that_run_one_another_are_refused(directory: Path) -> None:
+def test_cycle_of_sub_workflows_is_rejected(directory: Path) -> None:
     inner(directory, SUB % "")
     assert "workflows run one another in a circle" in problems(directory, action(body=SUB % ""))[0]
 
 
-# ── strangers ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Untrusted input ──
 
 
 @pytest.mark.parametrize(
@@ -306,26 +306,26 @@ def test_workflows_that_run_one_another_are_refused(directory: Path) -> None:
         ("<project/>", "x.xml:1: <project> is no workflow of Oozie"),
     ],
 )
-def test_xml_reaches_nothing_and_is_bounded(directory: Path, text: str, description: str) -> None:
+def test_xml_entities_and_oversized_documents_are_rejected(directory: Path, text: str, description: str) -> None:
     (directory / "x.xml").write_text(text)
     with pytest.raises(InvalidWorkflowError, match=description.replace("(", "\\(")):
         import_oozie("x.xml", ConfinedDirectory(directory))
 
 
-def test_no_path_leads_out_of_the_folder(directory: Path) -> None:
+def test_app_path_cannot_leave_directory(directory: Path) -> None:
     inner(directory.parent, SHELL)
     body = "<sub-workflow><app-path>../inner</app-path></sub-workflow>"
     assert "there is no workflow '../inner' below the folder" in judged(translated(directory, action(body=body)))[0]
 
 
-def test_texts_of_strangers_become_no_template_and_no_code(directory: Path) -> None:
+def test_untrusted_text_does_not_become_template_or_shell_code(directory: Path) -> None:
     evil = "{{ run.id }} {% for x %} $(touch evil) `touch evil` '; touch evil"
     arguments = f"<argument>{evil}</argument><argument>${{p}}; touch evil</argument>"
     found = job(directory, f"<shell><exec>echo</exec>{arguments}</shell>")
     assert "touch" not in found["argv"][2]
 
 
-def test_the_time_of_an_import_grows_with_its_nodes(directory: Path) -> None:
+def test_import_time_is_linear_in_node_count(directory: Path) -> None:
     def wide(size: int) -> None:
         paths = "".join(f'<path start="a{n}"/>' for n in range(size))
         nodes = "".join(action(f"a{n}", ok="j") for n in range(size))
@@ -342,7 +342,7 @@ def test_the_time_of_an_import_grows_with_its_nodes(directory: Path) -> None:
     [("30", "30m"), ("${2 * HOURS}", "120m"), ("${n}", "365m"), ("${n * DAYS}", "525600m"), ("${x}", None),
      ("999999999", None)],
 )  # fmt: skip
-def test_the_end_of_an_sla_becomes_a_deadline(directory: Path, end: str, deadline: str | None) -> None:
+def test_sla_should_end_becomes_deadline(directory: Path, end: str, deadline: str | None) -> None:
     sla = f'\n<s:info xmlns:s="uri:oozie:sla:0.2"><s:should-end>{end}</s:should-end></s:info>\n'
     found = translated(directory, action(body=SHELL + sla), top=sla, properties="n=365")
     WorkflowDefinition.parse(found.definition)
@@ -351,7 +351,7 @@ def test_the_end_of_an_sla_becomes_a_deadline(directory: Path, end: str, deadlin
     assert sum("<should-end>" in line for line in judged(found)) == 2
 
 
-def test_a_decision_waits_for_a_person_and_a_node_without_a_task_says_that_it_cannot(directory: Path) -> None:
+def test_suspend_on_decision_needs_approval_and_on_end_node_is_reported(directory: Path) -> None:
     choice = '<decision name="d"><switch><case to="a">true</case><default to="end"/></switch></decision>\n'
     found = translated(directory, choice, action(), start="d", properties="oozie.suspend.on.nodes=d,end")
     WorkflowDefinition.parse(found.definition)

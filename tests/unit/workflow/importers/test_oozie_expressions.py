@@ -1,4 +1,4 @@
-"""An expression of Oozie has the same value once it is one of ours."""
+"""Tests that Oozie expressions keep their value when they are translated."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks":
         ("tr${half}", True), ("True", True), ("yes", False),
     ],
 )  # fmt: skip
-def test_a_condition_holds_as_it_does_in_oozie(written: str, holds: bool) -> None:
+def test_condition_evaluates_as_in_oozie(written: str, holds: bool) -> None:
     assert evaluate_condition(translate_condition(written, NAMES), KNOWN, RenderBudget(EvaluationBudget())) is holds
 
 
@@ -35,6 +35,6 @@ def test_a_condition_holds_as_it_does_in_oozie(written: str, holds: bool) -> Non
     ],
     ids=lambda text: text[:12],
 )  # fmt: skip
-def test_an_expression_that_cannot_be_carried_over_says_why(written: str, description: str) -> None:
+def test_untranslatable_expression_error_gives_reason(written: str, description: str) -> None:
     with pytest.raises(UntranslatableError, match=description):
         translate_condition(written, NAMES)

@@ -1,4 +1,4 @@
-"""The Oozie importer finds properties where Oozie finds them, and uses them in the paths of sub-workflows."""
+"""Tests that the Oozie importer resolves properties as Oozie does, including those in the paths of sub-workflows."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def reasons(found: ImportResult) -> list[str]:
 
 @pytest.mark.parametrize("path", ["${app}", "${wf:conf('app')}", "${ app }/workflow.xml"])
 @pytest.mark.parametrize("first", range(4), ids=["-D", "job.properties", "parameters", "config-default.xml"])
-def test_a_path_takes_a_property_from_the_first_source_that_has_it(tmp_path: Path, path: str, first: int) -> None:
+def test_path_takes_property_from_first_source_that_defines_it(tmp_path: Path, path: str, first: int) -> None:
     given, job, own, default = [{}] * first + [{"app": "${root}/mail"}] + [{"app": "/apps/post"}] * (3 - first)
     files = {
         "main/workflow.xml": workflow("main", calling(path), root="${nameNode}/apps", **own),
@@ -76,19 +76,19 @@ def test_a_path_takes_a_property_from_the_first_source_that_has_it(tmp_path: Pat
 
 
 @pytest.mark.parametrize("path", ["${app}", "/apps/mail/${app}/workflow.xml", "/apps/mail/${app}"])
-def test_an_unknown_property_is_named_and_no_file_is_guessed(tmp_path: Path, path: str) -> None:
+def test_unknown_property_is_reported_and_no_file_is_guessed(tmp_path: Path, path: str) -> None:
     found = imported(tmp_path, {"main/workflow.xml": workflow("main", calling(path))})
     assert leaves_of(found) == []
     assert "give it with -D app=VALUE" in reasons(found)[0]
 
 
 @pytest.mark.parametrize("path", ["other.xml", "${wf:appPath()}/other.xml"])
-def test_a_path_can_name_a_file_beside_the_workflow(tmp_path: Path, path: str) -> None:
+def test_path_can_refer_to_file_next_to_workflow(tmp_path: Path, path: str) -> None:
     files = {"main/workflow.xml": workflow("main", calling(path)), "main/other.xml": workflow("other", ECHO, word="x")}
     assert leaves_of(imported(tmp_path, files)) == ["other"]
 
 
-def test_each_caller_decides_the_paths_within_a_shared_sub_workflow(tmp_path: Path) -> None:
+def test_paths_in_shared_sub_workflow_are_resolved_per_caller(tmp_path: Path) -> None:
     configured = properties("configuration", app="/apps/${which}")
     calls = [calling("/apps/outer", more) for more in (PROPAGATE, configured, "", PROPAGATE)]
     files = {
@@ -101,7 +101,7 @@ def test_each_caller_decides_the_paths_within_a_shared_sub_workflow(tmp_path: Pa
     assert found.definition["tasks"]["a0"]["workflow"] == found.definition["tasks"]["a3"]["workflow"]
 
 
-def test_a_coordinator_gives_the_paths_to_its_workflow(tmp_path: Path) -> None:
+def test_coordinator_passes_path_properties_to_its_workflow(tmp_path: Path) -> None:
     coordinator = f"""<coordinator-app xmlns="uri:oozie:coordinator:0.4" name="c" frequency="60" timezone="UTC"
     start="2027-01-01T00:00Z" end="2028-01-01T00:00Z"><action><workflow><app-path>/apps/main</app-path>
     {properties("configuration", second="/apps/${which}")}</workflow></action></coordinator-app>"""
@@ -110,7 +110,7 @@ def test_a_coordinator_gives_the_paths_to_its_workflow(tmp_path: Path) -> None:
     assert (leaves_of(found), reasons(found)) == (["mail", "post"], [])
 
 
-def test_a_propagated_property_wins_over_the_default_of_the_sub_workflow(tmp_path: Path) -> None:
+def test_propagated_property_overrides_default_of_sub_workflow(tmp_path: Path) -> None:
     files = {"main/workflow.xml": workflow("main", calling("/apps/mail", PROPAGATE))}
     assert "word" not in imported(tmp_path, files).definition["tasks"]["a0"]["params"]
     definition = imported(tmp_path, files, word="given").definition
@@ -126,9 +126,7 @@ def test_a_propagated_property_wins_over_the_default_of_the_sub_workflow(tmp_pat
         (properties("configuration", day="${wf:id()}"), "{{ run.id }}.txt"),
     ],
 )
-def test_a_default_uses_the_properties_that_the_caller_passes(
-    tmp_path: Path, passes: str, expected: str | None
-) -> None:
+def test_default_uses_properties_passed_by_caller(tmp_path: Path, passes: str, expected: str | None) -> None:
     files = {
         "main/workflow.xml": workflow("main", calling("/apps/mail", passes), day="monday"),
         "mail/workflow.xml": workflow("mail", ECHO, word="${day}.txt", day="never"),
@@ -137,7 +135,7 @@ def test_a_default_uses_the_properties_that_the_caller_passes(
 
 
 @pytest.mark.parametrize("given", [{}, {"word": "${year}.txt"}])
-def test_a_property_can_refer_to_the_configuration_of_the_coordinator(tmp_path: Path, given: dict[str, str]) -> None:
+def test_property_can_refer_to_coordinator_configuration(tmp_path: Path, given: dict[str, str]) -> None:
     year = "${coord:formatTime(coord:nominalTime(), 'yyyy')}"
     coordinator = f"""<coordinator-app name="c" frequency="60" timezone="UTC" start="2027-01-01T00:00Z"
     end="2028-01-01T00:00Z"><action><workflow><app-path>/apps/main</app-path>
@@ -151,12 +149,12 @@ def test_a_property_can_refer_to_the_configuration_of_the_coordinator(tmp_path: 
 
 
 @pytest.mark.parametrize("given", [{"p0": "${p0}"}, {f"p{n}": f"${{p{n + 1}}}" * 50 for n in range(8)}])
-def test_properties_that_never_end_cost_only_their_action(tmp_path: Path, given: dict[str, str]) -> None:
+def test_recursive_or_oversized_property_fails_only_its_action(tmp_path: Path, given: dict[str, str]) -> None:
     found = imported(tmp_path, {"main/workflow.xml": workflow("main", calling("${p0}"))}, **given)
     assert any("refers to itself, or its value is too long" in reason for reason in reasons(found))
 
 
-def test_paths_that_multiply_the_translations_are_rejected(tmp_path: Path) -> None:
+def test_exponential_number_of_sub_workflow_variants_is_rejected(tmp_path: Path) -> None:
     files = {"w12/workflow.xml": workflow("w", calling("${p}/apps/mail"))}
     for n in range(12):
         calls = (calling(f"/apps/w{n + 1}", properties("configuration", p=f"${{p}}/{step}")) for step in "ab")
@@ -165,7 +163,7 @@ def test_paths_that_multiply_the_translations_are_rejected(tmp_path: Path) -> No
         imported(tmp_path, files, "w0/workflow.xml", p="")
 
 
-def test_a_file_without_the_namespace_of_oozie_gets_a_warning(tmp_path: Path) -> None:
+def test_file_without_oozie_namespace_gets_warning(tmp_path: Path) -> None:
     text = workflow("main", ECHO, word="x").replace(' xmlns="uri:oozie:workflow:1.0"', "")
     first, *_ = imported(tmp_path, {"main/workflow.xml": text}).report
     assert (first.status, "xmlns" in first.reasons[0]) == ("partly", True)

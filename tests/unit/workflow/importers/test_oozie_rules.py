@@ -1,4 +1,4 @@
-"""Any workflow of Oozie ends here as it does there: made of actions, handlers, forks and decisions."""
+"""Tests that random Oozie workflows of actions, error handlers, forks and decisions end as they would in Oozie."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Writer:
-    """Writes nodes from the last to the first, so that each can name those behind it."""
+    """Generates a random workflow from its last node to its first, so that each node can refer to its successors."""
 
     def __init__(self, draw: st.DrawFn) -> None:
         self._draw = draw
@@ -35,7 +35,7 @@ class Writer:
         )
 
     def _steps(self, then: str, *, depth: int, maximum: int = 2) -> str:
-        """Write some nodes that lead to another one; return the first."""
+        """Generate a sequence of nodes that leads to `then`, and return the name of the first."""
         for _ in range(self._draw(st.integers(1, maximum))):
             sorts = [self._action, self._handled, self._fork, self._decision] if depth < 3 else [self._action]
             then = self._draw(st.sampled_from(sorts))(then, depth)
@@ -53,7 +53,7 @@ class Writer:
         return name
 
     def _handled(self, then: str, depth: int) -> str:
-        """Write two actions with one handler, which goes on to what follows them, or to the kill."""
+        """Generate two actions with a shared error handler, which leads either to `then` or to the kill node."""
         handler = self._action(self._draw(st.sampled_from([then, "kill"])), depth)
         return self._action(self._action(then, depth, handler), depth, handler)
 
@@ -78,7 +78,7 @@ class Writer:
 
 @st.composite
 def workflows(draw: st.DrawFn) -> tuple[str, frozenset[str]]:
-    """Write a workflow, and choose which of its actions fail."""
+    """Generate a workflow and the set of its actions that fail."""
     writer = Writer(draw)
     xml = writer.workflow()
     return xml, frozenset(draw(st.sets(st.sampled_from(writer.actions), max_size=4))) if writer.actions else frozenset()
@@ -86,7 +86,9 @@ def workflows(draw: st.DrawFn) -> tuple[str, frozenset[str]]:
 
 @settings(max_examples=case_count(40), deadline=None)
 @given(workflows())
-def test_any_run_ends_as_in_oozie(tmp_path_factory: pytest.TempPathFactory, case: tuple[str, frozenset[str]]) -> None:
+def test_random_workflow_ends_as_in_oozie(
+    tmp_path_factory: pytest.TempPathFactory, case: tuple[str, frozenset[str]]
+) -> None:
     xml, failing = case
     file = Path(tmp_path_factory.mktemp("app")) / "workflow.xml"
     file.write_text(xml)

@@ -1,4 +1,4 @@
-"""Every workflow of Oozie that is kept here comes over whole, and ends as it does there."""
+"""Tests that the sample Oozie workflows are imported completely, and end as they would in Oozie."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def tasks(name: str) -> dict[str, Any]:
         ("apache/sla/workflow.xml", 1, 3, 0),
     ],
 )
-def test_actions_transitions_and_edges_are_all_there(name: str, actions: int, transitions: int, edges: int) -> None:
+def test_action_transition_and_edge_counts_match(name: str, actions: int, transitions: int, edges: int) -> None:
     found = imported(name)
     assert found.counts == {"actions": actions, "transitions": transitions, "edges": edges}
     WorkflowDefinition.parse(found.definition)
@@ -59,7 +59,7 @@ def test_actions_transitions_and_edges_are_all_there(name: str, actions: int, tr
         DECISIONS, "apache/aggregator/workflow.xml", "apache/sla/workflow.xml",
     ],
 )  # fmt: skip
-def test_runs_end_as_in_oozie_whatever_fails(name: str) -> None:
+def test_run_ends_as_in_oozie_whichever_actions_fail(name: str) -> None:
     found = imported(name)
     actions = [task for task in found.definition["tasks"] if f'<action name="{task}"' in (FILES / name).read_text()]
     tables = [frozenset(some) for n in range(len(actions) + 1) for some in combinations(actions, n)]
@@ -74,7 +74,7 @@ def test_runs_end_as_in_oozie_whatever_fails(name: str) -> None:
         harness.check_invariants()
 
 
-def test_all_errors_of_a_file_are_told_with_their_lines() -> None:
+def test_all_errors_in_file_are_reported_with_line_numbers() -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
         imported("apache/tests/wf-loop1-invalid.xml")
     assert caught.value.problems == (
@@ -83,7 +83,7 @@ def test_all_errors_of_a_file_are_told_with_their_lines() -> None:
     )
 
 
-def test_a_decision_that_looks_into_hadoop_is_named_and_fails_instead_of_choosing() -> None:
+def test_decision_that_queries_hadoop_is_reported_and_fails_at_run_time() -> None:
     found = imported("apache/demo/workflow.xml")
     lost = {
         verdict.line.number: verdict.reasons[0]
@@ -98,14 +98,14 @@ def test_a_decision_that_looks_into_hadoop_is_named_and_fails_instead_of_choosin
     assert switch == {"cases": {"'only Oozie knows fs:exists()' | int": "hdfs-node"}, "default": "end"}
 
 
-def test_nodes_that_nothing_reaches_are_left_out_with_a_note() -> None:
+def test_unreachable_nodes_are_omitted_with_note() -> None:
     found = imported(ADVANCED)
     left = [verdict.line.number for verdict in found.report if "no way leads here" in str(verdict)]
     assert left == [136, 145, 154]
     assert not [name for name in found.definition["tasks"] if name.startswith("task5")]
 
 
-def test_several_ways_without_a_join_start_a_node_once() -> None:
+def test_node_with_several_incoming_transitions_runs_once() -> None:
     found = tasks(ADVANCED)
     either = {"needs": [{"task": "task2-1-node", "on": "failed"}, "task2-2-node"], "join": "any", "recovers": True}
     assert {name: found["task2-3-node"][name] for name in either} == either

@@ -1,4 +1,4 @@
-"""Executions in WfFormat become workflows that last as long; what is wrong with a document is said in a sentence."""
+"""Tests for parsing WfFormat executions, and for turning them into workflows that replay their run times."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener.workflow.importers.wfformat import RecordedExecution, RecordedTask
 def document(
     *tasks: tuple[str, list[str]], seconds: dict[str, Any] | None = None, version: Any = "1.5"
 ) -> dict[str, Any]:
-    """Write a document of tasks with their parents; each ran for a second unless told otherwise."""
+    """Build a WfFormat document from tasks and their parents. Run times default to one second."""
     children = {name: [child for child, parents in tasks if name in parents] for name, _ in tasks}
     specified = [{"name": n, "id": n, "parents": p, "children": children[n]} for n, p in tasks]
     lasted = dict.fromkeys((name for name, _ in tasks), 1.0) if seconds is None else seconds
@@ -42,10 +42,10 @@ def refusal(value: Any) -> str:
     return str(caught.value)
 
 
-# ── what it reads ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Parsing ──
 
 
-def test_tasks_come_with_their_needs_and_run_times() -> None:
+def test_tasks_are_parsed_with_dependencies_and_run_times() -> None:
     assert read(DIAMOND) == RecordedExecution(
         "Montage-0.5",
         (
@@ -58,17 +58,17 @@ def test_tasks_come_with_their_needs_and_run_times() -> None:
 
 
 @pytest.mark.parametrize("side", ["parents", "children"])
-def test_one_side_of_a_need_is_enough(side: str) -> None:
+def test_either_parents_or_children_define_dependency(side: str) -> None:
     value = document(("b", ["a"]), ("a", []))
     for task in value["workflow"]["specification"]["tasks"]:
         del task[side]
     assert [task.needs for task in read(value).tasks] == [("a",), ()]
 
 
-# ── what it becomes ──────────────────────────────────────────────────────────────────────────────────────────
+# ── Replay workflows ──
 
 
-def test_a_replay_waits_in_a_worker_as_long_as_it_took() -> None:
+def test_replay_task_waits_in_worker_for_scaled_run_time() -> None:
     workflow = build_replay_workflow(read(DIAMOND), time_scale=0.1)
     definition = workflow.parse()
     assert definition.name == "montage-0-5"
@@ -79,18 +79,18 @@ def test_a_replay_waits_in_a_worker_as_long_as_it_took() -> None:
     assert "replay.wait" in app.worker.functions
 
 
-def test_a_real_replay_sleeps_in_processes() -> None:
+def test_real_replay_runs_sleep_processes() -> None:
     tasks = build_replay_workflow(read(DIAMOND), real=True, name="again").parse().definition["tasks"]
     assert tasks["b"]["job"] == {"argv": ["sleep", "2.500000"]}
     assert tasks["b"]["expect"] == 2.5
 
 
-def test_a_tiny_scale_makes_no_word_that_sleep_does_not_know() -> None:
+def test_tiny_time_scale_does_not_produce_scientific_notation() -> None:
     tasks = build_replay_workflow(read(DIAMOND), real=True, time_scale=1e-9).definition()["tasks"]
     assert tasks["d"]["job"] == {"argv": ["sleep", "0.000000"]}
 
 
-def test_every_id_gets_a_name_of_its_own() -> None:
+def test_every_id_gets_unique_task_name() -> None:
     ids = ["a b", "a-b", "a/b", "ümlaut", "!!!", "-x-", "x" * 300, "x" * 299, "plain"]
     workflow = build_replay_workflow(read(document(*((one, []) for one in ids)))).definition()
     assert list(workflow["tasks"])[:6] == ["a-b-2", "a-b", "a-b-3", "mlaut", "task", "x"]
@@ -103,63 +103,63 @@ def test_every_id_gets_a_name_of_its_own() -> None:
 
 
 @pytest.mark.parametrize(("text", "name"), [("", "replay"), ("!!", "replay"), ("A" * 99, "a" * 64), ("ä-b", "b")])
-def test_a_workflow_gets_a_name_that_it_may_have(text: str, name: str) -> None:
+def test_workflow_name_is_made_valid(text: str, name: str) -> None:
     assert build_replay_workflow(read(document(("a", [])) | {"name": text})).parse().name == name
 
 
-# ── what is wrong ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Invalid input ──
 
 
-def test_what_is_no_json_is_said_with_its_line() -> None:
+def test_invalid_json_is_reported_with_position() -> None:
     assert refusal("{\n  nonsense") == (
         "wf.json: is no JSON: line 2, column 3: Expecting property name enclosed in double quotes"
     )
 
 
 @pytest.mark.parametrize("text", ["[" * 100_000, '{"a": ' + "9" * 10_000 + "}"])
-def test_what_would_break_a_reader_is_refused(text: str) -> None:
+def test_pathological_json_is_rejected(text: str) -> None:
     assert refusal(text).startswith("wf.json: is no JSON")
 
 
 @pytest.mark.parametrize("value", [[], 3, None])
-def test_other_json_is_no_wfformat(value: Any) -> None:
+def test_json_that_is_not_mapping_is_rejected(value: Any) -> None:
     assert "is no WfFormat: expected a mapping" in refusal(value)
 
 
-def test_a_document_without_a_version_is_no_wfformat() -> None:
+def test_document_without_schema_version_is_rejected() -> None:
     assert refusal({"name": "x"}) == "wf.json: is no WfFormat: it says no schemaVersion"
 
 
 @pytest.mark.parametrize("version", ["1.3", 1.5, None, "2.0"])
-def test_another_version_is_named(version: Any) -> None:
+def test_unsupported_schema_version_is_reported(version: Any) -> None:
     assert f"is WfFormat {version}, and only 1.5 is read here" in refusal(document(("a", []), version=version))
 
 
-def test_a_missing_part_is_named() -> None:
+def test_missing_field_is_reported() -> None:
     assert refusal({"schemaVersion": "1.5"}) == "wf.json: the field 'workflow' is missing"
     value = document(("a", []))
     del value["workflow"]["specification"]["tasks"][0]["id"]
     assert refusal(value) == "wf.json: workflow.specification.tasks[0]: the field 'id' is missing"
 
 
-def test_a_workflow_without_tasks_is_refused() -> None:
+def test_workflow_without_tasks_is_rejected() -> None:
     assert refusal(document()) == "wf.json: workflow.specification.tasks: must not be empty"
 
 
-def test_an_unknown_parent_is_named() -> None:
+def test_unknown_parent_is_reported() -> None:
     value = document(("first", []), ("b", ["firts"]))
     assert refusal(value) == (
         "wf.json: workflow.specification.tasks.b.parents: there is no task 'firts'; did you mean 'first'?"
     )
 
 
-def test_an_unknown_child_is_named() -> None:
+def test_unknown_child_is_reported() -> None:
     value = document(("a", []))
     value["workflow"]["specification"]["tasks"][0]["children"] = ["zzz"]
     assert refusal(value) == "wf.json: workflow.specification.tasks.a.children: there is no task 'zzz'"
 
 
-def test_an_id_names_one_task() -> None:
+def test_duplicate_task_id_is_rejected() -> None:
     assert "2 tasks have the id 'a'" in refusal(document(("a", []), ("a", [])))
 
 
@@ -170,33 +170,33 @@ def test_an_id_names_one_task() -> None:
         ([("a", []), ("b", ["a", "d"]), ("c", ["b"]), ("d", ["c"]), ("e", ["d"])], "b → d → c → b"),
     ],
 )
-def test_a_circle_is_shown(tasks: list[tuple[str, list[str]]], cycle: str) -> None:
+def test_dependency_cycle_is_reported(tasks: list[tuple[str, list[str]]], cycle: str) -> None:
     assert refusal(document(*tasks)) == f"wf.json: tasks need one another in a circle: {cycle}"
 
 
-def test_a_long_circle_is_cut() -> None:
+def test_long_cycle_is_truncated_in_error() -> None:
     tasks = [(f"t{n:03}", [f"t{(n + 1) % 300:03}"]) for n in range(300)]
     assert refusal(document(*tasks)).count("→") == 20
 
 
-def test_what_never_ran_cannot_be_replayed() -> None:
+def test_document_without_execution_is_rejected() -> None:
     value = document(("a", []))
     del value["workflow"]["execution"]
     assert "says nowhere how long a task ran" in refusal(value)
 
 
-def test_a_missing_run_time_is_named() -> None:
+def test_missing_run_time_is_reported() -> None:
     value = document(("a", []), ("b", []), seconds={"a": 1, "b": None})
     assert refusal(value) == "wf.json: workflow.execution.tasks: of the task 'b' no runtimeInSeconds is told"
 
 
 @pytest.mark.parametrize("seconds", [-1, "3", float("nan"), float("inf"), True])
-def test_a_strange_run_time_is_refused(seconds: Any) -> None:
+def test_invalid_run_time_is_rejected(seconds: Any) -> None:
     assert "wf.json: workflow.execution.tasks[0].runtimeInSeconds: " in refusal(
         document(("a", []), seconds={"a": seconds})
     )
 
 
-def test_all_problems_are_told_at_once() -> None:
+def test_all_problems_are_reported_together() -> None:
     value = document(("a", ["x"]), ("b", ["y"]), seconds={"a": 1})
     assert len(refusal(value).splitlines()) == 3

@@ -1,4 +1,4 @@
-"""Branches of a workflow: what is refused when it is checked, and what is decided when its needs have ended."""
+"""Tests for validating conditional branches, and for evaluating `when` and `switch` at run time."""
 
 from __future__ import annotations
 
@@ -55,11 +55,11 @@ def problems(**tasks: Any) -> str:
         ({"s": {"switch": {"on": "params.n", "cases": {"1": "a,b"}}}}, "tasks.s.switch.cases.1: "),
     ],
 )
-def test_what_cannot_be_meant_is_refused_with_its_place(tasks: dict[str, Any], description: str) -> None:
+def test_invalid_branch_is_rejected_with_location(tasks: dict[str, Any], description: str) -> None:
     assert description in problems(**tasks)
 
 
-def test_a_join_of_branches_that_exclude_one_another_is_refused() -> None:
+def test_join_of_mutually_exclusive_branches_is_rejected() -> None:
     one, two = ({**CALL, "needs": [{"task": "s", "case": case}]} for case in ("one", "two"))
     tasks: dict[str, Any] = {"s": SWITCH, "one": one, "two": two, "then": {**CALL, "needs": ["two"]}}
     description = problems(**tasks, after={**CALL, "needs": ["one", "then"]})
@@ -71,24 +71,24 @@ def test_a_join_of_branches_that_exclude_one_another_is_refused() -> None:
     plan({**tasks, "after": {**CALL, "needs": ["s", "then"]}})
 
 
-def test_a_join_of_a_failure_and_its_opposite_is_refused() -> None:
+def test_join_of_success_and_failure_branches_is_rejected() -> None:
     tasks = {"a": CALL, "b": {**CALL, "needs": ["a"]}, "mend": {**CALL, "needs": [{"task": "a", "on": "failed"}]}}
     assert "as 'a' decides" in problems(**tasks, c={**CALL, "needs": ["b", "mend"]})
     plan({**tasks, "c": {**CALL, "needs": ["b", "mend"], "join": "any"}})
 
 
-def test_a_condition_that_holds_at_submission_costs_nothing_later() -> None:
+def test_condition_true_at_submission_is_resolved_immediately() -> None:
     first = {
         "call": {"function": "x.y", "args": {"first": "{{ params.items[0] }}"}},
         "when": "params.items | length > 0",
     }
     assert not plan({"a": first}, items=[7]).tasks[0].is_unresolved
-    packed = plan({"a": first}, items=[]).tasks[0]  # what the condition guards is not computed
+    packed = plan({"a": first}, items=[]).tasks[0]  # The template that the condition guards is not rendered.
     assert packed.is_unresolved
     assert not evaluate_when(packed.section, {}, eval_budget=EvaluationBudget())
 
 
-def test_a_condition_that_cannot_be_computed_fails_and_skips_nothing() -> None:
+def test_condition_that_cannot_be_evaluated_fails_task_instead_of_skipping() -> None:
     task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
     packed = plan({"a": CALL, "b": task}).tasks[1].section
     assert evaluate_when(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, eval_budget=EvaluationBudget())
@@ -98,12 +98,12 @@ def test_a_condition_that_cannot_be_computed_fails_and_skips_nothing() -> None:
 
 
 @pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
-def test_a_switch_looks_its_value_up(n: Any, case: str) -> None:
+def test_switch_selects_case_by_value(n: Any, case: str) -> None:
     switch = {"switch": {**SWITCH["switch"], "on": "params.items[0]"}}
     assert evaluate_switch(plan({"s": switch}, items=[n]).tasks[0].section, {}, eval_budget=EvaluationBudget()) == case
 
 
-def test_a_switch_without_a_value_takes_the_first_case_that_holds() -> None:
+def test_switch_without_value_selects_first_true_case() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     for n, case in [(11, "large"), (6, "middle")]:
         assert (
@@ -118,7 +118,7 @@ def test_a_switch_without_a_value_takes_the_first_case_that_holds() -> None:
         )
 
 
-def test_the_order_of_conditions_belongs_to_a_definition() -> None:
+def test_order_of_switch_conditions_affects_digest() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     one, other = (
         WorkflowDefinition.parse(

@@ -1,4 +1,4 @@
-"""Cleanup tasks: the edges that follow from the graph, and what is refused."""
+"""Tests for the implicit dependencies of cleanup tasks, and for their validation."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def edges(tasks: dict[str, Any], **top: Any) -> dict[str, dict[str, str]]:
     return {task.name: {names[n]: task.conditions.get(n, "succeeded") for n in task.needs} for task in plan.tasks}
 
 
-def test_a_clean_up_waits_for_all_that_need_its_task() -> None:
+def test_cleanup_task_waits_for_all_direct_dependents_of_its_task() -> None:
     tasks = {
         "make": CALL,
         "use": {**CALL, "needs": ["make"]},
@@ -40,7 +40,7 @@ def test_a_clean_up_waits_for_all_that_need_its_task() -> None:
         ({"b": {"cleanup": {"of": "b"}}}, "'b' belongs to the end"),
     ],
 )
-def test_what_cannot_be_is_named(tasks: dict[str, Any], description: str) -> None:
+def test_invalid_cleanup_task_is_rejected(tasks: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError) as reported:
         WorkflowDefinition.parse(
             {"workflow": "w", "tasks": {"a": CALL, **{name: {**CALL, **one} for name, one in tasks.items()}}}
@@ -48,13 +48,13 @@ def test_what_cannot_be_is_named(tasks: dict[str, Any], description: str) -> Non
     assert description in str(reported.value)
 
 
-def test_few_tasks_that_would_wait_for_very_many_ends_are_refused() -> None:
+def test_too_many_cleanup_dependencies_are_rejected() -> None:
     used = {"make": CALL} | {f"use{n}": {**CALL, "needs": ["make"]} for n in range(500)}
     dropped = {f"drop{n}": {**CALL, "cleanup": {"of": "make"}} for n in range(500)}
     with pytest.raises(InvalidWorkflowError, match="tasks: the cleanup tasks have 250,000 dependencies"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": used | dropped})
 
 
-def test_a_cleanup_task_cannot_be_in_finally() -> None:
+def test_cleanup_task_cannot_be_in_finally() -> None:
     with pytest.raises(InvalidWorkflowError, match="both a cleanup task and a task of finally"):
         edges({"a": CALL, "b": {**CALL, "cleanup": {"of": "a"}}}, **{"finally": ["b"]})

@@ -1,4 +1,4 @@
-"""Definitions, their problems, and the plans of runs."""
+"""Tests for parsing and validating workflow definitions, and for planning runs from them."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ WEATHER = {
 
 
 def with_outputs(spec, outputs):
-    """Render a packed section, once the tasks that it asks for have succeeded."""
+    """Resolve an unresolved task spec, as if the tasks in `outputs` had succeeded with these outputs."""
     return resolve_spec(
         spec,
         {name: {"state": "succeeded", "output": value} for name, value in outputs.items()},
@@ -98,7 +98,7 @@ def with_outputs(spec, outputs):
     )
 
 
-def test_a_run_of_the_example_is_planned():
+def test_example_workflow_is_planned():
     planned = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN)
     assert planned.name == "seattle-weather"
     assert planned.version == "1"
@@ -124,7 +124,7 @@ def test_a_run_of_the_example_is_planned():
     }
 
 
-def test_workers_read_the_bodies_with_the_same_models():
+def test_planned_specs_validate_against_worker_models():
     python, table, plot, shell, thumb = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
     assert EnvSpec.model_validate(python.section).python == "3.11"
     first, second = StageSpec.model_validate(table.section).items
@@ -141,14 +141,14 @@ def test_workers_read_the_bodies_with_the_same_models():
     assert (call.app, call.args, call.once) == ("images", {"path": "p.png"}, True)
 
 
-def test_sections_survive_json_between_planning_and_rendering():
+def test_unresolved_spec_survives_json_round_trip():
     plot = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
     assert plot.section["ends"] == {"python": 0}
     stored = json.loads(json.dumps(plot.section))
     assert with_outputs(stored, {"python": BUILT}) == with_outputs(plot.section, {"python": BUILT})
 
 
-def test_a_parameter_never_becomes_a_template():
+def test_parameter_value_is_never_rendered_as_template():
     tasks = {
         "a": JOB,
         "b": {"job": {"argv": ["echo", "{{ params.text }}", "{{ tasks.a.output }}", "{{ params.text }}!"]}},
@@ -165,13 +165,13 @@ def test_a_parameter_never_becomes_a_template():
     assert planned.tasks[2].section["argv"] == ["echo", text]
 
 
-def test_a_run_may_override_the_priority_of_its_tasks():
+def test_run_priority_overrides_task_priorities():
     assert [task.priority for task in plan({"a": JOB, "b": {**JOB, "priority": 9}}).tasks] == [4, 9]
     urgent = plan({"a": JOB, "b": {**JOB, "priority": 9}}, run=RunContext("0123456789abcdef", "ana", priority=7))
     assert [task.priority for task in urgent.tasks] == [7, 7]
 
 
-def test_defaults_hold_where_a_task_says_nothing():
+def test_defaults_apply_to_fields_that_task_does_not_set():
     tasks = {"a": JOB, "b": {**JOB, "retry": {"delay": 1}}, "c": {**JOB, "retry": 0, "on_lost": "hold"}}
     a, b, c = plan(tasks, defaults={"retry": 3, "on_lost": "fail", "lease": "5m"}).tasks
     assert a.policy == TaskPolicy(retry=RetryPolicy(count=3), on_lost="fail", lease_s=300)
@@ -179,13 +179,13 @@ def test_defaults_hold_where_a_task_says_nothing():
     assert (c.policy.retry.count, c.policy.on_lost) == (0, "hold")
 
 
-def test_what_is_the_same_for_every_run_is_made_once():
+def test_definitions_and_constant_tasks_are_cached():
     definition = WorkflowDefinition.parse(workflow({"a": JOB, "b": {"call": {"function": "x.y"}}}))
     assert definition.plan({}, run=RUN).tasks[0] is definition.plan({}, run=RUN).tasks[0]
     assert WorkflowDefinition.parse(workflow({"a": JOB, "b": {"call": {"function": "x.y"}}})) is definition
 
 
-def test_the_digest_names_what_is_said_and_the_order_of_tasks():
+def test_digest_depends_on_task_order_but_not_key_order():
     one = WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": JOB, "b": JOB}})
     same = WorkflowDefinition.parse({"tasks": {"a": JOB, "b": JOB}, "workflow": "w"})
     turned = WorkflowDefinition.parse({"workflow": "w", "tasks": {"b": JOB, "a": JOB}})
@@ -194,10 +194,10 @@ def test_the_digest_names_what_is_said_and_the_order_of_tasks():
     assert len(one.digest) == 64
 
 
-# ── problems ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Validation errors ──
 
 
-def test_all_problems_are_told_at_once():
+def test_all_problems_are_reported_together():
     found = problems(
         {
             "workflow": "Bad Name",
@@ -308,7 +308,7 @@ def test_all_problems_are_told_at_once():
         ({"call": {"function": "a.b", "args": {"x": "\ud800"}}}, "lone surrogate"),
     ],
 )  # fmt: skip
-def test_a_wrong_task_is_told_in_plain_words(task, description):
+def test_invalid_task_has_clear_error_message(task, description):
     assert description in only_problem({"t": task})
 
 
@@ -328,7 +328,7 @@ def test_a_wrong_task_is_told_in_plain_words(task, description):
         ({"tasks": dict.fromkeys(map(str, range(MAX_TASKS + 1)), JOB)}, "a workflow has at most 100000"),
     ],
 )  # fmt: skip
-def test_a_wrong_top_is_told_in_plain_words(top, description):
+def test_invalid_top_level_field_has_clear_error_message(top, description):
     assert description in only_problem(**{"tasks": {"t": JOB}, **top})
 
 
@@ -339,7 +339,7 @@ def test_a_wrong_top_is_told_in_plain_words(top, description):
         "b===1.x", "tool @ https://example.org/tool.whl", "zope.interface!=5.0.*", "torch==2.1+cpu",
     ],
 )  # fmt: skip
-def test_requirements_are_taken_as_packaging_has_them(requirement):
+def test_pep_508_requirements_are_accepted(requirement):
     assert plan({"t": {"env": {"requirements": [requirement]}}}).tasks[0].section["requirements"] == [requirement]
 
 
@@ -368,9 +368,10 @@ CALL = {"call": {"function": "a.b"}}
     ],
     ids=["chain", "circle", "fan", "needs", "parameters", "fields", "missing", "maps", "cleanups"],
 )  # fmt: skip
-def test_four_times_the_workflow_takes_at_most_six_times_as_long(make):
+def test_planning_time_is_linear_in_workflow_size(make):
     definitions = {size: make(size) for size in (300, 1_200)}
-    versions = map(str, count())  # one that was read before costs nothing
+    # Each definition gets a new version, because a definition that was parsed before is cached.
+    versions = map(str, count())
 
     def read(size):
         with suppress(InvalidWorkflowError):
@@ -384,7 +385,7 @@ def test_four_times_the_workflow_takes_at_most_six_times_as_long(make):
     [("params.p in params.q", "a" * 200_000, "b" * 400_000), ("params.p == params.q", [1] * 90_000, [1] * 90_000)],
     ids=["texts", "lists"],
 )
-def test_templates_may_look_through_so_much_and_no_more(poll, p, q):
+def test_template_comparison_work_is_limited(poll, p, q):
     polls = f"{{{{ [{', '.join([poll] * 60)}] | length }}}}"
     definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": polls}}}}, params={"p": p, "q": q})
 
@@ -392,14 +393,14 @@ def test_templates_may_look_through_so_much_and_no_more(poll, p, q):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
-def test_a_large_parameter_in_many_tasks_is_refused():
+def test_large_parameter_used_in_many_tasks_is_rejected():
     tasks = {f"t{i}": {"call": {"function": "a.b", "args": {"x": "{{ params.p }}"}}} for i in range(400)}
 
     with pytest.raises(InvalidWorkflowError, match="pass large data in files"):
         plan(tasks, params={"p": "a" * 400_000})
 
 
-def test_a_workflow_is_measured_as_it_travels(monkeypatch):
+def test_workflow_size_limit_counts_serialized_bytes(monkeypatch):
     definition = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["echo", "щ" * 500]}}}}
     size_bytes = len(json.dumps(definition, ensure_ascii=False, separators=(",", ":")).encode())
     assert len(requests.serialize_definition(definition).encode()) == size_bytes
@@ -414,20 +415,20 @@ def test_a_workflow_is_measured_as_it_travels(monkeypatch):
 
 
 @pytest.mark.parametrize("no_workflow", [None, [], "x", 1])
-def test_what_is_no_mapping_is_refused(no_workflow):
+def test_workflow_that_is_not_mapping_is_rejected(no_workflow):
     assert "a workflow is a mapping" in problems(no_workflow)[0]
 
 
-def test_a_cycle_is_shown():
+def test_dependency_cycle_is_reported():
     tasks = {"a": {**JOB, "needs": ["b"]}, "b": {**JOB, "needs": ["c"]}, "c": {**JOB, "needs": ["a"]}, "d": JOB}
     assert "needs itself in a circle: a → b → c → a" in only_problem(tasks)
 
 
-def test_a_task_that_needs_its_own_output_is_a_circle():
+def test_task_that_uses_its_own_output_is_cycle():
     assert "a → a" in only_problem({"a": {"job": {"argv": ["{{ tasks.a.output }}"]}}})
 
 
-def test_a_long_chain_is_no_problem():
+def test_long_dependency_chain_is_accepted():
     tasks = {f"t{n}": {**JOB, "needs": [f"t{n + 1}"] if n < 4999 else []} for n in range(5000)}
     assert plan(tasks).tasks[0].needs == (1,)
 
@@ -441,19 +442,19 @@ def test_a_long_chain_is_no_problem():
         {"job": {"argv": [None] * 100, **{f"x{n}": 1 for n in range(100)}}},
     ],
 )
-def test_a_large_workflow_full_of_problems_is_refused_quickly(task):
+def test_large_workflow_with_many_problems_is_rejected_quickly(task):
     begin = time.thread_time()
     assert len(problems(workflow({f"some-task-{n}": task for n in range(5000)}))) == 51
     assert time.thread_time() - begin < 10
 
 
-def test_many_problems_are_cut_with_their_number():
+def test_long_problem_list_is_truncated_with_count():
     found = problems(workflow({f"t{n}": {} for n in range(80)}))
     assert len(found) == 51
     assert found[-1] == "… and 30 more problems"
 
 
-# ── parameters ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Parameters ──
 
 PARAMS = {"year": 2012, "name": {"type": "string"}, "rate": {"type": "number", "default": 1}, "any": None}
 
@@ -464,13 +465,13 @@ def param_problems(given):
     return caught.value.problems
 
 
-def test_parameters_are_filled_in():
+def test_parameter_defaults_are_filled_in():
     assert plan({"t": JOB}, {"name": "x", "any": [1]}, params=PARAMS).params == {
         "year": 2012, "name": "x", "rate": 1, "any": [1],
     }  # fmt: skip
 
 
-def test_wrong_parameters_are_told_all_at_once():
+def test_all_invalid_parameters_are_reported_together():
     assert param_problems({"yaer": 1, "year": "2013", "rate": True}) == (
         "params.yaer: the workflow has no such parameter; did you mean 'year'?",
         "params.year: expected a whole number, got the text '2013'",
@@ -479,7 +480,7 @@ def test_wrong_parameters_are_told_all_at_once():
     )
 
 
-def test_a_parameter_that_makes_a_wrong_section_is_refused_at_submission():
+def test_parameter_that_makes_spec_invalid_is_rejected_at_submission():
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.stage\[0\]: '/etc/x' must be a path below"):
         plan({"t": {"stage": [{"from": "file:x", "to": "{{ params.to }}"}]}}, {"to": "/etc/x"}, params={"to": ""})
     tasks = {"t": {"job": {"argv": ["x", "{{ params.o.b }}", "{{ tasks.u.output }}"]}}, "u": JOB}
@@ -487,7 +488,7 @@ def test_a_parameter_that_makes_a_wrong_section_is_refused_at_submission():
         plan(tasks, params={"o": {"type": "object", "default": {"a": 1}}})
 
 
-# ── outputs ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Task outputs ──
 
 
 @pytest.mark.parametrize(
@@ -498,7 +499,7 @@ def test_a_parameter_that_makes_a_wrong_section_is_refused_at_submission():
         ({"plot": {"pth": 1}}, "task 'thumb', call.args.path: tasks.plot.output has no 'path'; did you mean 'pth'?"),
     ],
 )
-def test_outputs_that_do_not_fit_fail_the_task_and_say_why(outputs, description):
+def test_missing_or_mismatched_output_fails_task_with_reason(outputs, description):
     spec = WorkflowDefinition.parse(WEATHER).plan({"title": ""}, run=RUN).tasks[4].section
     with pytest.raises(TaskFailedError) as caught:
         with_outputs(spec, outputs)
@@ -506,30 +507,30 @@ def test_outputs_that_do_not_fit_fail_the_task_and_say_why(outputs, description)
     assert str(caught.value) == description
 
 
-def test_an_output_of_the_wrong_type_is_told_with_its_field():
+def test_output_of_wrong_type_is_reported_with_field():
     spec = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].section
     with pytest.raises(TaskFailedError, match=r"task 'b', job\.argv\[0\]: expected text, got a list"):
         with_outputs(spec, {"a": [1]})
 
 
-def test_an_output_cannot_lead_out_of_the_run_folder():
+def test_output_cannot_point_outside_run_directory():
     spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output }}", "to": "file:x"}]}}).tasks[1].section
     with pytest.raises(TaskFailedError, match=r"stage\[0\]: .* must be a path|stage\[0\]: exactly one"):
         with_outputs(spec, {"a": "../../etc/passwd"})
 
 
-def test_the_place_of_a_staged_item_is_the_one_that_was_written():
+def test_error_in_stage_item_uses_path_as_written():
     spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output.x }}", "to": "file:x"}]}}).tasks[1].section
     with pytest.raises(TaskFailedError, match=r"task 'b', stage\[0\]\.from: tasks\.a\.output has no 'x'; it is empty"):
         with_outputs(spec, {"a": {}})
 
 
-def test_an_argument_list_may_be_one_template():
+def test_argv_can_be_single_template():
     spec = plan({"a": JOB, "b": {"job": {"argv": "{{ tasks.a.output.argv }}"}}}).tasks[1].section
     assert with_outputs(spec, {"a": {"argv": ["x", 1, 2.5, False]}})["argv"] == ["x", "1", "2.5", "false"]
 
 
-# ── properties ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Property-based tests ──
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8),
@@ -552,7 +553,7 @@ def as_tasks(count, edges):
 
 
 @given(graphs(cyclic=False))
-def test_any_acyclic_graph_is_planned_and_its_needs_exist(graph):
+def test_any_acyclic_graph_is_planned_with_its_dependencies(graph):
     count, edges = graph
     planned = plan(as_tasks(count, edges))
     assert {(task.n, need) for task in planned.tasks for need in task.needs} == edges
@@ -564,7 +565,7 @@ def test_any_acyclic_graph_is_planned_and_its_needs_exist(graph):
 
 
 @given(graphs(cyclic=True))
-def test_a_reported_circle_is_real_and_none_is_overlooked(graph):
+def test_cycle_is_reported_if_and_only_if_one_exists(graph):
     count, edges = graph
     try:
         WorkflowDefinition.parse(workflow(as_tasks(count, edges)))
@@ -637,13 +638,13 @@ NEARLY = st.fixed_dictionaries(
 @given(WORKFLOWISH | NEARLY | JSON)
 @example({"workflow": "w", "tasks": {"a": {"job": {"argv": [[[[[[[]]]]]]]}}}})
 @example({"workflow": "w", "tasks": {"a": {"retry": {"backoff": 10**400}, "job": {}}}})
-def test_any_json_is_a_workflow_or_an_invalid_one(definition):
+def test_arbitrary_json_raises_only_validation_error(definition):
     with suppress(InvalidWorkflowError):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
 @given(st.dictionaries(st.sampled_from(["a", "x"]), JSON))
-def test_any_output_renders_or_fails_as_a_template(outputs):
+def test_arbitrary_output_renders_or_fails_task(outputs):
     tasks = {
         "a": JOB,
         "b": {
@@ -663,7 +664,7 @@ def test_any_output_renders_or_fails_as_a_template(outputs):
         assert with_outputs(spec, outputs)["args"]["whole"] == outputs["a"]
 
 
-def test_tasks_that_say_the_same_are_read_once_and_stay_their_own():
+def test_tasks_with_identical_specs_keep_their_own_fields():
     call = {"function": "fns.none", "args": {"x": "{{ tasks.first.output }}"}}
     tasks = {
         "first": {"call": {"function": "fns.none"}},
@@ -683,7 +684,7 @@ def test_tasks_that_say_the_same_are_read_once_and_stay_their_own():
     assert [planned[n].section["task"] for n in (1, 2)] == ["a", "b"]
 
 
-def test_equal_mistakes_are_told_for_each_task():
+def test_identical_errors_are_reported_for_each_task():
     wrong = {"call": {"function": "fns.none", "args": {"x": "{{ params.none }}"}}}
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong, "c": {**wrong, "needs": "a"}}})
@@ -692,14 +693,14 @@ def test_equal_mistakes_are_told_for_each_task():
     ]  # fmt: skip
 
 
-def test_equal_fields_that_are_not_built_are_told_for_each_task():
+def test_identical_unimplemented_fields_are_reported_for_each_task():
     wrong = {"gang": "friday", "call": {"function": "fns.none"}}
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong}})
     assert [problem.split(":")[0] for problem in caught.value.problems] == ["tasks.a.gang", "tasks.b.gang"]
 
 
-def test_what_many_tasks_say_alike_is_checked_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fields_shared_by_many_tasks_are_validated_once(monkeypatch: pytest.MonkeyPatch) -> None:
     checked: list[type] = []
     check = fields.validate_model
 
@@ -716,7 +717,7 @@ def test_what_many_tasks_say_alike_is_checked_once(monkeypatch: pytest.MonkeyPat
     assert checked.count(fields.TaskFieldsSpec) == 1
 
 
-def test_a_section_with_the_attempt_is_kept_and_filled_in_for_each_of_them():
+def test_spec_that_uses_attempt_is_resolved_for_each_attempt():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
     (task,) = plan({"t": {"job": job}}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
     assert (task.is_unresolved, task.needs) == (True, ())
@@ -724,13 +725,13 @@ def test_a_section_with_the_attempt_is_kept_and_filled_in_for_each_of_them():
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
 
 
-def test_a_section_that_no_attempt_could_have_is_refused_at_submission():
+def test_spec_invalid_for_every_attempt_is_rejected_at_submission():
     with pytest.raises(InvalidWorkflowError, match="files"):
         plan({"t": {"job": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}}})
 
 
 @pytest.mark.parametrize("template", ["{{ former | default({}) }}", "{{ {} }}", "{{ [attempt] }}"])
-def test_a_template_that_no_run_could_use_is_found_without_a_run(template):
+def test_template_invalid_for_every_run_is_rejected_at_parse_time(template):
     task = {"job": {"argv": ["a"], "env": {"F": template}}, "repeat": {"max": 2}}
     assert only_problem({"t": task}).startswith("tasks.t.job.env.F: expected text, got a ")
 
@@ -743,7 +744,7 @@ def test_a_template_that_no_run_could_use_is_found_without_a_run(template):
         ({"timeout": "2h", "retry": {"grow": {"timeout": ["1h"]}}}, "the first step must be longer than the timeout"),
     ],
 )
-def test_a_task_must_have_what_it_says_to_grow(fields, description):
+def test_retry_grow_requires_valid_base_value(fields, description):
     assert description in only_problem({"t": {**JOB, **fields}})
 
 
@@ -757,12 +758,12 @@ def test_a_task_must_have_what_it_says_to_grow(fields, description):
         ({"timeout": {"x": "x" * 20_000}}, "has more than 16 KiB"),
     ],
 )
-def test_a_parameter_that_cannot_change_is_refused(change, description):
+def test_invalid_retry_parameter_change_is_rejected(change, description):
     task = {"job": {"argv": ["a", "{{ params.x }}"]}, "retry": {"count": 1, "change": change}}
     assert description in only_problem({"t": task}, params={"x": 1, "unused": 1})
 
 
-def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
+def test_default_retry_grow_is_ignored_for_task_without_that_field():
     plan({"t": JOB}, defaults={"retry": {"grow": {"timeout": "2x"}}})
 
 
@@ -774,7 +775,7 @@ def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
         ({"hold": True}, "waits for a person has approve: true"),
     ],
 )
-def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], description: str) -> None:
+def test_reserved_field_is_rejected_with_specific_message(fields: dict[str, object], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["x"]}, **fields}}})
 
@@ -788,9 +789,7 @@ def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], descri
         ({"when": "3"}, "expected true or false"),
     ],
 )
-def test_conditions_and_lists_that_are_wrong_in_every_run_are_found_without_one(
-    task: dict[str, Any], description: str
-) -> None:
+def test_always_invalid_conditions_and_lists_are_found_statically(task: dict[str, Any], description: str) -> None:
     inner = {"tasks": {"t": {**task, "job": {"argv": ["true"]}}}}
     outer = {"workflows": {"in": inner}, "tasks": {"t": {"workflow": "in"}}}
     for top, place in ((inner, ()), (outer, ("workflows", "in"))):
@@ -799,13 +798,13 @@ def test_conditions_and_lists_that_are_wrong_in_every_run_are_found_without_one(
         assert problem.path[: len(place) + 2] == (*place, "tasks", "t")
 
 
-def test_what_depends_on_parameters_is_no_problem_of_every_run() -> None:
+def test_parameter_dependent_values_are_not_static_problems() -> None:
     tasks = {"t": {"for_each": "params.files", "when": "params.wanted", "job": {"argv": ["true"]}}}
     params = {"files": {"type": "list"}, "wanted": {"type": "boolean"}}
     assert WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": tasks}).find_static_problems() == []
 
 
-def test_an_inner_workflow_with_a_problem_is_not_called_missing() -> None:
+def test_invalid_sub_workflow_is_not_reported_as_missing() -> None:
     inner = {"sub": {"tasks": {"q": {"approve": True}}}}
     with pytest.raises(InvalidWorkflowError) as refusal:
         WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})

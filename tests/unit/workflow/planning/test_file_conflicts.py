@@ -1,4 +1,4 @@
-"""Jobs that name the same files: what would be chance is refused, and nothing else."""
+"""Tests that tasks whose file accesses could race are rejected, and that all others are accepted."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ def writes(*outputs: str, **fields: Any) -> dict[str, Any]:
     ("done", "done"), ("done", "./done"), ("done", "done/x"), ("done/x/*.png", "done"), ("*.png", "*.png"),
     ("{{ params.p }}", "{{ params.p }}"), ("d/{{ params.p }}", "./d//{{ params.p }}"), ("d", "d/{{ params.p }}"),
 ])  # fmt: skip
-def test_two_tasks_that_may_write_the_same_at_the_same_time_are_refused(one: str, other: str) -> None:
+def test_concurrent_tasks_with_overlapping_outputs_are_rejected(one: str, other: str) -> None:
     (description,) = problems({"a": writes(one), "b": writes(other)})
     assert "may write" in description
     assert "at the same time: let one of the two need the other" in description
 
 
 @pytest.mark.parametrize("given", ["data", "data/x", "."])
-def test_an_input_that_another_task_may_write_meanwhile_is_refused(given: str) -> None:
+def test_input_that_concurrent_task_may_write_is_rejected(given: str) -> None:
     if given == ".":
         assert problems({"a": job([given])})
         return
@@ -49,13 +49,13 @@ def test_an_input_that_another_task_may_write_meanwhile_is_refused(given: str) -
     ]
 
 
-def test_what_is_in_order_may_have_the_same_files() -> None:
+def test_ordered_tasks_may_share_files() -> None:
     between = {"a": writes("x"), "b": {"needs": ["a"], "job": {"argv": ["true"]}}}
     assert not problems({**between, "c": job(["x"], ["x"], needs=["b"]), "d": job(["x"], needs=["c"])})
     assert not problems({"a": writes("x"), "last": writes("x")}, **{"finally": ["last"]})
 
 
-def test_of_tasks_of_which_one_runs_both_may_write_the_same() -> None:
+def test_mutually_exclusive_tasks_may_write_same_file() -> None:
     switch = {"switch": {"on": "params.p", "cases": {"x": "left"}, "default": "right"}}
     ways = {way: writes("x", needs=[{"task": "fork", "case": way}]) for way in ("left", "right")}
     assert not problems({"fork": switch, **ways})
@@ -63,14 +63,14 @@ def test_of_tasks_of_which_one_runs_both_may_write_the_same() -> None:
     assert not problems({"a": writes("x", when="params.p == 'x'"), "b": writes("x", when="params.p != 'x'")})
 
 
-def test_tasks_that_take_turns_may_write_the_same() -> None:
+def test_tasks_limited_to_one_at_a_time_may_write_same_file() -> None:
     tasks = {name: job(["sum"], ["sum"], group="one") for name in "ab"}
     assert not problems(tasks, groups={"one": {"max": 1}})
     assert problems(tasks, groups={"one": {"max": 2}})
     assert not problems({name: writes("x") for name in "ab"}, max_parallel=1)
 
 
-def test_items_of_a_map_have_outputs_of_their_own() -> None:
+def test_concurrent_map_items_need_distinct_outputs() -> None:
     (description,) = problems({"a": writes("x", for_each=[1, 2])})
     assert "each item would write x: let the name tell them apart, as {{ item }} does" in description
     assert not problems({"a": writes("x-{{ item }}", for_each=[1, 2])})
@@ -81,12 +81,12 @@ def test_items_of_a_map_have_outputs_of_their_own() -> None:
     assert "{{ n }}" in problems({**chain, "b": writes("b", needs=[{"task": "a", "each": True}])})[0]
 
 
-def test_a_large_workflow_is_examined_in_time() -> None:
+def test_large_workflow_is_analyzed_quickly() -> None:
     chain = {f"t{n}": writes("x", needs=[f"t{n - 1}"] if n else []) for n in range(3_000)}
     assert not problems(chain)
 
 
-def test_a_file_that_thousands_of_tasks_read_is_not_compared_with_itself() -> None:
+def test_readers_of_same_file_are_not_compared_pairwise() -> None:
     def compare(number: int) -> None:
         deque(
             file_conflicts._iter_overlapping_pairs(

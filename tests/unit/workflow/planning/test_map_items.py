@@ -1,4 +1,4 @@
-"""Items of maps: what finding them may cost."""
+"""Tests for the limits on the work of resolving a map's items."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ def items(**fields: Any) -> list[Any]:
         {"matrix": dict.fromkeys("abcd", DIGITS), "exclude": [{"a": DIGITS * 1_000}]},
     ],
 )
-def test_a_few_words_make_no_endless_matrix(fields: dict[str, Any]) -> None:
+def test_matrix_too_expensive_to_expand_is_rejected(fields: dict[str, Any]) -> None:
     with pytest.raises(TemplateError, match="too long to combine"):
         items(**fields)
 
 
-def test_a_long_text_is_not_repeated_without_end() -> None:
+def test_matrix_with_too_much_total_text_is_rejected() -> None:
     with pytest.raises(TemplateError, match="may produce at most"):
         items(matrix={"text": ["x" * 1_000], **dict.fromkeys("abcd", DIGITS)})
 
 
-def test_a_matrix_may_be_large() -> None:
+def test_large_matrix_within_limits_is_expanded() -> None:
     assert len(items(matrix=dict.fromkeys("abcd", DIGITS), exclude=[{"a": 1}])) == 9_000
 
 
-def test_all_keys_of_a_map_share_one_bound() -> None:
+def test_all_keys_of_map_share_one_evaluation_budget() -> None:
     costly = "(params.long == params.long) ~ '-' ~ item"
     assert len(items(over=DIGITS, key=costly)) == 10
     with pytest.raises(TemplateError, match="may look through"):

@@ -1,4 +1,4 @@
-"""Memory that grows from try to try."""
+"""Tests for increasing a job's memory request on retries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ GIB = 1024**3
         (RetryPolicy(count=3), ["oom"], GIB),
     ],
 )
-def test_memory_grows_with_each_want_of_it(retry, failed, memory):
+def test_memory_grows_after_each_out_of_memory_failure(retry, failed, memory):
     spec = {"argv": ["a"], "resources": {"cpus": 2, "memory": GIB}}
     assert apply_memory_growth(spec, retry, map(get_failure_names, failed)) == {
         "argv": ["a"],
@@ -28,5 +28,5 @@ def test_memory_grows_with_each_want_of_it(retry, failed, memory):
 
 
 @pytest.mark.parametrize("spec", [{}, {"resources": {}}, {"resources": {"cpus": 2}}])
-def test_a_job_without_a_bound_has_none_later(spec):
+def test_job_without_memory_request_is_unchanged(spec):
     assert apply_memory_growth(spec, GROWING, [get_failure_names("oom")]) == spec

@@ -1,4 +1,4 @@
-"""Definitions with the tasks that their tasks have added."""
+"""Tests for adding generated tasks to a definition, and for keeping them when the definition is revised."""
 
 from __future__ import annotations
 
@@ -19,46 +19,46 @@ GROWN = add_all_generated_tasks(FILE, {"a": MORE, "x": {"tasks": {"y": CALL}}})
 
 
 @pytest.mark.parametrize("mended", [FILE, GROWN])
-def test_a_mended_definition_keeps_the_added_tasks_and_workflows(mended: dict[str, Any]) -> None:
+def test_revised_definition_keeps_generated_tasks_and_workflows(mended: dict[str, Any]) -> None:
     assert restore_generated_tasks(mended, GROWN) == GROWN
     assert WorkflowDefinition.parse(GROWN).task_names == ("a", "b", "x", "inner", "y")
 
 
-def test_added_tasks_go_with_the_task_that_added_them() -> None:
+def test_generated_tasks_are_removed_with_their_generator() -> None:
     mended = {**FILE, "tasks": {"a": CALL}}
     assert restore_generated_tasks(mended, GROWN) == mended
     assert add_generated_tasks(GROWN, "a", {"tasks": {}})["tasks"] == FILE["tasks"]
 
 
-def test_a_task_of_the_file_wins_over_an_added_one() -> None:
+def test_declared_task_overrides_generated_task_of_same_name() -> None:
     assert restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "x": CALL}}, GROWN)["tasks"]["x"] == CALL
 
 
-def test_a_task_that_runs_again_replaces_its_workflows_but_not_those_of_others() -> None:
+def test_rerun_generator_replaces_only_its_own_workflows() -> None:
     other = {"tasks": {"z": {"workflow": "part"}}, "workflows": {"part": {"tasks": {"stay": CALL}}}}
     assert add_generated_tasks(GROWN, "a", other)["workflows"] == other["workflows"]
     with pytest.raises(InvalidWorkflowError, match="part: the run has one of this name"):
         add_generated_tasks(GROWN, "x", other)
 
 
-def test_a_name_that_is_taken_is_told_with_the_task_that_added_it() -> None:
+def test_name_conflict_error_names_generator_of_existing_task() -> None:
     with pytest.raises(InvalidWorkflowError, match="inner: 'a' has added one of this name"):
         add_generated_tasks(GROWN, "x", {"tasks": {"inner": CALL}})
 
 
 @pytest.mark.parametrize("wrong", [3, {"needs": 3}, {"added_by": []}])
-def test_a_wrong_task_of_a_mended_definition_is_told_as_ever(wrong: Any) -> None:
+def test_invalid_task_in_revised_definition_is_reported_normally(wrong: Any) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.b"):
         WorkflowDefinition.parse(restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "b": wrong}}, GROWN))
 
 
-def test_the_needs_of_those_that_wait_for_added_tasks_are_bounded() -> None:
+def test_number_of_dependencies_on_generated_tasks_is_limited() -> None:
     many = {"tasks": {"a": ADDS, **{f"b{n}": WAITS for n in range(1_000)}}}
     with pytest.raises(InvalidWorkflowError, match="more than 1,000,000 needs"):
         add_generated_tasks(many, "a", {"tasks": {f"x{n}": CALL for n in range(1_000)}})
 
 
-def test_added_tasks_are_needed_with_the_condition_of_the_task_that_adds_them() -> None:
+def test_dependency_on_generated_tasks_inherits_condition() -> None:
     need = {"task": "a", "with_added": True, "on": "done"}
     first = add_generated_tasks(
         {**FILE, "tasks": {"a": ADDS, "b": {**CALL, "needs": [need]}}}, "a", {"tasks": {"x": CALL}}
@@ -70,6 +70,6 @@ def test_added_tasks_are_needed_with_the_condition_of_the_task_that_adds_them() 
 
 
 @pytest.mark.parametrize("text", [{"adds": True}, {"abort_on": {"exit": 1}}])
-def test_a_task_that_runs_a_workflow_neither_adds_nor_aborts(text: dict[str, Any]) -> None:
+def test_sub_workflow_task_cannot_generate_tasks_or_abort(text: dict[str, Any]) -> None:
     with pytest.raises(InvalidWorkflowError, match="a task with workflow"):
         WorkflowDefinition.parse({**FILE, **MORE, "tasks": {"a": {"workflow": "part", **text}}})

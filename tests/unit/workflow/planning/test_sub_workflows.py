@@ -1,4 +1,4 @@
-"""Workflows within a workflow: how they are kept and named."""
+"""Tests for the storage, digests and size limits of sub-workflows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def parse(**workflows: Any) -> WorkflowDefinition:
     return WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"workflow": "one"}}, "workflows": workflows})
 
 
-def test_inner_workflows_share_what_they_run() -> None:
+def test_sub_workflow_definitions_are_shared_not_copied() -> None:
     outer = parse(one={"tasks": {"a": {"workflow": "two"}}}, two={"tasks": {"b": JOB}})
     body: Any = outer.definition["workflows"]
     inner: Any = outer.children["one"].definition["workflows"]
@@ -24,12 +24,12 @@ def test_inner_workflows_share_what_they_run() -> None:
     assert outer.children["two"].definition["tasks"] is body["two"]["tasks"]
 
 
-def test_an_inner_workflow_has_the_same_name_by_itself() -> None:
+def test_sub_workflow_has_same_digest_when_parsed_alone() -> None:
     child = parse(one={"tasks": {"a": {"workflow": "two"}}}, two={"tasks": {"b": JOB}}).children["one"]
     assert WorkflowDefinition.parse(child.definition).digest == child.digest
 
 
-def test_the_order_of_cases_within_is_part_of_the_name() -> None:
+def test_order_of_switch_cases_in_sub_workflow_affects_digest() -> None:
     cases = {"params.x > 1": "some", "params.x > 2": "many"}
     turned = dict(reversed(cases.items()))
     first, second = (
@@ -39,7 +39,7 @@ def test_the_order_of_cases_within_is_part_of_the_name() -> None:
 
 
 @pytest.mark.parametrize(("each", "tasks"), [({}, 10), ({"for_each": [1, 2, 3, 4, 5]}, 2)])
-def test_a_few_words_make_no_endless_number_of_runs(each: dict[str, Any], tasks: int) -> None:
+def test_exponential_number_of_nested_tasks_is_rejected(each: dict[str, Any], tasks: int) -> None:
     levels: dict[str, Any] = {
         f"w{n}": {"tasks": {f"t{t}": {"workflow": f"w{n + 1}", **each} for t in range(tasks)}} for n in range(8)
     }
@@ -49,7 +49,7 @@ def test_a_few_words_make_no_endless_number_of_runs(each: dict[str, Any], tasks:
         parse(one={"tasks": {"a": {"workflow": "w0"}}}, **levels, w8={"tasks": {"b": JOB}})
 
 
-def test_a_workflow_with_others_is_short_as_it_is_read_again_for_each_of_them() -> None:
+def test_workflow_with_sub_workflows_has_lower_size_limit() -> None:
     with pytest.raises(
         InvalidWorkflowError, match=r"workflows: a workflow with others within it has 524,288 characters"
     ):

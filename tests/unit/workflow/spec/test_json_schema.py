@@ -1,4 +1,4 @@
-"""The schema for editors says what the parser says."""
+"""Tests that the JSON Schema for editors agrees with the workflow parser."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ TYPES = {
 
 
 def fits(value, schema):
-    """Judge a value by the part of JSON Schema that the schema uses; another keyword is an error of this test."""
+    """Return whether `value` matches `schema`. A keyword that `RULES` does not implement raises `KeyError`."""
     return all(RULES[token](value, rule, schema) for token, rule in schema.items())
 
 
@@ -144,21 +144,21 @@ WRONG = [
 
 
 @pytest.mark.parametrize("text", RIGHT)
-def test_what_the_parser_takes_the_schema_takes(text):
+def test_valid_workflow_matches_schema(text):
     value, _ = parse_yaml(text, "x")
     WorkflowDefinition.parse(value)
     assert fits(value, SCHEMA)
 
 
 @pytest.mark.parametrize("text", WRONG)
-def test_what_the_schema_refuses_the_parser_refuses(text):
+def test_invalid_workflow_is_rejected_by_schema_and_parser(text):
     value, _ = parse_yaml(text, "x")
     assert not fits(value, SCHEMA)
     with pytest.raises(InvalidWorkflowError):
         WorkflowDefinition.parse(value)
 
 
-def test_every_example_fits():
+def test_every_example_matches_schema():
     for path in sorted(Path(__file__).parents[4].glob("examples/**/*.y*ml")):
         value, _ = parse_yaml(path.read_text(), path.name)
         if isinstance(value, dict) and "workflow" in value:
@@ -193,9 +193,9 @@ DEFS = SCHEMA["$defs"]
         (DEFS["task"]["properties"]["needs"]["items"]["anyOf"][1], fields(DependencySpec)),
     ],
 )
-def test_the_schema_has_the_fields_of_the_models(schema, names):
+def test_schema_has_same_fields_as_models(schema, names):
     assert schema["properties"].keys() == names
 
 
-def test_the_schema_is_json():
+def test_schema_is_json_serializable():
     assert json.loads(json.dumps(SCHEMA)) == SCHEMA

@@ -1,4 +1,4 @@
-"""Parameters with rules: their defaults, choices and values all keep them."""
+"""Tests for parameter constraints, which apply to defaults, choices and submitted values alike."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def definition_refusal(spec, tasks=None):
         ({"type": "secret"}, "secret://a.b-c", "secret://../x", "expected the name of a secret"),
     ],
 )  # fmt: skip
-def test_a_value_keeps_the_rules_of_its_parameter(spec, right, wrong, description):
+def test_values_and_defaults_must_satisfy_constraints(spec, right, wrong, description):
     assert parse(spec).plan({"x": right}, run=RUN).params == {"x": right}
     assert refusal_of(spec, wrong).startswith("params.x: ")
     assert description in refusal_of(spec, wrong)
@@ -78,7 +78,7 @@ def test_a_value_keeps_the_rules_of_its_parameter(spec, right, wrong, descriptio
     assert parse({**spec, "default": right}).plan({}, run=RUN).params == {"x": right}
 
 
-def test_a_refusal_never_repeats_a_secret():
+def test_error_never_contains_secret_value():
     assert "hunter2" not in refusal_of({"type": "secret"}, "hunter2")
     assert "hunter2" not in refusal_of({"type": "secret"}, ["hunter2"])
     assert "1234" not in refusal_of({"type": "secret"}, 1234)
@@ -86,7 +86,7 @@ def test_a_refusal_never_repeats_a_secret():
     assert "hunter2" not in refusal_of({"type": "url"}, "https://ana:hunter2@h/")
 
 
-def test_a_parameter_that_is_not_required_may_be_null():
+def test_optional_parameter_may_be_null():
     for rule in ({"choices": [1]}, {"min": 1}, {"pattern": "a"}, {"type": "url"}):
         assert parse({**rule, "required": False}).plan({"x": None}, run=RUN).params == {"x": None}
 
@@ -109,16 +109,16 @@ def test_a_parameter_that_is_not_required_may_be_null():
         ({"min": True}, "params.x.min: expected a"),
     ],
 )  # fmt: skip
-def test_rules_that_no_value_could_keep_are_refused(spec, description):
+def test_invalid_constraints_are_rejected(spec, description):
     assert description in definition_refusal(spec)
 
 
-def test_choices_are_read_as_defaults_are():
+def test_ambiguous_number_in_choices_is_rejected():
     with pytest.raises(InvalidWorkflowError, match=r"1\.10 would become 1\.1; put it in quotes"):
         load_workflow("workflow: w\nparams: {v: {choices: [1.10, 1.11]}}\ntasks: {t: {job: {argv: [a]}}}\n")
 
 
-def test_a_secret_goes_into_the_environment_of_a_job_alone():
+def test_secret_parameter_is_allowed_only_as_whole_job_env_value():
     right = {"t": {"job": {"argv": ["a"], "env": {"KEY": "{{ params.x }}"}}}}
     (task,) = parse({"type": "secret"}, right).plan({"x": "secret://token"}, run=RUN).tasks
     assert task.section["secrets"] == {"KEY": "secret://token"}
@@ -131,24 +131,24 @@ def test_a_secret_goes_into_the_environment_of_a_job_alone():
         )
 
 
-# ── what others choose ───────────────────────────────────────────────────────────────────────────────────────────
+# ── Untrusted input ──
 
 
 @given(st.text(), st.sampled_from(["file", "url", "secret"]))
-def test_every_text_is_taken_or_refused_with_a_sentence(text, kind):
+def test_any_text_is_accepted_or_rejected_with_message(text, kind):
     problems = validate_param_value(ParamSpec(type=kind), text, ("params", "x"))
     assert all(problem.message for problem in problems)
 
 
 @given(st.text(alphabet=r"ab(){}[]|*+?.\^$,-19:wdbpPx ", max_size=30))
-def test_every_pattern_is_taken_or_refused_with_a_sentence(pattern):
+def test_any_pattern_is_accepted_or_rejected_with_message(pattern):
     try:
         validate_pattern(pattern)
     except InvalidPatternError as error:
-        assert str(error)  # noqa: PT017 - most patterns are right
+        assert str(error)  # noqa: PT017 - most patterns are valid
     else:
         assert matches_pattern(pattern, "a") in (True, False)
 
 
-def test_a_pattern_that_keeps_python_busy_for_ever_is_matched_at_once():
+def test_pattern_matching_does_not_backtrack_catastrophically():
     assert not matches_pattern("(a+)+b", "a" * MAX_MATCH_LENGTH)

@@ -1,4 +1,4 @@
-"""The resources that a job asks for, as people write them."""
+"""Tests for parsing the resource requests of a job."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def problems(resources, **fields):
     return wrong.value.problems
 
 
-def test_sizes_are_read_with_their_units():
+def test_sizes_are_parsed_with_units():
     request = ResourcesSpec.model_validate({"cpus": 1.5, "memory": "4GiB", "gpus": 2, "disk": "10 GB"})
     assert request.to_resources() == JobResources(1.5, 4 * 1024**3, 2, 10 * 10**9)
 
@@ -45,7 +45,7 @@ def test_sizes_are_read_with_their_units():
         ("{{ run.id }}", "resources: expected a mapping such as {cpus: 4, memory: 8GiB}"),
     ],
 )
-def test_a_mistake_is_told_with_what_to_write(resources, description):
+def test_invalid_resource_error_suggests_fix(resources, description):
     (problem,) = problems(resources)
     assert description in problem
 
@@ -55,21 +55,21 @@ def test_values_may_be_templates():
     assert request.section["resources"] == {"cpus": 4.0, "memory": 2 * 1024**3}
 
 
-def test_the_time_is_the_timeout_of_the_task():
+def test_resources_time_sets_task_timeout():
     assert planned(task({"time": "2h"})).policy.timeout_s == 7200
     assert planned(task({"time": "2h"}, timeout="120m")).policy.timeout_s == 7200
 
 
-def test_the_time_goes_before_a_default_timeout():
+def test_resources_time_overrides_default_timeout():
     assert planned({"defaults": {"timeout": "5m"}, **task({"time": "2h"})}).policy.timeout_s == 7200
 
 
-def test_two_different_times_are_refused():
+def test_conflicting_time_and_timeout_are_rejected():
     assert problems({"time": "2h"}, timeout="3h") == (
         "tasks.t.job.resources.time: is not the timeout of the task, and both mean the same; write one of the two",
     )
 
 
-def test_an_order_has_the_resources_without_the_time():
+def test_task_spec_has_resources_without_time():
     assert planned(task({"memory": "1GiB", "time": "2h"})).section["resources"] == {"memory": 1024**3}
     assert "resources" not in planned(task({"time": "2h"})).section

@@ -1,4 +1,4 @@
-"""Causes that `retry` cannot name."""
+"""Tests for the failure causes that a `retry` policy may not list."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WORKFLOW = {
 }
 
 
-def test_a_cause_that_does_not_count_is_refused_with_its_place_and_the_reason():
+def test_unsupported_retry_cause_is_rejected_with_location_and_reason():
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse(WORKFLOW)
     template, lost = caught.value.problems
@@ -22,13 +22,13 @@ def test_a_cause_that_does_not_count_is_refused_with_its_place_and_the_reason():
     assert lost.startswith("tasks.a.retry.on[1]: 'lost' is tried again by itself and costs no retry; leave it out")
 
 
-def test_causes_that_are_excluded_are_held_to_the_same_words():
+def test_not_on_accepts_only_same_causes_as_on():
     retry = {"not_on": ["lost"]}
     with pytest.raises(InvalidWorkflowError, match=r"retry\.not_on\[0\]: 'lost' is tried again by itself"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}, "retry": retry}}})
 
 
 @pytest.mark.parametrize("wrong", [{"retry": {"on": "lost"}}, {"retry": []}, {"retry": {"on": [["lost"]]}}, None, []])
-def test_what_has_another_form_is_left_to_the_other_checks(wrong):
+def test_malformed_retry_raises_validation_error(wrong):
     with pytest.raises(InvalidWorkflowError):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong}})

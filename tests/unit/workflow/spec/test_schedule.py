@@ -1,4 +1,4 @@
-"""The mistakes in a schedule, each with its place."""
+"""Tests for the errors and warnings about invalid or suspicious schedules."""
 
 from __future__ import annotations
 
@@ -54,14 +54,14 @@ DAILY = {"cron": "@daily"}
         ({**DAILY, "params": {"day": "x" * 40_000}}, "are taken at most"),
     ],
 )
-def test_a_mistake_is_refused(schedule: Any, description: str) -> None:
+def test_invalid_schedule_is_rejected(schedule: Any, description: str) -> None:
     top = {"params": {"day": {"type": "string"}}, "calendars": {"holidays": ["2026-12-25"]}, "schedule": schedule}
     with pytest.raises(InvalidWorkflowError) as refusal:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": job()}, **top})
     assert description in str(refusal.value)
 
 
-def test_an_inner_workflow_has_no_schedule() -> None:
+def test_sub_workflow_cannot_have_schedule() -> None:
     inner = {"i": {"schedule": DAILY, "tasks": {"a": job()}}}
     with pytest.raises(InvalidWorkflowError, match="only the outermost"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"workflow": "i"}}, "workflows": inner})
@@ -77,12 +77,12 @@ def test_an_inner_workflow_has_no_schedule() -> None:
         ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only among the `max_waiting` oldest"),
     ],
 )
-def test_a_likely_mistake_is_warned_of(schedule: Any, description: str) -> None:
+def test_likely_mistake_gives_warning(schedule: Any, description: str) -> None:
     (warning,) = load_schedule(dump_json({"schedule": schedule})).warnings
     assert description in warning
 
 
-def test_a_constant_format_of_date_is_refused() -> None:
+def test_date_format_without_directives_is_rejected() -> None:
     def saying(text: str) -> str:
         return dump_json({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
 
@@ -92,7 +92,7 @@ def test_a_constant_format_of_date_is_refused() -> None:
     assert WorkflowDefinition.parse_json(saying("x | date('Y')")).name
 
 
-def test_a_constant_format_of_date_is_refused_in_a_bare_expression() -> None:
+def test_date_format_without_directives_is_rejected_in_bare_expression() -> None:
     task = {"job": {"argv": ["true"]}, "when": "'2026-01-01' | date('YYYY') == '2026'"}
     with pytest.raises(InvalidWorkflowError, match=r"tasks.a.when: date\('YYYY'\) would give"):
         WorkflowDefinition.parse_json(dump_json({"workflow": "w", "tasks": {"a": task}}))

@@ -1,4 +1,4 @@
-"""The sites that a workflow names."""
+"""Tests for the `site` fields of workflows and tasks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ENV = {"env": {"requirements": []}}
 IN_ENV = {"job": {"argv": ["x"], "environment": "a"}}
 
 
-def test_the_site_of_the_run_holds_for_all_that_share_its_folder() -> None:
+def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
     tasks = {
         "a": JOB | {"limits": "l"}, "b": JOB | {"site": "west"}, "c": STAGE | {"site": "east"},
         "d": {"job": {"argv": ["x"], "target": "hpc"}}, "e": {"call": {"function": "app.f"}},
@@ -42,7 +42,7 @@ def test_the_site_of_the_run_holds_for_all_that_share_its_folder() -> None:
     ({}, {"a": JOB | {"target": "hpc"}}, "belongs into the job"),
     ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs into the task"),
 ])  # fmt: skip
-def test_what_cannot_work_there_is_refused(top: dict[str, Any], tasks: dict[str, Any], description: str) -> None:
+def test_invalid_site_assignment_is_rejected(top: dict[str, Any], tasks: dict[str, Any], description: str) -> None:
     problems: list[Problem] = []
     parse_workflow_spec({"workflow": "w", **top, "tasks": tasks}, problems)
     assert [description in problem.message for problem in problems] == [True]

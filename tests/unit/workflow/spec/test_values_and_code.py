@@ -1,4 +1,4 @@
-"""`values`, `code` and `notify` at the top of a workflow."""
+"""Tests for the top-level workflow fields `values`, `code` and `notify`."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ TASKS = {"a": {"job": {"argv": ["true"]}}}
 BASE = {"workflow": "w", "params": {"n": {"type": "integer"}}, "values": {"prod": {"n": 2}}, "tasks": TASKS}
 
 
-def test_chosen_values_are_defaults_that_a_run_may_replace() -> None:
+def test_selected_values_are_defaults_that_run_may_override() -> None:
     chosen, run = WorkflowDefinition.parse(BASE | {"values_for": "prod"}), RunContext("0" * 16, "ada")
     assert [chosen.plan(given, run=run).params for given in ({}, {"n": 3})] == [{"n": 2}, {"n": 3}]
     assert WorkflowDefinition.parse(BASE).params["n"].required
 
 
-def test_workflows_within_share_the_code_also_when_they_are_read_alone() -> None:
+def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
     inner = {"b": {"tasks": {"c": {"workflow": "c"}}}, "c": {"tasks": TASKS}}
     child = WorkflowDefinition.parse(BASE | {"code": CODE, "workflows": inner}).children["b"]
     alone = WorkflowDefinition.parse(child.definition)
@@ -42,6 +42,6 @@ def test_workflows_within_share_the_code_also_when_they_are_read_alone() -> None
         ({"notify": {"on": ["ended"], "to": "eve@example.org"}}, "notify.to"),
     ],
 )
-def test_mistakes_are_placed(top: dict[str, Any], description: str) -> None:
+def test_invalid_field_is_rejected_with_location(top: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse(BASE | top)

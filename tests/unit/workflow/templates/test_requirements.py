@@ -1,4 +1,4 @@
-"""Requirements over the attributes of a worker."""
+"""Tests for requirement expressions, which match the attributes of a worker."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ HAS = {
         ("rack", None),
     ],
 )
-def test_a_requirement_is_true_false_or_unknown(text: str, truth: bool | None) -> None:
+def test_requirement_evaluates_to_true_false_or_unknown(text: str, truth: bool | None) -> None:
     assert parse_requirement(text).evaluate(HAS) is truth
     assert parse_requirement(text).matches(HAS) == bool(truth)
 
@@ -88,7 +88,7 @@ def test_a_requirement_is_true_false_or_unknown(text: str, truth: bool | None) -
         ("x" * 301, "at most 300"),
     ],
 )
-def test_a_mistake_is_named(text: str, description: str) -> None:
+def test_invalid_requirement_error_describes_problem(text: str, description: str) -> None:
     with pytest.raises(ValueError, match=re.escape(description)):
         parse_requirement(text)
 
@@ -97,7 +97,7 @@ _TOKENS = "ssd memory software rack spot 1 2GiB 'a' [ ] ( ) , . == < in not and 
 
 
 @given(st.lists(st.sampled_from(_TOKENS.split()), max_size=7))
-def test_any_text_is_refused_or_can_be_computed(words: list[str]) -> None:
+def test_any_text_is_rejected_or_can_be_evaluated(words: list[str]) -> None:
     try:
         found = parse_requirement(" ".join(words))
     except ValueError:

@@ -1,4 +1,4 @@
-"""A template is rendered or rejected, wherever it stands; data is never rendered."""
+"""Tests that a template in any field is either rendered or rejected, and that data is never rendered."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ EVERYTHING = {"workflow": "w", **TOP, "tasks": TASKS}
 
 
 def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield copies of a value, each with a template in one of its texts or keys, and the place of that."""
+    """Yield a path and a modified copy of `value` for each string or mapping into which a template can be inserted."""
     if isinstance(value, str):
         yield path, value.replace("'a'", f"'{TEMPLATE}'") if "'a'" in value else value + TEMPLATE
     elif isinstance(value, list):
@@ -89,7 +89,7 @@ def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
             yield f"{path} (a key)", {**value, f"a{TEMPLATE}": next(iter(value.values()))}
 
 
-def test_the_sample_has_every_field_that_takes_text() -> None:
+def test_sample_workflow_covers_every_text_field() -> None:
     used = {*EVERYTHING, *(field for task in TASKS.values() for field in (*task, *task.get("job", ())))}
     fields = {
         one.alias or name
@@ -100,8 +100,8 @@ def test_the_sample_has_every_field_that_takes_text() -> None:
     assert fields - used - without_text == {"description", "setup", "secrets", "framework"}
 
 
-def test_a_template_is_compiled_or_rejected_in_every_field() -> None:
-    """The template names an unknown parameter, so a definition passes only if nothing has looked at the template."""
+def test_template_is_compiled_or_rejected_in_every_field() -> None:
+    """The template refers to an unknown parameter, so a definition is accepted only if the template was ignored."""
     WorkflowDefinition.parse(EVERYTHING).plan({}, run=RUN)
     unnoticed = []
     for place, definition in with_a_template(EVERYTHING):
@@ -115,7 +115,7 @@ def test_a_template_is_compiled_or_rejected_in_every_field() -> None:
     assert not unnoticed, "; ".join(unnoticed)
 
 
-def test_the_problem_names_its_place_and_braces_of_other_programs_pass() -> None:
+def test_unrendered_template_is_reported_but_other_tools_braces_are_allowed() -> None:
     def parse(text: str, **more: Any) -> None:
         WorkflowDefinition.parse(
             {"workflow": "w", "tasks": {"a": {"job": {"argv": ["a"], "files": {"f": text}}, **more}}}
@@ -160,11 +160,11 @@ def items_of(events_harness: EventsHarness, for_each: Any, output: Any = None) -
         ({"over": ["{{ params.day }}", "{{"], "literal": True}, ["{{ params.day }}", "{{"]),
     ],
 )
-def test_written_items_are_rendered_and_data_is_not(for_each: Any, items: list[Any]) -> None:
+def test_inline_map_items_are_rendered_but_data_is_not(for_each: Any, items: list[Any]) -> None:
     assert items_of(EventsHarness(), for_each, output=["{{ run.id }}"]) == items
 
 
-def test_the_lines_of_a_file_are_data(tmp_path: Path) -> None:
+def test_lines_of_file_are_not_rendered(tmp_path: Path) -> None:
     items = ["{{ params.day }}", {"{{ params.day }}": "{{"}]
     (tmp_path / "items").write_text("\n".join(map(json.dumps, items)))
     definition = inline_files(

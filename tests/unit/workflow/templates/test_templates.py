@@ -1,4 +1,4 @@
-"""Templates: what they compute, and that nothing else can be done with them."""
+"""Tests for evaluating templates, and for the sandbox and cost limits that restrict them."""
 
 from __future__ import annotations
 
@@ -78,13 +78,13 @@ def problem(text):
         ("${#list[@]} ${x%y} {{ params.year }}", "${#list[@]} ${x%y} 2012"),
     ],
 )
-def test_a_template_computes_and_keeps_the_type_of_a_whole_value(text, expected):
+def test_template_evaluates_and_single_expression_keeps_its_type(text, expected):
     result = value(text)
     assert result == expected
     assert type(result) is type(expected)
 
 
-def test_a_template_knows_what_it_asks_for():
+def test_template_lists_its_references():
     requests = compile_template(
         "{{ params.a ~ run.id ~ tasks.x.output.y }} {{ tasks['z-1'].output[params.i] }}"
     ).references
@@ -139,7 +139,7 @@ def test_a_template_knows_what_it_asks_for():
         ("{{ params.list[1:] }}", ["a slice is not part of templates"]),
     ],
 )
-def test_a_problem_names_what_is_missing_and_the_nearest_known(text, args):
+def test_error_describes_problem_and_suggests_nearest_name(text, args):
     description = problem(text)
     assert all(token in description for token in args), description
 
@@ -170,7 +170,7 @@ def test_a_problem_names_what_is_missing_and_the_nearest_known(text, args):
         "{{ ().__class__.__base__ }}",
     ],
 )
-def test_tricks_come_to_nothing(text):
+def test_sandbox_escape_attempts_are_rejected(text):
     problem(text)
 
 
@@ -199,13 +199,13 @@ def test_tricks_come_to_nothing(text):
         "{{ params.big }}" * 100,
     ],
 )
-def test_nothing_costs_much(text):
+def test_expensive_template_is_rejected_quickly(text):
     begin = time.thread_time()
     problem(text)
     assert time.thread_time() - begin < 2
 
 
-def test_what_a_section_renders_to_is_bounded():
+def test_total_rendered_size_is_limited():
     budget, template = RenderBudget(EvaluationBudget()), compile_template("{{ params.big }}")
     for _ in range(MAX_RENDERED_CHARS // 60_001):
         template.render(CONTEXT, budget)
@@ -214,12 +214,12 @@ def test_what_a_section_renders_to_is_bounded():
 
 
 @pytest.mark.parametrize("text", ["{% for a in b %}", "{%- if x %}y{% endif %}", "{% set x = 1 %}", "{%include 'x'%}"])
-def test_statements_are_refused_with_what_to_write_instead(text):
+def test_jinja_statements_are_rejected(text):
     assert "are not part of templates" in (get_statement_error(text) or "")
 
 
 @pytest.mark.parametrize("text", ["date +%Y", "{%d}", "awk '{print}'", "${x%.txt}"])
-def test_other_percent_signs_are_text(text):
+def test_other_percent_signs_are_plain_text(text):
     assert get_statement_error(text) is None
 
 
@@ -294,7 +294,7 @@ EXPRESSIONS = st.lists(TOKENS, max_size=14).map(" ".join)
 @example("params.x + params.x", {"x": 2**63})
 @example("params.x | round", {"x": float("inf")})
 @example("params.x in params.x", {"x": {}})
-def test_any_expression_gives_json_or_a_template_problem(expression, params):
+def test_any_expression_yields_json_or_template_error(expression, params):
     with suppress(TemplateError):
         template = compile_template("{{ " + expression + " }}")
         json.dumps(

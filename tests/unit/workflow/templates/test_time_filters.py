@@ -1,4 +1,4 @@
-"""Filters of times keep the zone of their input."""
+"""Tests that the date and time filters preserve the time zone of their input."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DAYS = "{'every': 1, 'unit': 'days', 'anchor': '2020-01-01'}"
 
 
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe", "Pacific/Kiritimati"])
-def test_yesterday_is_the_day_before_all_year(zone: str) -> None:
+def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     params = {
         "shift": "{{ logical | shift(-1, 'days') | date }}",
         "step": f"{{{{ logical | step(-1, {DAYS}) | date }}}}",
@@ -47,5 +47,5 @@ def test_yesterday_is_the_day_before_all_year(zone: str) -> None:
         ("['2026-03-10T00:00+01:00'] | date('%d %H', 'UTC')", ["09 23"]),
     ],
 )
-def test_a_filter_changes_the_zone_only_if_it_is_told_to(expression: str, expected: Any) -> None:
+def test_filter_changes_zone_only_if_one_is_given(expression: str, expected: Any) -> None:
     assert compile_expression(expression).render({}, RenderBudget(EvaluationBudget())) == expected
