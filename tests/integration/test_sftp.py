@@ -1,4 +1,4 @@
-"""SSH hosts that are strange, cut off, or not ours, and files that lead elsewhere. On a real sshd."""
+"""SFTP transfers on a real SSH server: untrusted hosts, lost connections, and paths that escape the allowed roots."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RUN = RunId("0123456789abcdef")
 
 
 class SftpTestbed:
-    """A host with a folder `archive`, and a run beside it."""
+    """An SSH host with the directory `archive`, and a local run directory."""
 
     def __init__(self, directory: Path, server: SshServer, client: Path | None = None) -> None:
         self.archive = directory / "archive"
@@ -57,7 +57,7 @@ async def testbed(sshd: SshServer, tmp_path: Path) -> AsyncIterator[SftpTestbed]
     await place.transfer.close()
 
 
-async def test_all_files_of_a_host_share_one_connection(testbed: SftpTestbed) -> None:
+async def test_transfers_to_one_host_share_one_connection(testbed: SftpTestbed) -> None:
     for number in range(30):
         (testbed.archive / f"f{number}").write_text(str(number))
     jobs = (testbed.transfer.fetch(f"{testbed.url}/f{n}", testbed.run / f"f{n}", sha256=None) for n in range(30))
@@ -66,7 +66,7 @@ async def test_all_files_of_a_host_share_one_connection(testbed: SftpTestbed) ->
     assert len(testbed.transfer._hosts._sessions) == 1
 
 
-async def test_a_connection_that_was_cut_is_made_anew(sshd: SshServer, testbed: SftpTestbed) -> None:
+async def test_lost_connection_is_reopened(sshd: SshServer, testbed: SftpTestbed) -> None:
     assert await testbed.fetched() == "there"
     server = sshd.process
     (connection,) = testbed.transfer._hosts._connections.values()
@@ -76,7 +76,7 @@ async def test_a_connection_that_was_cut_is_made_anew(sshd: SshServer, testbed: 
     assert await testbed.fetched() == "there"
 
 
-async def test_a_link_that_leads_out_of_the_folder_is_refused(testbed: SftpTestbed, tmp_path: Path) -> None:
+async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("secret")
     (testbed.archive / "link").symlink_to(tmp_path / "secret")
     (testbed.archive / "out").symlink_to(tmp_path)
@@ -90,20 +90,20 @@ async def test_a_link_that_leads_out_of_the_folder_is_refused(testbed: SftpTestb
 
 
 @pytest.mark.parametrize("path", ["/etc/passwd", "{archive}/../x", "{archive}x/a", "{archive}/%2e%2e/x"])
-async def test_only_the_folders_of_the_settings_are_open(testbed: SftpTestbed, path: str) -> None:
+async def test_paths_outside_configured_roots_are_rejected(testbed: SftpTestbed, path: str) -> None:
     url = f"sftp://{testbed.host}{path.format(archive=testbed.archive)}"
     with pytest.raises(TaskFailedError) as failed:
         await testbed.transfer.fetch(url, testbed.run / "a", sha256=None)
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_folder_that_is_only_read_takes_no_file(testbed: SftpTestbed, tmp_path: Path) -> None:
+async def test_read_only_root_rejects_uploads(testbed: SftpTestbed, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_SFTP") as failed:
         await testbed.transfer.deliver(testbed.run / "b", f"sftp://{testbed.host}{tmp_path}/old/b")
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_script_stays_one_and_folders_are_made(testbed: SftpTestbed) -> None:
+async def test_upload_keeps_executable_bit_and_creates_directories(testbed: SftpTestbed) -> None:
     (testbed.run / "b").chmod(0o755)
     await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/deep/er/b")
     there = testbed.archive / "deep/er/b"
@@ -111,10 +111,10 @@ async def test_a_script_stays_one_and_folders_are_made(testbed: SftpTestbed) -> 
     assert [path.name for path in there.parent.iterdir()] == ["b"]
 
 
-async def test_a_host_whose_key_has_changed_gets_no_login(sshd: SshServer, tmp_path: Path) -> None:
+async def test_login_is_refused_if_host_key_changed(sshd: SshServer, tmp_path: Path) -> None:
     client = tmp_path / "client"
     shutil.copytree(sshd.client, client)
-    key = (client / "id_ed25519.pub").read_text()  # any other key
+    key = (client / "id_ed25519.pub").read_text()  # Any key other than the host's will do.
     (client / "known_hosts").write_text(f"[127.0.0.1]:{sshd.port} {key}")
     place = SftpTestbed(tmp_path, sshd, client)
     with pytest.raises(TaskFailedError, match="its host key is not the one"):
@@ -124,7 +124,7 @@ async def test_a_host_whose_key_has_changed_gets_no_login(sshd: SshServer, tmp_p
         await place.fetched()
 
 
-async def test_a_refused_login_is_not_repeated_at_once(sshd: SshServer, tmp_path: Path) -> None:
+async def test_failed_login_is_not_retried_immediately(sshd: SshServer, tmp_path: Path) -> None:
     client = tmp_path / "client"
     shutil.copytree(sshd.client, client)
     (client / "id_ed25519").unlink()
@@ -135,7 +135,7 @@ async def test_a_refused_login_is_not_repeated_at_once(sshd: SshServer, tmp_path
         await place.fetched()
 
 
-async def test_a_key_with_a_passphrase_is_passed_over(sshd: SshServer, tmp_path: Path) -> None:
+async def test_key_with_passphrase_is_skipped(sshd: SshServer, tmp_path: Path) -> None:
     client = tmp_path / "client"
     shutil.copytree(sshd.client, client)
     asyncssh.generate_private_key("ssh-ed25519").write_private_key(client / "id_a", "pkcs8-pem", passphrase="burrow")
@@ -147,7 +147,7 @@ async def test_a_key_with_a_passphrase_is_passed_over(sshd: SshServer, tmp_path:
         await SftpTestbed(tmp_path, sshd, client).fetched()
 
 
-async def test_a_server_that_is_away_is_named(sshd: SshServer, tmp_path: Path) -> None:
+async def test_error_reports_that_no_roots_are_configured(sshd: SshServer, tmp_path: Path) -> None:
     place = SftpTestbed(tmp_path, sshd)
     place.transfer._roots = []
     with pytest.raises(TaskFailedError, match=r"\(none\)"):
@@ -155,7 +155,7 @@ async def test_a_server_that_is_away_is_named(sshd: SshServer, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("way", ["fetch", "deliver"])
-async def test_a_file_goes_on_where_its_connection_was_cut(sshd: SshServer, testbed: SftpTestbed, way: str) -> None:
+async def test_transfer_resumes_after_disconnect(sshd: SshServer, testbed: SftpTestbed, way: str) -> None:
     data = os.urandom(60_000_000)
     source = testbed.archive / "large" if way == "fetch" else testbed.run / "large"
     source.write_bytes(data)
@@ -174,7 +174,7 @@ async def test_a_file_goes_on_where_its_connection_was_cut(sshd: SshServer, test
     assert not list(target.parent.glob(".*.part"))
 
 
-async def test_a_host_whose_disk_hangs_holds_no_transfer_for_ever(
+async def test_transfer_times_out_if_host_hangs(
     sshd: SshServer, testbed: SftpTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await testbed.fetched() == "there"
@@ -188,7 +188,7 @@ async def test_a_host_whose_disk_hangs_holds_no_transfer_for_ever(
     os.kill(session, signal.SIGKILL)
 
 
-async def test_a_session_is_new_after_a_cut_whoever_has_connected_again(sshd: SshServer) -> None:
+async def test_sftp_session_is_reopened_after_other_caller_reconnects(sshd: SshServer) -> None:
     hosts, host = SshConnectionPool(sshd.client), ("127.0.0.1", sshd.port)
     await hosts.get_sftp(host)
     async with await hosts.get_connection(host):
@@ -198,7 +198,7 @@ async def test_a_session_is_new_after_a_cut_whoever_has_connected_again(sshd: Ss
     await hosts.close()
 
 
-async def test_other_accounts_cannot_write_a_delivered_file(testbed: SftpTestbed) -> None:
-    (testbed.run / "b").chmod(0o666)  # as a file from the web has it
+async def test_delivered_file_is_not_writable_by_other_users(testbed: SftpTestbed) -> None:
+    (testbed.run / "b").chmod(0o666)  # Files downloaded over HTTP have this mode.
     await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/b")
     assert (testbed.archive / "b").stat().st_mode & 0o777 == 0o644

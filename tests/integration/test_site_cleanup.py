@@ -1,4 +1,4 @@
-"""A worker cleans its site: schedulers say over the broker which runs are over, and nobody else is believed."""
+"""Site cleanup: a worker asks the schedulers which runs have finished, and trusts only their signed responses."""
 
 from __future__ import annotations
 
@@ -64,14 +64,14 @@ def housekeeper(site: SiteLayout, broker: MemoryBroker, keys: Path, name: str = 
 
 
 async def make_old_run_dir(site: SiteLayout, run: RunId) -> None:
-    """Make the folder of a run, and wait until it is older than `KEEP`: the clock of a disk moves in steps."""
+    """Create a run directory, and wait until it is older than `KEEP` by the file system's coarse clock."""
     directory = site.get_run_dir(run)
     directory.mkdir(parents=True)
     await wait_until(lambda: get_filesystem_time_s(site.root) - directory.stat().st_ctime > KEEP.total_seconds())
 
 
 @pytest.mark.usefixtures("wrong_clock")
-async def test_folders_go_when_a_scheduler_says_that_their_runs_are_over(tmp_path: Path) -> None:
+async def test_directories_are_removed_when_scheduler_confirms_runs_finished(tmp_path: Path) -> None:
     site, keys = SiteLayout("s1", tmp_path / "site"), tmp_path / "keys"
     create_keys(keys)
     url = f"sqlite:///{tmp_path / 'store.db'}"
@@ -83,13 +83,14 @@ async def test_folders_go_when_a_scheduler_says_that_their_runs_are_over(tmp_pat
     telling = asyncio.create_task(
         serve_run_end_requests(broker, get_control_queue("s", "ends"), store, SystemClock(), config)
     )
-    await asyncio.sleep(0)  # it listens
+    await asyncio.sleep(0)  # Let the task subscribe.
     async with asyncio.timeout(60):
         gone = await housekeeper(site, MemoryBroker(broker.node), keys).clean()
         assert [one.candidate.name for one in gone] == [over]
         assert [path.name for path in site.runs_dir.iterdir()] == [going_on]
         await make_old_run_dir(site, over)
-        assert await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean() == []  # one just did
+        # Another worker has just cleaned the site.
+        assert await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean() == []
         os.utime(site.root / "cleaning.lock", (0, 0))
         assert len(await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean()) == 1
     telling.cancel()
@@ -97,7 +98,7 @@ async def test_folders_go_when_a_scheduler_says_that_their_runs_are_over(tmp_pat
     await store.close()
 
 
-async def test_nothing_goes_on_the_word_of_a_stranger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     site, keys, others = SiteLayout("s1", tmp_path / "site"), tmp_path / "keys", tmp_path / "others"
     create_keys(keys)
     create_keys(others)
@@ -135,7 +136,7 @@ async def test_nothing_goes_on_the_word_of_a_stranger(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_a_worker_cleans_the_host_of_its_jobs(tmp_path: Path) -> None:
+async def test_worker_cleans_its_remote_job_host(tmp_path: Path) -> None:
     there, keys = SiteLayout("there", tmp_path / "there"), tmp_path / "keys"
     create_keys(keys)
     ends = {"running": None, "succeeded": timedelta(days=1)}
@@ -159,7 +160,7 @@ async def test_a_worker_cleans_the_host_of_its_jobs(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_a_run_that_is_retried_after_the_look_keeps_its_folder_behind_ssh(tmp_path: Path) -> None:
+async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path) -> None:
     there, run, loop = (
         SiteLayout("there", tmp_path / "there"),
         new_run_id(NOW, 1, Random(7)),

@@ -1,4 +1,4 @@
-"""How attempts ended that Slurm itself has forgotten: its accounts tell it, if they are kept and answer."""
+"""When the Slurm controller has purged a job, its result comes from Slurm accounting, if that is available."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from warrener.targets.batch.base import BatchCommand
 from warrener.targets.batch.command_runner import LocalCommandRunner
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"
-_LATE = FAST_TIMEOUTS._replace(report_wait_s=8.0)  # accounts come some seconds late
+_LATE = FAST_TIMEOUTS._replace(report_wait_s=8.0)  # Accounting records lag by a few seconds.
 
 
 class PurgedJobsRunner(LocalCommandRunner):
-    """A way to a controller that has forgotten all jobs that do not run, as it does some minutes after their end."""
+    """Imitates a controller that has purged all jobs that are not running, as it does minutes after they finish."""
 
     async def run(self, command: BatchCommand[Any]) -> Any:
         answer = await super().run(command)
@@ -53,13 +53,13 @@ def job(tmp_path: Path) -> Callable[[str], Job]:
     return lambda script: Job(argv=shell(script), directory=tmp_path / "run", env=ENV)
 
 
-async def test_they_tell_how_a_job_ended_that_slurm_has_forgotten(target, job) -> None:
+async def test_accounting_explains_end_of_purged_job(target, job) -> None:
     end = await wait_for_end(target, await start(target, job(KILLS_ITS_RUNNER)))
     assert isinstance(end, JobLost)
     assert "on node n1" in end.reason
 
 
-async def test_without_their_answer_jobs_go_on_and_only_the_reason_of_a_loss_is_missing(slurm, target, job) -> None:
+async def test_accounting_outage_only_omits_reason_for_lost_job(slurm, target, job) -> None:
     assert slurm.accounting is not None
     slurm.accounting.stop_daemon()
     try:

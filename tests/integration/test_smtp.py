@@ -1,4 +1,4 @@
-"""Handing mails over, to real servers: what each way of going wrong is called, and what it means."""
+"""Sending emails and webhooks to real servers: how each kind of failure is reported, and whether it is retried."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def handed(authority: CertificateAuthority, *servers: str, **settings: obj
     return result.status, result.detail
 
 
-async def test_starttls_and_tls_from_the_beginning_with_a_login(authority: CertificateAuthority, secret: Path) -> None:
+async def test_starttls_and_implicit_tls_work_with_login(authority: CertificateAuthority, secret: Path) -> None:
     tls = authority.make_server_context("127.0.0.1")
     async with (
         run_mail_server(tls=tls, auth=True) as first,
@@ -74,7 +74,7 @@ async def test_starttls_and_tls_from_the_beginning_with_a_login(authority: Certi
     ],
 )
 @pytest.mark.parametrize("way", ["smtp", "smtps"])
-async def test_a_wrong_certificate_gets_nothing(
+async def test_nothing_is_sent_to_server_with_invalid_certificate(
     authority: CertificateAuthority, names: tuple[str, ...], days: int, description: str, way: str
 ) -> None:
     tls = authority.make_server_context(*names, days=days)
@@ -83,7 +83,7 @@ async def test_a_wrong_certificate_gets_nothing(
     assert (verdict, description in outcome, server.tries) == ("again", True, 0)
 
 
-async def test_a_server_without_tls_gets_nothing(authority: CertificateAuthority) -> None:
+async def test_nothing_is_sent_to_server_without_tls(authority: CertificateAuthority) -> None:
     async with run_mail_server() as server:
         verdict, outcome = await handed(authority, f"smtp://127.0.0.1:{server.port}")
         assert (verdict, "offers no STARTTLS" in outcome) == ("again", True)
@@ -101,7 +101,7 @@ async def test_a_server_without_tls_gets_nothing(authority: CertificateAuthority
         ({"data": "554 5.7.1 spam"}, "refused"),
     ],
 )
-async def test_a_servers_refusal_is_final_or_for_now(
+async def test_4xx_rejection_is_temporary_and_5xx_is_permanent(
     authority: CertificateAuthority, answers: dict, verdict: str
 ) -> None:
     async with run_mail_server() as server:
@@ -111,7 +111,7 @@ async def test_a_servers_refusal_is_final_or_for_now(
     assert next(iter(answers.values())) in outcome
 
 
-async def test_a_refusal_of_one_server_is_not_final_while_another_is_away(authority: CertificateAuthority) -> None:
+async def test_rejection_is_not_permanent_while_another_server_is_unreachable(authority: CertificateAuthority) -> None:
     async with run_mail_server() as server:
         server.answers = {ADA: "550 relaying denied"}
         verdict, outcome = await handed(authority, "smtp://127.0.0.1:1", f"plain://127.0.0.1:{server.port}")
@@ -119,7 +119,7 @@ async def test_a_refusal_of_one_server_is_not_final_while_another_is_away(author
     assert "127.0.0.1:1: cannot be reached: Connection refused; " in outcome
 
 
-async def test_a_server_that_goes_silent_after_the_mail_may_have_taken_it(
+async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
     authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.smtp._STEP_TIMEOUT_S", 1.0)
@@ -147,7 +147,7 @@ async def test_a_server_that_goes_silent_after_the_mail_may_have_taken_it(
     assert "did not answer in time (at the mail)" in outcome
 
 
-async def test_a_server_that_does_not_say_goodbye_has_taken_the_mail_all_the_same(
+async def test_email_counts_as_sent_if_quit_is_not_answered(
     authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.gossip.alerting.smtp._SEND_TIMEOUT_S", 1.0)
@@ -174,7 +174,7 @@ async def test_a_server_that_does_not_say_goodbye_has_taken_the_mail_all_the_sam
         await ended.wait()
 
 
-def test_a_password_that_others_may_read_is_refused(secret: Path) -> None:
+def test_readable_or_missing_password_file_is_rejected(secret: Path) -> None:
     secret.chmod(0o640)
     with pytest.raises(InvalidSettingsError, match=r"WARRENER_MAIL_SECRET: .* chmod 600"):
         SmtpSender(Settings(mail_secret=secret))
@@ -185,7 +185,7 @@ def test_a_password_that_others_may_read_is_refused(secret: Path) -> None:
 # ── webhooks ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_webhook_gets_a_signed_letter_and_its_answer_counts(secret: Path) -> None:
+async def test_webhook_is_signed_and_response_status_decides_result(secret: Path) -> None:
     requests: list[tuple[bytes, bytes]] = []
     answers = [b"200 OK", b"503 Busy", b"429 Slowly", b"410 Gone", b"301 Moved"]
 
@@ -214,9 +214,7 @@ async def test_a_webhook_gets_a_signed_letter_and_its_answer_counts(secret: Path
     assert json.loads(body) == {"id": "a"}
 
 
-async def test_the_doctor_says_what_each_server_would_do_and_sends_nothing(
-    authority: CertificateAuthority, secret: Path
-) -> None:
+async def test_doctor_checks_each_server_without_sending(authority: CertificateAuthority, secret: Path) -> None:
     tls = authority.make_server_context("127.0.0.1")
     async with run_mail_server(tls=tls, auth=True) as good, run_mail_server() as open_to_all:
         urls = [f"smtp://{USER}@127.0.0.1:{good.port}", f"smtp://127.0.0.1:{open_to_all.port}"]
@@ -236,7 +234,7 @@ async def test_the_doctor_says_what_each_server_would_do_and_sends_nothing(
         assert not good.mails
 
 
-async def test_the_doctor_names_each_of_several_silent_servers_within_its_limit(
+async def test_doctor_reports_each_unresponsive_server_within_timeout(
     authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mailing, "_CHECK_TIMEOUT_S", 1.0)
@@ -249,7 +247,7 @@ async def test_the_doctor_names_each_of_several_silent_servers_within_its_limit(
     assert all("did not answer in time" in finding.message for finding in found)
 
 
-async def test_the_doctor_says_where_alerts_go_without_a_mail_server(tmp_path: Path) -> None:
+async def test_doctor_reports_alert_destinations_without_mail_server(tmp_path: Path) -> None:
     (hook,) = await doctor.check_mail(Settings(webhook="https://chat.example.org/sesame"))
     assert (hook.status, "chat.example.org" in hook.message, "sesame" in hook.message) == ("well", True, False)
     file = tmp_path / "routes.yaml"

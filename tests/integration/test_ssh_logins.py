@@ -1,4 +1,4 @@
-"""Logins at a real sshd: pinned host keys, keys among the secrets, and never so many that we are banned."""
+"""Logins to a real SSH server: pinned host keys, private keys stored as secrets, and rate limits that avoid bans."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def log_in(location: TargetFactory) -> None:
 
 
 @pytest.mark.parametrize("is_hashed", [False, True])
-async def test_a_changed_host_key_stops_logins_until_an_admin_has_compared_it(
+async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
     sshd: SshServer, ssh: Path, is_hashed: bool
 ) -> None:
     known, old, settings = (
@@ -66,7 +66,7 @@ async def test_a_changed_host_key_stops_logins_until_an_admin_has_compared_it(
     assert known.read_text().splitlines()[:-1] == [other, f"# {its}"]
 
 
-async def test_a_host_is_pinned_under_the_name_that_its_alias_stands_for(sshd: SshServer, ssh: Path) -> None:
+async def test_host_key_is_pinned_under_real_name_of_alias(sshd: SshServer, ssh: Path) -> None:
     (ssh / "known_hosts").unlink()
     (ssh / "config").write_text(f"Host hpc\n  HostName 127.0.0.1\n  Port {sshd.port}\n")
     settings = make_ssh_settings(ssh.parent, ssh=ssh, jobs_at=f"ssh://hpc{ssh.parent}/there")
@@ -75,7 +75,7 @@ async def test_a_host_is_pinned_under_the_name_that_its_alias_stands_for(sshd: S
         await log_in(location)
 
 
-async def test_a_secret_key_is_the_only_one_and_can_be_renewed_while_its_worker_runs(ssh: Path) -> None:
+async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart(ssh: Path) -> None:
     key = ssh.parent / "secrets/hpc/key"
     key.parent.mkdir(parents=True)
     async with TargetFactory(make_ssh_settings(ssh.parent, ssh=ssh, ssh_key="secret://hpc/key")) as location:
@@ -90,16 +90,16 @@ async def test_a_secret_key_is_the_only_one_and_can_be_renewed_while_its_worker_
         (ssh / "id_ed25519").rename(key)
         await log_in(location)
     with pytest.raises(TaskFailedError):
-        read_secret("secret://hpc/key", key.parent.parent)  # as a job would
+        read_secret("secret://hpc/key", key.parent.parent)  # A job must not be able to read the key.
 
 
 @pytest.mark.parametrize("key", ["secret://key", "secret://./key", "secret://a/../key", "/etc/key", "secret://a/"])
-def test_a_key_that_jobs_could_ask_for_is_refused(key: str) -> None:
+def test_key_path_accessible_to_jobs_is_rejected(key: str) -> None:
     with pytest.raises(ValidationError, match="write secret://FOLDER/NAME"):
         Settings(ssh_key=key)
 
 
-async def test_a_host_that_keeps_cutting_us_off_gets_no_flood_of_logins(sshd: SshServer, ssh: Path) -> None:
+async def test_logins_are_throttled_after_repeated_disconnects(sshd: SshServer, ssh: Path) -> None:
     hosts, host = SshConnectionPool(ssh), ("127.0.0.1", sshd.port)
     for _ in range(10):
         await hosts.get_connection(host)
@@ -108,13 +108,13 @@ async def test_a_host_that_keeps_cutting_us_off_gets_no_flood_of_logins(sshd: Ss
         await hosts.get_connection(host)
 
 
-async def test_the_worker_of_an_account_logs_in_as_no_other_user(ssh: Path) -> None:
+async def test_account_worker_logs_in_only_as_its_account(ssh: Path) -> None:
     async with TargetFactory(make_ssh_settings(ssh.parent, target="hpc", account="no-such-user")) as location:
         with pytest.raises(UnavailableError, match="refuses our login as no-such-user"):
             await log_in(location)
 
 
-async def test_a_host_that_resets_each_connection_gets_no_flood_either(ssh: Path) -> None:
+async def test_logins_are_throttled_after_repeated_connection_resets(ssh: Path) -> None:
     def reset(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         writer.transport.abort()
@@ -126,7 +126,7 @@ async def test_a_host_that_resets_each_connection_gets_no_flood_either(ssh: Path
                 await hosts.get_connection(server.sockets[0].getsockname())
 
 
-def test_other_hosts_of_a_line_stay_pinned(tmp_path: Path) -> None:
+def test_other_hosts_on_same_known_hosts_line_stay_pinned(tmp_path: Path) -> None:
     (tmp_path / "known_hosts").write_text("login1,dtn ssh-ed25519 old\n")
     pin_host_key(tmp_path, OfferedHostKey("login1", "ssh-ed25519 new", "", ()))
     assert (tmp_path / "known_hosts").read_text() == "dtn ssh-ed25519 old\nlogin1 ssh-ed25519 new\n"

@@ -60,7 +60,7 @@ def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str
 # ── file: ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_spellings_of_a_file_url_name_the_same_file(site: SiteLayout, directory: Path) -> None:
+async def test_equivalent_file_urls_resolve_to_same_file(site: SiteLayout, directory: Path) -> None:
     (directory / "a b#1").write_bytes(b"a")
     transfer = open_transfers(site, roots=(directory,))["file"]
     for number, url in enumerate(
@@ -75,7 +75,7 @@ async def test_spellings_of_a_file_url_name_the_same_file(site: SiteLayout, dire
         assert (await transfer.fetch(url, to, sha256=None)).size_bytes == 1
 
 
-async def test_a_script_stays_executable_and_never_setuid(site: SiteLayout, directory: Path) -> None:
+async def test_executable_bit_is_kept_and_setuid_is_dropped(site: SiteLayout, directory: Path) -> None:
     (directory / "run.sh").write_text("#!/bin/sh\n")
     (directory / "run.sh").chmod(0o4755)
     to = site.get_run_dir(RUN) / "run.sh"
@@ -100,7 +100,7 @@ def _umask() -> int:
         "file:{folder}x/y",
     ],
 )
-async def test_what_lies_outside_the_open_folders_is_refused(site: SiteLayout, directory: Path, url: str) -> None:
+async def test_paths_outside_roots_are_rejected(site: SiteLayout, directory: Path, url: str) -> None:
     (directory.parent / "secret").write_bytes(b"secret")
     transfer = open_transfers(site, roots=(directory,))["file"]
     local = site.get_run_dir(RUN) / "x"
@@ -115,7 +115,7 @@ async def test_what_lies_outside_the_open_folders_is_refused(site: SiteLayout, d
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_link_out_of_an_open_folder_is_refused(site: SiteLayout, directory: Path) -> None:
+async def test_symlink_out_of_root_is_rejected(site: SiteLayout, directory: Path) -> None:
     (directory.parent / "secret").write_bytes(b"secret")
     (directory / "file").symlink_to(directory.parent / "secret")
     (directory / "up").symlink_to(directory.parent)
@@ -127,7 +127,7 @@ async def test_a_link_out_of_an_open_folder_is_refused(site: SiteLayout, directo
         assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_root_may_itself_be_a_link(site: SiteLayout, directory: Path) -> None:
+async def test_root_may_be_symlink(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     root = directory.parent / "root"
     root.symlink_to(directory)
@@ -136,7 +136,7 @@ async def test_a_root_may_itself_be_a_link(site: SiteLayout, directory: Path) ->
         await transfer.fetch(url, site.get_run_dir(RUN) / "a", sha256=None)
 
 
-async def test_a_run_reads_its_own_folder_and_no_other_run(site: SiteLayout, directory: Path) -> None:
+async def test_run_can_read_only_its_own_run_directory(site: SiteLayout, directory: Path) -> None:
     for run in (RUN, OTHER_RUN):
         site.get_run_dir(run).mkdir(parents=True)
         (site.get_run_dir(run) / "a").write_bytes(b"a")
@@ -147,7 +147,7 @@ async def test_a_run_reads_its_own_folder_and_no_other_run(site: SiteLayout, dir
         await transfer.fetch(f"file:{site.get_run_dir(OTHER_RUN)}/a", to, sha256=None)
 
 
-async def test_a_directory_and_a_pipe_are_refused_with_a_sentence(site: SiteLayout, directory: Path) -> None:
+async def test_directory_and_fifo_sources_are_rejected_with_clear_error(site: SiteLayout, directory: Path) -> None:
     (directory / "d").mkdir()
     os.mkfifo(directory / "p")
     transfer = open_transfers(site, roots=(directory,))["file"]
@@ -157,7 +157,7 @@ async def test_a_directory_and_a_pipe_are_refused_with_a_sentence(site: SiteLayo
         await transfer.fetch("file:p", site.get_run_dir(RUN) / "x", sha256=None)
 
 
-async def test_delivering_makes_the_folders_below_the_root(site: SiteLayout, directory: Path) -> None:
+async def test_deliver_creates_parent_directories(site: SiteLayout, directory: Path) -> None:
     local = site.get_run_dir(RUN) / "out.csv"
     local.parent.mkdir(parents=True)
     local.write_bytes(b"1,2\n")
@@ -170,16 +170,14 @@ async def test_delivering_makes_the_folders_below_the_root(site: SiteLayout, dir
 
 
 @pytest.mark.parametrize("name", ["x" * 255, "ä" * 127 + "x", "日" * 85])
-async def test_every_name_that_the_file_system_takes_can_be_staged(
-    site: SiteLayout, directory: Path, name: str
-) -> None:
+async def test_maximum_length_file_names_can_be_staged(site: SiteLayout, directory: Path, name: str) -> None:
     (directory / name).write_bytes(b"here")
     to = site.get_run_dir(RUN) / name
     await open_transfers(site, roots=(directory,))["file"].fetch(f"file:{directory}/{quote(name)}", to, sha256=None)
     assert to.read_bytes() == b"here"
 
 
-async def test_holes_stay_holes(site: SiteLayout, directory: Path) -> None:
+async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> None:
     with (directory / "disk.img").open("wb") as image:
         image.write(b"begin")
         image.seek(50_000_001)
@@ -193,7 +191,7 @@ async def test_holes_stay_holes(site: SiteLayout, directory: Path) -> None:
     assert to.read_bytes() == (directory / "disk.img").read_bytes()
 
 
-async def test_a_root_that_is_only_read_takes_no_results(site: SiteLayout, directory: Path) -> None:
+async def test_read_only_root_rejects_deliveries(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     transfer = open_transfers(site, roots=(Path(f"ro:{directory}"),))["file"]
     local = site.get_run_dir(RUN) / "a"
@@ -204,7 +202,7 @@ async def test_a_root_that_is_only_read_takes_no_results(site: SiteLayout, direc
     assert not (directory / "b").exists()
 
 
-async def test_no_root_opens_what_warrener_keeps(site: SiteLayout, directory: Path) -> None:
+async def test_protected_directories_are_inaccessible_even_inside_root(site: SiteLayout, directory: Path) -> None:
     keys = directory / "keys"
     keys.mkdir()
     (keys / "orders.key").write_bytes(b"secret")
@@ -220,12 +218,12 @@ async def test_no_root_opens_what_warrener_keeps(site: SiteLayout, directory: Pa
 
 
 @pytest.mark.parametrize("root", ["/", "{folder}/keys", "{folder}/keys/deeper", "ro:/"])
-def test_a_root_that_would_open_everything_or_the_keys_is_refused(site: SiteLayout, directory: Path, root: str) -> None:
+def test_root_that_exposes_everything_or_keys_is_rejected(site: SiteLayout, directory: Path, root: str) -> None:
     with pytest.raises(InvalidSettingsError, match="WARRENER_STAGE_ROOTS"):
         open_transfers(site, roots=(Path(root.format(folder=directory)),), closed=(directory / "keys",))
 
 
-async def test_without_roots_only_the_site_can_be_read(site: SiteLayout, directory: Path) -> None:
+async def test_only_site_is_readable_without_roots(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
         await open_transfers(site)["file"].fetch(f"file:{directory}/a", site.get_run_dir(RUN) / "a", sha256=None)
@@ -252,7 +250,7 @@ async def refusal(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFai
     return failed.value
 
 
-async def test_private_addresses_are_refused_unless_allowed(site: SiteLayout, web: WebServer) -> None:
+async def test_private_addresses_are_rejected_unless_allowed(site: SiteLayout, web: WebServer) -> None:
     web.pages["/a"] = FakeResponse(b"a")
     failed = await refusal(HttpTransfer(site), site, web.url("/a"))
     assert failed.cause is FailureCause.REFUSED
@@ -261,7 +259,7 @@ async def test_private_addresses_are_refused_unless_allowed(site: SiteLayout, we
     assert await fetch(http(site, web), site, web.url("/a")) == b"a"
 
 
-async def test_the_connection_goes_to_the_address_that_was_checked(site: SiteLayout, web: WebServer) -> None:
+async def test_connection_uses_address_that_was_checked(site: SiteLayout, web: WebServer) -> None:
     web.pages["/a"] = FakeResponse(b"a")
     request: list[str] = []
 
@@ -274,7 +272,7 @@ async def test_the_connection_goes_to_the_address_that_was_checked(site: SiteLay
     assert web.hosts == [f"data.example:{web.port}"]
 
 
-async def test_one_private_address_among_public_ones_is_enough_to_refuse(site: SiteLayout) -> None:
+async def test_host_with_any_private_address_is_rejected(site: SiteLayout) -> None:
     async def resolve(_host: str, _port: int) -> list[str]:
         return ["93.184.215.14", "169.254.169.254"]
 
@@ -296,19 +294,19 @@ async def test_redirects_are_followed_and_each_is_checked(site: SiteLayout, web:
     assert "more than 5 redirects" in str(await refusal(http(site, web), site, web.url("/round")))
 
 
-async def test_a_body_that_breaks_off_is_no_file(site: SiteLayout, web: WebServer) -> None:
+async def test_truncated_body_fails_and_leaves_no_file(site: SiteLayout, web: WebServer) -> None:
     web.pages["/short"] = FakeResponse(b"half", announced_bytes=8)
     failed = await refusal(http(site, web), site, web.url("/short"))
     assert failed.cause is FailureCause.STAGE
     assert str(failed).endswith("the other side broke off in the middle of its answer")
 
 
-async def test_the_body_is_stored_as_it_travels(site: SiteLayout, web: WebServer) -> None:
+async def test_body_is_stored_without_content_decoding(site: SiteLayout, web: WebServer) -> None:
     web.pages["/a.gz"] = FakeResponse(b"not really gzip", headers={"Content-Encoding": "gzip"})
     assert await fetch(http(site, web), site, web.url("/a.gz")) == b"not really gzip"
 
 
-async def test_status_size_silence_and_absence_have_their_sentences(site: SiteLayout, web: WebServer) -> None:
+async def test_status_size_timeout_and_connection_errors_have_clear_messages(site: SiteLayout, web: WebServer) -> None:
     web.pages["/busy?signature=s3cr3t"] = FakeResponse(b"", 503)
     web.pages["/big"] = FakeResponse(b"x" * 2000)
     web.pages["/endless"] = FakeResponse(b"x" * 2000, unannounced=True)
@@ -327,13 +325,13 @@ async def test_status_size_silence_and_absence_have_their_sentences(site: SiteLa
     assert not_tls.endswith("the other side speaks no TLS: is it http:, not https:?")
 
 
-async def test_a_server_that_sends_a_little_now_and_then_is_given_up(site: SiteLayout, web: WebServer) -> None:
+async def test_download_from_trickling_server_times_out(site: SiteLayout, web: WebServer) -> None:
     web.pages["/drips"] = FakeResponse(b"xy", unannounced=True, drips=True)
     quick = http(site, web, chunk_timeout=timedelta(milliseconds=200))
     assert "less than 1 MiB came within 0.2 s" in str(await refusal(quick, site, web.url("/drips")))
 
 
-async def test_a_disk_that_fills_on_the_way_leaves_no_rest(web: WebServer, small_disk: Path) -> None:
+async def test_full_disk_during_download_leaves_no_partial_file(web: WebServer, small_disk: Path) -> None:
     web.pages["/big"] = FakeResponse(b"x" * 3_000_000, unannounced=True)
     site = SiteLayout("tiny", small_disk)
     failed = await refusal(http(site, web), site, web.url("/big"))
@@ -341,7 +339,7 @@ async def test_a_disk_that_fills_on_the_way_leaves_no_rest(web: WebServer, small
     assert "the disk is full: it gave way after" in str(failed)
 
 
-async def test_a_source_of_unknown_size_gets_half_of_the_room(web: WebServer, small_disk: Path) -> None:
+async def test_download_of_unknown_size_may_use_half_of_free_space(web: WebServer, small_disk: Path) -> None:
     web.pages["/more"] = FakeResponse(b"x" * 600_000, unannounced=True)
     web.pages["/less"] = FakeResponse(b"x" * 300_000, unannounced=True)
     site = SiteLayout("tiny", small_disk)
@@ -349,19 +347,19 @@ async def test_a_source_of_unknown_size_gets_half_of_the_room(web: WebServer, sm
     assert len(await fetch(http(site, web), site, web.url("/less"))) == 300_000
 
 
-async def test_a_url_with_a_password_is_refused_without_repeating_it(site: SiteLayout) -> None:
+async def test_url_with_password_is_rejected_without_echoing_it(site: SiteLayout) -> None:
     failed = await refusal(HttpTransfer(site), site, "https://user:hunter2@data.example/a")
     assert failed.cause is FailureCause.REFUSED
     assert "hunter2" not in str(failed)
 
 
-async def test_nothing_is_delivered_over_http(site: SiteLayout, web: WebServer) -> None:
+async def test_delivery_over_http_is_rejected(site: SiteLayout, web: WebServer) -> None:
     with pytest.raises(TaskFailedError) as failed:
         await http(site, web).deliver(site.get_run_dir(RUN) / "x", web.url("/x"))
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_a_cancelled_fetch_leaves_no_rest(site: SiteLayout, web: WebServer) -> None:
+async def test_cancelled_fetch_leaves_no_partial_file(site: SiteLayout, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 4_000_000, stalls=True)
     directory = site.get_run_dir(RUN)
     fetching = asyncio.create_task(http(site, web).fetch(web.url("/slow"), directory / "x", sha256=None))
@@ -372,7 +370,7 @@ async def test_a_cancelled_fetch_leaves_no_rest(site: SiteLayout, web: WebServer
     assert list(site.get_run_dir(RUN).iterdir()) == []
 
 
-async def test_certificates_are_checked_for_the_name_not_the_address(
+async def test_certificate_is_checked_against_host_name_not_address(
     site: SiteLayout, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def resolve(_host: str, _port: int) -> list[str]:
@@ -391,10 +389,10 @@ async def test_certificates_are_checked_for_the_name_not_the_address(
         assert await fetch(transfer, site, url) == b"a"
 
 
-# ── the performer ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── StageExecutor ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(
+async def test_stage_task_transfers_in_and_out_and_reports_files(
     site: SiteLayout, directory: Path, web: WebServer
 ) -> None:
     (directory / "in.bin").write_bytes(b"x" * 48_200)
@@ -431,16 +429,14 @@ async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(
         ({"form": "file:a", "to": "b"}, "form"),
     ],
 )
-async def test_items_that_make_no_sense_are_refused(
-    site: SiteLayout, directory: Path, item: dict[str, Json], text: str
-) -> None:
+async def test_invalid_items_are_rejected(site: SiteLayout, directory: Path, item: dict[str, Json], text: str) -> None:
     executor = StageExecutor(open_transfers(site, roots=(directory,)))
     with pytest.raises(TaskFailedError, match=text) as failed:
         await executor.execute(assignment(site, [item], []))
     assert failed.value.cause is FailureCause.REFUSED
 
 
-async def test_the_first_failure_stops_the_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:
+async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
     executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
     items: list[dict[str, Json]] = [
@@ -453,15 +449,13 @@ async def test_the_first_failure_stops_the_other_items(site: SiteLayout, directo
 
 
 @pytest.mark.parametrize(("testbed", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
-async def test_a_missing_file_is_named_with_the_folder_in_which_it_was_looked_for(
-    site: SiteLayout, directory: Path, testbed: str, to: str
-) -> None:
+async def test_missing_file_error_shows_resolved_path(site: SiteLayout, directory: Path, testbed: str, to: str) -> None:
     executor = StageExecutor(open_transfers(site, roots=(directory,)))
     with pytest.raises(TaskFailedError, match=re.escape(f"no such file ({directory / testbed})")):
         await executor.execute(assignment(site, [{"from": f"file:{testbed}", "to": to}], []))
 
 
-async def test_a_cancelled_task_leaves_no_rest(site: SiteLayout, directory: Path, web: WebServer) -> None:
+async def test_cancelled_task_leaves_no_partial_files(site: SiteLayout, directory: Path, web: WebServer) -> None:
     web.pages["/slow"] = FakeResponse(b"x" * 100, stalls=True)
     executor = StageExecutor(open_transfers(site, roots=(directory,), hosts=("127.0.0.1",)))
     performing = asyncio.create_task(executor.execute(assignment(site, [{"from": web.url("/slow"), "to": "slow"}], [])))
@@ -472,7 +466,7 @@ async def test_a_cancelled_task_leaves_no_rest(site: SiteLayout, directory: Path
     assert not [path for path in site.root.rglob("*") if path.is_file()]
 
 
-async def test_the_output_of_very_many_files_stays_within_its_bounds(site: SiteLayout, directory: Path) -> None:
+async def test_output_accounts_for_files_omitted_from_long_list(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     executor = StageExecutor(open_transfers(site, roots=(directory,)))
     items: list[dict[str, Json]] = [{"from": "file:a", "to": f"{'n' * 100}{n}"} for n in range(400)]
@@ -480,7 +474,7 @@ async def test_the_output_of_very_many_files_stays_within_its_bounds(site: SiteL
     assert len(output["files"]) + output["omitted"] == 400
 
 
-def test_sizes_are_spelled_for_people() -> None:
+def test_sizes_are_formatted_with_units() -> None:
     assert [format_size(size) for size in (0, 999, 48_200, 3_000_000, 5 * 10**15)] == [
         "0 B", "999 B", "48.2 kB", "3.0 MB", "5000.0 TB",
     ]  # fmt: skip
@@ -498,7 +492,7 @@ def test_sizes_are_spelled_for_people() -> None:
     (("one/", "file:d/"), ("two/x", "file:ROOT/d/x")),
     (("one/x", "sftp://Host/a//b"), ("two/x", "scp://host:22/a/b")),
 ])  # fmt: skip
-async def test_two_files_cannot_go_to_one_path(
+async def test_two_items_with_same_destination_are_rejected(
     site: SiteLayout, directory: Path, first: tuple[str, str], second: tuple[str, str]
 ) -> None:
     for name in ("one", "two"):

@@ -1,4 +1,4 @@
-"""A stop may come at any moment of an attempt: its job is ended, or its result is kept."""
+"""An attempt can be stopped at any moment. Either its job is killed, or the job's result is kept."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def worker(tmp_path: Path) -> AsyncIterator[JobExecutorHarness]:
 
 
 class BlockedCall:
-    """A function of a thread that waits, once it is called, until `go` is set."""
+    """Wraps a function that runs in a thread, so that each call blocks until `go` is set."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
@@ -54,7 +54,7 @@ def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
 
 
 @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
-async def test_before_a_job_is_joined_that_ended_in_an_earlier_life(worker, reason):
+async def test_stop_keeps_result_of_job_that_finished_before_worker_restart(worker, reason):
     directory = await worker.start_and_abandon(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
     (worker.run_dir / "go").touch()
     await wait_until((directory / "end.json").exists)
@@ -67,7 +67,7 @@ async def test_before_a_job_is_joined_that_ended_in_an_earlier_life(worker, reas
     assert (work.result.outcome, work.result.output) == (AttemptOutcome.SUCCEEDED, 7)
 
 
-async def test_while_the_target_does_not_let_a_job_be_joined(worker, monkeypatch):
+async def test_stop_kills_recovered_job_while_reattaching_is_postponed(worker, monkeypatch):
     await worker.start_and_abandon("sleep 300")
     next_instance = worker.restart()
     (left,) = await next_instance.executor.recover()
@@ -85,7 +85,7 @@ async def test_while_the_target_does_not_let_a_job_be_joined(worker, monkeypatch
 
 
 class FullQueueRunner:
-    """A Slurm that takes no more jobs."""
+    """Imitates a Slurm that accepts no more jobs."""
 
     async def run(self, command):
         if command.argv[0] == "sbatch":
@@ -93,7 +93,7 @@ class FullQueueRunner:
         return command.parse(CommandResult(0, "JOBID|STATE|REASON|NODELIST|NAME\n"))
 
 
-async def test_while_a_batch_system_has_no_room_for_the_intent_of_an_earlier_life(tmp_path):
+async def test_stop_cancels_recovered_unsubmitted_attempt_while_slurm_is_full(tmp_path):
     target = make_batch_target(tmp_path / "site", {}, runner=FullQueueRunner())
     worker = JobExecutorHarness(tmp_path, target=target)
     assignment = worker.make_assignment()
@@ -109,7 +109,7 @@ async def test_while_a_batch_system_has_no_room_for_the_intent_of_an_earlier_lif
     assert joining.cancelled()
 
 
-async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(sshd: SshServer, tmp_path):
+async def test_stop_of_unstarted_remote_attempt_survives_channel_close(sshd: SshServer, tmp_path):
     attempt_dir.create_attempt_dir(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
     text = {"root": str(tmp_path), "batch_system": ""}
     target = make_remote_target(sshd.client, sshd.port, text)
@@ -120,7 +120,7 @@ async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(sshd: 
     await close_hosts()
 
 
-async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monkeypatch):
+async def test_stop_during_lease_write_kills_job(worker, monkeypatch):
     assignment, launch = worker.make_assignment("sleep 300"), worker.target._launch
     writing = BlockedCall(attempt_dir.write_lease)
 
@@ -139,7 +139,7 @@ async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monk
     assert worker.list_processes(assignment.ref) == []
 
 
-async def test_while_the_output_is_read(worker, monkeypatch):
+async def test_stop_while_output_is_read_keeps_result(worker, monkeypatch):
     assignment, reading = worker.make_assignment(SEVEN), BlockedCall(executor.get_job_output)
     monkeypatch.setattr(executor, "get_job_output", reading)
     performing = asyncio.create_task(worker.executor.execute(assignment))

@@ -1,4 +1,4 @@
-"""Connections to PostgreSQL and RabbitMQ are encrypted, and the server is who it should be, if the URL says so."""
+"""Connections to PostgreSQL and RabbitMQ use TLS and verify the server's certificate if the URL requests it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def authority(tmp_path: Path) -> CertificateAuthority:
 
 @pytest.fixture
 def encrypting(postgresql: PostgreSQLServer, authority: CertificateAuthority) -> Iterator[str]:
-    """Lend the URL of an empty database on a server with a certificate for 127.0.0.1."""
+    """Provide the URL of an empty database on a server that has a certificate for 127.0.0.1."""
     file = postgresql.directory / "data" / "server.pem"
     shutil.copy(authority.issue_certificate("127.0.0.1"), file)
     file.chmod(0o600)
@@ -43,7 +43,7 @@ def encrypting(postgresql: PostgreSQLServer, authority: CertificateAuthority) ->
     postgresql.sql("SELECT pg_reload_conf()")
 
 
-async def test_the_store_is_read_over_tls_from_a_server_that_proves_itself(
+async def test_database_connection_uses_tls_and_verifies_certificate(
     encrypting: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     async with open_store(f"{encrypting}?sslmode=verify-full&sslrootcert={authority.file}") as store:
@@ -56,12 +56,12 @@ async def test_the_store_is_read_over_tls_from_a_server_that_proves_itself(
             await store.now()
 
 
-def test_a_parameter_that_would_be_ignored_is_refused() -> None:
+def test_unsupported_url_parameter_is_rejected() -> None:
     with pytest.raises(InvalidSettingsError, match="no parameter 'ssl'; for an encrypted"):
         open_store("postgresql://hare@db/warrener?ssl=require")
 
 
-async def test_the_broker_is_reached_over_tls_if_it_proves_itself(
+async def test_broker_connection_uses_tls_and_verifies_certificate(
     rabbitmq: RabbitMQNode, amqp_url: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     async with _encrypting(rabbitmq.port, authority) as port:
@@ -75,14 +75,14 @@ async def test_the_broker_is_reached_over_tls_if_it_proves_itself(
 
 
 def _stranger(directory: Path) -> CertificateAuthority:
-    """Return an authority that the servers have no certificate of."""
+    """Return a certificate authority that did not issue the servers' certificates."""
     (directory / "stranger").mkdir()
     return CertificateAuthority(directory / "stranger")
 
 
 @asynccontextmanager
 async def _encrypting(port: int, authority: CertificateAuthority) -> AsyncIterator[int]:
-    """Take TLS off what comes, and pass it on to a port; lend the port that it comes to."""
+    """Run a TLS-terminating proxy in front of `port`, and provide the proxy's port."""
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(ConnectionError):

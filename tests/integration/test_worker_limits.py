@@ -1,4 +1,4 @@
-"""What a worker keeps while nothing can leave it, or its disk is full: bounded, told, and not lost."""
+"""With a blocked broker or a full disk, a worker limits its buffers, logs the problem, and loses no report."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ WHO = WorkerIdentity(WorkerName("w1"), InstanceId("b"), TaskKind.CALL, ("demo",)
 
 
 class BlockedBroker(MemoryBroker):
-    """A broker with an alarm."""
+    """A broker that rejects publishes, as during a memory alarm, until `over` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -62,7 +62,7 @@ def work(n: int, *, claimed: bool = False) -> ActiveAttempt:
 
 
 @pytest.mark.parametrize("printed", [False, True])
-async def test_while_many_reports_cannot_leave_no_more_calls_are_taken(
+async def test_no_more_calls_are_accepted_while_too_many_reports_are_unsent(
     monkeypatch: pytest.MonkeyPatch, printed: bool
 ) -> None:
     monkeypatch.setattr(direct, "MAX_WAITING_BYTES", 100_000)
@@ -88,7 +88,7 @@ async def test_while_many_reports_cannot_leave_no_more_calls_are_taken(
     assert sum(message.body.count(b'"outcome"') for message in broker.sent if message.kind == ReportBatch.KIND) == 4
 
 
-async def test_what_attempts_print_while_nothing_can_be_sent_is_bounded_for_all_of_them(
+async def test_unsent_logs_of_all_attempts_share_one_buffer_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(printed, "MAX_BUFFERED_CHARS", 10_000)
@@ -110,7 +110,7 @@ async def test_what_attempts_print_while_nothing_can_be_sent_is_bounded_for_all_
     assert sent.count(b"[4,900 bytes are missing here]") >= 45
     late = work(99, claimed=True)
     printer.attach(late)
-    late.assignment.log("stdout", "y" * 500)  # there is room again
+    late.assignment.log("stdout", "y" * 500)  # The buffer has space again.
     await printer.flush()
     assert b"y" * 500 in broker.sent[-1].body
 
@@ -123,7 +123,7 @@ def entry(n: int, output: str) -> SpoolEntry:
     return SpoolEntry(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
 
 
-async def test_with_a_full_disk_reports_are_sent_all_the_same_and_it_is_told(small_disk: Path) -> None:
+async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path) -> None:
     spool = DirectorySpool(small_disk / "spool")
     await spool.load()
     ballast = small_disk / "ballast"
@@ -141,7 +141,7 @@ async def test_with_a_full_disk_reports_are_sent_all_the_same_and_it_is_told(sma
                 report = await owner.next_report()
                 await owner.send_receipts(report)
                 await executor.wait_until(lambda ref=report.ref: ref in executor.forgotten)
-            ballast.unlink()  # there is room again: what comes now is kept
+            ballast.unlink()  # With space available again, the next report is spooled.
             await owner.send_dispatches(owner.make_dispatch(2))
             await owner.grant(await owner.next_claims())
             stored: AttemptRef = (await owner.next_report()).ref
@@ -152,7 +152,7 @@ async def test_with_a_full_disk_reports_are_sent_all_the_same_and_it_is_told(sma
     assert not list((small_disk / "spool").glob(".*.draft"))
 
 
-async def test_what_does_not_fit_leaves_no_half_of_itself_behind(small_disk: Path) -> None:
+async def test_failed_spool_write_leaves_no_partial_file(small_disk: Path) -> None:
     spool = DirectorySpool(small_disk / "spool")
     await spool.load()
     entries = [entry(n, "x" * 60_000) for n in range(20)]

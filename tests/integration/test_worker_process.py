@@ -1,4 +1,4 @@
-"""A user's worker as its own process on RabbitMQ: signals, crash points, redelivery, broker outage."""
+"""A user-defined worker as a separate process on RabbitMQ: signals, crash points, redelivery and broker outages."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def an_owner(url: str, directory: Path) -> AsyncIterator[FakeScheduler]:
     create_keys(directory / "keys")
     keys = read_keys(directory / "keys")
     broker = RabbitMQBroker.connect(url, name="owner")
-    owner = FakeScheduler(broker)  # type: ignore[arg-type] - any broker but for `queue`
+    owner = FakeScheduler(broker)  # type: ignore[arg-type]  # Only `get_queue` needs a MemoryBroker.
     owner.signer, owner.key = keys.signer, keys.claims
     try:
         await owner.listen()
@@ -84,12 +84,12 @@ async def order(owner: FakeScheduler, n: int, function: str, *args: object, once
     await owner.send_dispatches(made, task_queue="call.app", claim=once, issued_at=datetime.now(UTC))
 
 
-async def test_calls_run_and_sigterm_stops_after_what_runs(amqp_url: str, tmp_path: Path) -> None:
+async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, tmp_path: Path) -> None:
     async with an_owner(amqp_url, tmp_path) as owner, a_worker(amqp_url, tmp_path, owner) as process:
         await order(owner, 0, "double", 21)
         assert (await owner.next_report()).output == 42
         await order(owner, 1, "nap", 2.0)
-        await owner.grant(await owner.next_claims())  # after a second
+        await owner.grant(await owner.next_claims())  # The worker claims a direct call after one second.
         process.send_signal(signal.SIGTERM)
         report = await owner.next_report()
         assert (report.output, report.token) == ("rested", owner.make_token(report))
@@ -98,9 +98,7 @@ async def test_calls_run_and_sigterm_stops_after_what_runs(amqp_url: str, tmp_pa
 
 
 @pytest.mark.parametrize("point", ["worker.direct-performed", "worker.direct-reported"])
-async def test_a_direct_call_of_a_dead_worker_comes_back_and_is_claimed(
-    amqp_url: str, tmp_path: Path, point: str
-) -> None:
+async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with an_owner(amqp_url, tmp_path) as owner:
         async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
             await order(owner, 0, "double", 4)
@@ -115,9 +113,7 @@ async def test_a_direct_call_of_a_dead_worker_comes_back_and_is_claimed(
 
 
 @pytest.mark.parametrize("point", ["worker.spooled", "worker.reported", "worker.receipt"])
-async def test_a_claimed_attempt_of_a_dead_worker_is_reported_by_the_next_life(
-    amqp_url: str, tmp_path: Path, point: str
-) -> None:
+async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with an_owner(amqp_url, tmp_path) as owner:
         async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
             await order(owner, 0, "double", 4, once=True)
@@ -139,7 +135,7 @@ async def test_a_claimed_attempt_of_a_dead_worker_is_reported_by_the_next_life(
 
 
 @pytest.mark.slow
-async def test_a_result_survives_an_outage_of_the_broker(rabbitmq: RabbitMQNode, amqp_url: str, tmp_path: Path) -> None:
+async def test_result_survives_broker_outage(rabbitmq: RabbitMQNode, amqp_url: str, tmp_path: Path) -> None:
     async with an_owner(amqp_url, tmp_path) as owner, a_worker(amqp_url, tmp_path, owner) as process:
         await order(owner, 0, "nap", 1.0, once=True)
         await owner.grant(await owner.next_claims())

@@ -1,4 +1,4 @@
-"""One small input of anybody's, and a whole deployment: each attack beside a submission that must not feel it."""
+"""One small malicious input must not harm the installation: other submissions are unaffected by each attack."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ WORKFLOW = {"workflow": "w", "tasks": {"a": {"call": {"function": "demo.f"}}}}
 
 
 def assert_other_run_finishes(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    """See a run of somebody else through to its end."""
+    """Check that an unrelated run can still be submitted and succeeds."""
     run = harness.submit({"a": call()})
     harness.deliver(call_worker.report(harness.last_dispatch()))
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -49,11 +49,11 @@ def submission(**wrong: Any) -> bytes:
     ).encode()
 
 
-# ── moments and numbers ──────────────────────────────────────────────────────────────────────────────────────────
+# ── timestamps and numbers ───────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize("moment", ["0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "9999-01-01T00:00:00Z"])
-def test_a_moment_at_the_edge_of_the_calendar_is_refused_and_answered(
+def test_out_of_range_logical_time_is_rejected_with_reply(
     harness: SchedulerHarness, call_worker: FakeWorker, moment: str
 ) -> None:
     raw = submission(run={"logical_time": moment})
@@ -65,16 +65,14 @@ def test_a_moment_at_the_edge_of_the_calendar_is_refused_and_answered(
     assert_other_run_finishes(harness, call_worker)
 
 
-def test_a_key_that_no_encoding_takes_is_refused_and_answered(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_key_with_lone_surrogate_is_rejected_with_reply(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     raw = submission(runs=[{"key": "\ud800"}, {"key": "mon"}])
     harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
     assert [(result.key, result.run) for result in harness._replies["x"].results] == [("?", None), ("mon", None)]
     assert_other_run_finishes(harness, call_worker)
 
 
-def test_a_moment_that_can_be_kept_is_kept(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_earliest_valid_logical_time_is_stored(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     raw = submission(run={"logical_time": "0002-01-01T14:00:00+14:00"})
     harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
     assert [harness.get_run(run).logical_time for run in harness.list_runs()] == [MIN_DATETIME]
@@ -89,7 +87,7 @@ def test_a_moment_that_can_be_kept_is_kept(harness: SchedulerHarness, call_worke
     ],
     ids=[str(number) for number in range(11)],
 )  # fmt: skip
-def test_a_heartbeat_out_of_bounds_is_dropped_whole(
+def test_heartbeat_with_out_of_range_field_is_dropped(
     harness: SchedulerHarness, call_worker: FakeWorker, field: str, value: object
 ) -> None:
     text = json.loads(FakeWorker("evil").heartbeat().model_dump_json()) | {field: value}
@@ -103,9 +101,7 @@ def test_a_heartbeat_out_of_bounds_is_dropped_whole(
     [{"timeout": 1e300}, {"deadline": 1e300}, {"grace": "1e300"}, {"retry": {"count": 1, "delay": 1e300}}],
     ids=str,
 )
-def test_a_duration_without_an_end_is_refused(
-    harness: SchedulerHarness, call_worker: FakeWorker, rule: dict[str, Any]
-) -> None:
+def test_huge_duration_is_rejected(harness: SchedulerHarness, call_worker: FakeWorker, rule: dict[str, Any]) -> None:
     (result,) = harness.submit_and_get_reply(harness.make_submission({"a": {**job(), **rule}})).results
     assert result.run is None
     assert "duration" in result.problems[0]
@@ -120,7 +116,7 @@ def test_a_duration_without_an_end_is_refused(
     ],
     ids=["infinite", "minus infinite", "within", "digits", "large", "deep"],
 )  # fmt: skip
-def test_an_output_is_kept_exactly_or_fails_its_task_alone(
+def test_output_is_stored_exactly_or_fails_only_its_task(
     harness: SchedulerHarness, call_worker: FakeWorker, raw: bytes, stored: Any
 ) -> None:
     run = harness.submit({"a": call()})
@@ -136,7 +132,7 @@ def test_an_output_is_kept_exactly_or_fails_its_task_alone(
     assert_other_run_finishes(harness, call_worker)
 
 
-def test_text_that_postgresql_does_not_take_comes_to_no_row(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_null_bytes_are_replaced_before_reaching_database(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
     harness.deliver(
         call_worker.report(
@@ -153,10 +149,10 @@ def test_text_that_postgresql_does_not_take_comes_to_no_row(harness: SchedulerHa
     assert {worker.host for worker in harness.engine.state.fleet} == {"call-a", "h�"}
 
 
-# ── what is parked ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── dead letters ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_what_is_parked_is_bounded_and_one_alert(
+def test_dead_letters_are_bounded_and_raise_one_incident(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(polling, "MAX_DEAD_LETTER_BYTES", 20_000)
@@ -169,7 +165,7 @@ def test_what_is_parked_is_bounded_and_one_alert(
     assert_other_run_finishes(harness, call_worker)
 
 
-def test_what_others_parked_is_quoted_and_keeps_the_way_that_it_came(harness: SchedulerHarness) -> None:
+def test_foreign_dead_letter_is_quoted_and_keeps_its_actual_exchange(harness: SchedulerHarness) -> None:
     headers = {"reason": "upgrade it, then replay", "origin_exchange": "warrener.orders", "origin_routing_key": "job"}
     delivery = harness.make_delivery(
         b"{}", kind="orders/1", queue="parked", exchange="warrener.parked", headers=headers
@@ -186,7 +182,7 @@ def test_what_others_parked_is_quoted_and_keeps_the_way_that_it_came(harness: Sc
     "reply_to",
     ["orders.job", "reports.3", "answers.job-a", "parked", "replies." + "x" * 247, "replies.a\n", "replies."],
 )
-def test_a_reply_goes_to_queues_for_replies_alone(
+def test_reply_to_other_than_reply_queue_is_rejected(
     harness: SchedulerHarness, call_worker: FakeWorker, reply_to: str
 ) -> None:
     effects = harness.deliver(
@@ -202,17 +198,17 @@ def test_a_reply_goes_to_queues_for_replies_alone(
 
 
 @pytest.mark.parametrize("reply_to", ["replies.4f2a", "amq.rabbitmq.reply-to.g1h2AAZyYWJiaXRA.x=="])
-def test_a_queue_for_replies_gets_its_reply(harness: SchedulerHarness, reply_to: str) -> None:
+def test_valid_reply_queue_receives_reply(harness: SchedulerHarness, reply_to: str) -> None:
     effects = harness.deliver(
         harness.make_delivery(submission(), kind="submit/1", reply_to=reply_to, correlation_id="x")
     )
     assert reply_to in {message.routing_key for message in effects.best_effort_messages}
 
 
-# ── words of others ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── untrusted messages ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_signed_submission_with_a_wrong_field_is_answered(harness: SchedulerHarness) -> None:
+def test_signed_submission_with_invalid_field_gets_reply(harness: SchedulerHarness) -> None:
     raw = submission(owner="Ada L")
     harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
     (result,) = harness._replies["x"].results
@@ -221,7 +217,7 @@ def test_a_signed_submission_with_a_wrong_field_is_answered(harness: SchedulerHa
     assert harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9)) == []
 
 
-def test_an_unsigned_one_is_parked_and_gets_no_answer(harness: SchedulerHarness) -> None:
+def test_unsigned_submission_is_dead_lettered_without_reply(harness: SchedulerHarness) -> None:
     delivery = harness.make_delivery(
         submission(owner="Ada L"),
         kind="submit/1",
@@ -234,7 +230,7 @@ def test_an_unsigned_one_is_parked_and_gets_no_answer(harness: SchedulerHarness)
     assert len(harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9))) == 1
 
 
-def test_of_strange_reports_the_first_few_are_kept(harness: SchedulerHarness) -> None:
+def test_only_first_few_stale_reports_are_stored(harness: SchedulerHarness) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.add_workers(worker)
     run = harness.submit({"a": job()})
@@ -252,13 +248,13 @@ def test_of_strange_reports_the_first_few_are_kept(harness: SchedulerHarness) ->
         ("warrener status x; rm -rf /", False), ("warrener status $(id)", False), ("warrener status x\nrm", False),
     ],
 )  # fmt: skip
-def test_an_alert_of_others_brings_no_command_but_ours(poll: str, stored: bool) -> None:
+def test_external_alert_may_suggest_only_plain_warrener_command(poll: str, stored: bool) -> None:
     text = {"kind": "alert/1", "alert_kind": "test", "subject": "s", "text": "t", "at": "2026-12-18T00:00:00Z"}
     note = decode("alert/1", json.dumps({**text, "look": poll}).encode(), AlertMessage)
     assert note.to_alert().suggested_command == (poll if stored else "")
 
 
-def test_events_of_tasks_say_whose_they_are(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_events_include_run_and_owner(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     effects: list[Any] = []
     run = harness.submit({"a": call()})
     effects = harness.deliver(call_worker.report(harness.last_dispatch())).best_effort_messages
@@ -278,7 +274,7 @@ COSTLY: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("costly", COSTLY)
-def test_of_many_runs_so_many_are_planned_as_others_can_wait_for(
+def test_planning_cost_of_one_submission_is_limited(
     harness: SchedulerHarness, call_worker: FakeWorker, costly: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submission_rules, "_MAX_SUBMISSION_COST", 300_000_000)
@@ -303,7 +299,7 @@ def test_ten_thousand_ordinary_runs_are_planned_together(harness: SchedulerHarne
         planner.plan(run, {"x": "y"})
 
 
-def test_runs_that_are_costly_to_plan_are_taken_up_over_many_ticks(
+def test_expensive_runs_are_planned_over_several_ticks(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tick, "MAX_PLANNING_COST", 10_000)
@@ -315,7 +311,7 @@ def test_runs_that_are_costly_to_plan_are_taken_up_over_many_ticks(
     assert taken == [1, 2, 3]
 
 
-def test_submissions_that_are_costly_to_plan_wait_for_one_another(
+def test_expensive_submissions_are_handled_one_per_tick(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine, "MAX_PLANNING_COST", 1_000_000)

@@ -1,4 +1,4 @@
-"""Rows that somebody wrote by hand, or a disk has damaged: each is left aside, and everything else goes on."""
+"""Database rows that were edited by hand or corrupted on disk are quarantined, and all other work continues."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ DAMAGES = (
 
 @pytest.mark.parametrize("damage", [*DAMAGES, "name = name"])
 @pytest.mark.parametrize("state", ["ready", "running", "waiting"])
-def test_a_damaged_task_keeps_no_other_from_its_end(damage: str, state: str) -> None:
-    """Also after restarts, while the row is still there."""
+def test_corrupt_task_row_does_not_block_other_runs(damage: str, state: str) -> None:
+    """This must also hold after scheduler restarts, while the corrupt row still exists."""
     harness, worker = SchedulerHarness(), FakeWorker("job-a", TaskKind.JOB)
     if state == "running":
         harness.add_workers(worker)
@@ -40,7 +40,8 @@ def test_a_damaged_task_keeps_no_other_from_its_end(damage: str, state: str) -> 
     write = f"UPDATE tasks SET {damage} WHERE run = '{bad}' AND n = {n}"
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(write))
     for _ in range(2):
-        with suppress(StoreUnavailableError):  # what is no text is found at the first reading, and read at the second
+        # The first read detects invalid UTF-8 and fails. The second read succeeds.
+        with suppress(StoreUnavailableError):
             harness.crash()
             harness.add_workers(worker)
         harness.crash()
@@ -54,7 +55,7 @@ def test_a_damaged_task_keeps_no_other_from_its_end(damage: str, state: str) -> 
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_closing_tasks_begin_in_their_time_though_one_of_them_was_damaged(
+def test_finally_tasks_start_on_time_although_one_is_corrupt(
     harness: SchedulerHarness, call_worker: FakeWorker, is_cancelled: bool
 ) -> None:
     tasks = {"a": call(), "b": call(), "bad": call(), "last": call()}
@@ -73,12 +74,12 @@ def test_closing_tasks_begin_in_their_time_though_one_of_them_was_damaged(
 
 
 EDGES = (2**63 - 1, -(2**63), 253_402_300_800_000_000, "'yesterday'")
-"""Moments that no calendar has: the store keeps microseconds, and whoever writes by hand may write anything."""
+"""Values that are not valid timestamps. The database stores microseconds, and a manual edit can write anything."""
 
 
 @pytest.mark.parametrize("moment", EDGES, ids=str)
 @pytest.mark.parametrize("column", ["logical_time", "accepted_at", "finished_at"])
-def test_a_run_at_an_impossible_moment_keeps_no_other_from_its_end(column: str, moment: object) -> None:
+def test_run_with_invalid_timestamp_does_not_block_other_runs(column: str, moment: object) -> None:
     harness, worker = SchedulerHarness(), FakeWorker("job-a", TaskKind.JOB)
     bad = harness.submit({"a": job()})
     write = f"UPDATE runs SET {column} = {moment} WHERE id = '{bad}'"
@@ -92,7 +93,7 @@ def test_a_run_at_an_impossible_moment_keeps_no_other_from_its_end(column: str, 
     assert good in {run.id for run in harness.transact(lambda tx: tx.runs.list(RunFilter()))}
 
 
-def test_a_run_whose_state_was_damaged_ends_as_its_tasks_do(harness: SchedulerHarness) -> None:
+def test_corrupt_run_state_is_derived_from_tasks(harness: SchedulerHarness) -> None:
     harness.add_workers(worker := FakeWorker("job-a", TaskKind.JOB))
     run = harness.submit({"a": job()})
     write = f"UPDATE runs SET state = 'lost in thought' WHERE id = '{run}'"
@@ -106,8 +107,8 @@ def test_a_run_whose_state_was_damaged_ends_as_its_tasks_do(harness: SchedulerHa
     assert harness.get_run(run).state is RunState.SUCCEEDED
 
 
-def test_lists_in_lists_without_end_hide_nothing_else() -> None:
-    """Gateways could show neither the run, nor any parked message, nor their own health."""
+def test_deeply_nested_json_does_not_break_queries() -> None:
+    """Such a value once stopped gateways from showing the run, any dead letter, or their own health."""
     harness, endless = SchedulerHarness(), "[" * 20_000
     run = harness.submit({"a": job()})
     harness.transact(lambda tx: tx.runs._connection.exec_driver_sql(f"UPDATE runs SET params = '{endless}'"))
@@ -116,7 +117,7 @@ def test_lists_in_lists_without_end_hide_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("damage", ["weight = -1", "policy = '[]'"])
-def test_a_run_is_cancelled_beside_its_damaged_task_which_frees_no_slots(damage: str) -> None:
+def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) -> None:
     harness, worker = SchedulerHarness(), FakeWorker("job-a", TaskKind.JOB)
     harness.add_workers(worker)
     run = submit_run(harness, {"a": job(), "b": job()}, max_parallel=1)
@@ -131,7 +132,7 @@ def test_a_run_is_cancelled_beside_its_damaged_task_which_frees_no_slots(damage:
     assert (harness.get_run(run).state, task_queue.in_flight) == ("cancelled", 0)
 
 
-def test_a_task_that_adds_others_beside_a_damaged_one_fails_and_says_why(
+def test_generating_tasks_in_run_with_corrupt_row_fails_with_reason(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit({"a": job(adds=True), "b": job(needs=["a"])})

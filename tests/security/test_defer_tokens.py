@@ -1,4 +1,4 @@
-"""The token of one deferred task tells nothing about that of another."""
+"""The token of one deferred task must not allow the token of another to be predicted."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ from random import SystemRandom
 from tests.support.scheduler_harness import SchedulerHarness
 
 
-def test_the_process_for_a_large_run_has_the_chance_of_the_system(harness: SchedulerHarness) -> None:
+def test_planning_subprocess_uses_system_random(harness: SchedulerHarness) -> None:
     sent = pickle.dumps(replace(harness.config, rng=SystemRandom()).copy_for_subprocess())
     assert isinstance(pickle.loads(sent).rng, SystemRandom)

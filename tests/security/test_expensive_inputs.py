@@ -1,4 +1,4 @@
-"""Small inputs that cost much: each once held the dispatcher, a tick or the gateway for seconds."""
+"""Small inputs that are expensive to process. Each once blocked the event processor, a tick or the gateway."""
 
 from __future__ import annotations
 
@@ -39,25 +39,25 @@ def left_by_one_turn(events_harness: EventsHarness, event: Any, number: int) -> 
     ],
     ids=["hints", "filter", "params"],
 )
-def test_costly_events_take_several_turns(rule: dict[str, Any], event: Any, number: int) -> None:
+def test_expensive_events_are_spread_over_several_steps(rule: dict[str, Any], event: Any, number: int) -> None:
     assert 0 < left_by_one_turn(with_source(**rule), event, number) < number
     assert left_by_one_turn(with_source(), event, number) == 0
 
 
-def test_announcements_for_many_watchers_take_several_turns() -> None:
+def test_announcements_to_many_subscribers_are_spread_over_several_steps() -> None:
     events_harness = with_source(map={"announce": {"dataset": "a", "uri": "é" * 1_900}})
     for n in range(20):
         events_harness.client.subscribe(f"s{n}")
     assert 0 < left_by_one_turn(events_harness, 1, 100) < 100
 
 
-def test_a_batch_of_costly_events_closes_while_one_turn_can_read_it() -> None:
+def test_batch_of_expensive_events_closes_before_exceeding_one_step() -> None:
     events_harness = with_source(filter=DAYS, batch={"max": 1_000})
     left_by_one_turn(events_harness, 1, 100)
     assert events_harness.client.list_consumers("source")[0].counts.get("taken", 0) > 1
 
 
-def test_of_a_huge_event_from_the_broker_only_the_beginning_is_kept() -> None:
+def test_oversized_broker_event_is_stored_truncated() -> None:
     events_harness = with_source(max_bytes=256 * 1024)
     asyncio.run(
         ingestion.store_events(
@@ -70,7 +70,7 @@ def test_of_a_huge_event_from_the_broker_only_the_beginning_is_kept() -> None:
     assert "2,097,153 bytes" in dead.detail
 
 
-def test_a_wait_gathers_no_more_events_than_its_task_could_get() -> None:
+def test_wait_collects_no_more_events_than_task_can_receive() -> None:
     events_harness = with_source()
     run = events_harness.start_run({"a": call(awaits={"event": "x", "first": 100})})
     events_harness.client.ingest("s", [json.dumps("x" * 60_000)] * 10)
@@ -78,7 +78,7 @@ def test_a_wait_gathers_no_more_events_than_its_task_could_get() -> None:
     assert "await fewer, or shorter ones" in str(events_harness.get_task(run).message)
 
 
-def test_a_wide_template_is_not_computed_for_each_day_of_a_long_window() -> None:
+def test_expensive_template_over_long_window_is_rejected() -> None:
     events_harness, paths = EventsHarness(), ("a/{{ [" + "1+1," * 480 + "] | length }}", "a/{{ day | date('%Y/%j') }}")
     wide, plain = (
         events_harness.start_run({"a": call(awaits={"dataset": one, "days": "TODAY-1999..TODAY"})}) for one in paths
@@ -87,7 +87,7 @@ def test_a_wide_template_is_not_computed_for_each_day_of_a_long_window() -> None
     assert events_harness.get_task(plain).state == "deferred"
 
 
-def test_many_long_windows_over_many_cron_lines_are_refused() -> None:
+def test_many_long_windows_over_many_cron_expressions_are_rejected() -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("up", schedule={"cron": [f"{n} 3 * * *" for n in range(20)]})
     window = {"workflow": "up", "runs": "TODAY+1..TODAY+10", "timeout": "1d"}
@@ -97,13 +97,13 @@ def test_many_long_windows_over_many_cron_lines_are_refused() -> None:
 
 
 @pytest.mark.parametrize(("path", "status"), [("/callbacks/x", "404"), ("/signals", "422")])
-def test_thousands_of_unknown_fields_get_a_short_answer(path: str, status: str) -> None:
+def test_error_for_thousands_of_unknown_fields_is_short(path: str, status: str) -> None:
     with pytest.raises(InvalidRequestError, match=f"^{status}") as refused:
         EventsHarness().client._send(HttpRequest("POST", path, body={f"field{n}": 0 for n in range(3_000)}))
     assert len(str(refused.value)) < 20_000
 
 
 @pytest.mark.parametrize("port", [65_536, 10**30])
-def test_an_impossible_port_is_refused_before_a_socket_breaks_at_it(port: int) -> None:
+def test_out_of_range_port_is_rejected_before_connecting(port: int) -> None:
     with pytest.raises(TaskFailedError, match="impossible port"):
         asyncio.run(RestrictedHttpClient(["127.0.0.1"]).request("GET", f"http://127.0.0.1:{port}/"))

@@ -1,4 +1,4 @@
-"""What anybody who may write to the broker can tell a worker: nothing that stops its work or loses its results."""
+"""An attacker who can publish to the broker cannot stop a worker's tasks or make it lose results."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SITE = SiteLayout("s1", Path("/proc/nonexistent"))
 
 
 async def working(owner: FakeScheduler, executor: ScriptedExecutor, received: int) -> ClaimBatch:
-    """Have a job run for a scheduler that proves its words."""
+    """Start a job, with a grant that proves its origin by echoing the worker's heartbeat sequence number."""
     await owner.send_dispatches(owner.make_dispatch())
     claims = await owner.next_claims()
     await owner.grant(claims, heard=received)
@@ -34,7 +34,7 @@ async def working(owner: FakeScheduler, executor: ScriptedExecutor, received: in
     return claims
 
 
-def test_only_who_hears_heartbeats_can_stop_a_job_or_limit_its_worker() -> None:
+def test_stop_and_limit_require_heartbeat_sequence_number() -> None:
     async def attack() -> None:
         owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
@@ -55,7 +55,7 @@ def test_only_who_hears_heartbeats_can_stop_a_job_or_limit_its_worker() -> None:
     run_in_virtual_time(attack)
 
 
-def test_a_forged_receipt_does_not_make_a_worker_forget_a_result() -> None:
+def test_forged_receipt_does_not_remove_spooled_result() -> None:
     async def attack() -> None:
         owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
@@ -64,7 +64,7 @@ def test_a_forged_receipt_does_not_make_a_worker_forget_a_result() -> None:
             report = await owner.next_report()
             receipt = ReportReceipt(run=report.run, n=report.n, attempt=report.attempt, applied=True)
             await owner.answer(receipts=[receipt], heard=None)
-            assert await owner.next_report() == report  # sent again
+            assert await owner.next_report() == report  # The report is sent again.
             assert report.ref in instance.spool.entries
             await owner.answer(receipts=[receipt], heard=instance.service.heartbeats._seq)
             await executor.wait_until(lambda: executor.forgotten == [report.ref])
@@ -72,7 +72,7 @@ def test_a_forged_receipt_does_not_make_a_worker_forget_a_result() -> None:
     run_in_virtual_time(attack)
 
 
-def test_only_a_scheduler_can_tell_a_worker_that_its_name_is_taken() -> None:
+def test_duplicate_name_notice_requires_signature_and_matching_instance() -> None:
     async def attack() -> None:
         owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()
@@ -96,7 +96,7 @@ def test_only_a_scheduler_can_tell_a_worker_that_its_name_is_taken() -> None:
     run_in_virtual_time(attack)
 
 
-def test_a_grant_that_answers_no_question_starts_nothing() -> None:
+def test_grant_with_guessed_sequence_number_starts_nothing() -> None:
     async def attack() -> None:
         owner, executor = FakeScheduler(), ScriptedExecutor()
         await owner.listen()

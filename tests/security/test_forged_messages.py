@@ -1,6 +1,6 @@
-"""What anybody who may write to the broker can say to a scheduler, and what comes of it: nothing, unless it is proved.
+"""An attacker who can publish to the broker cannot affect a scheduler without valid proof.
 
-Beside each attack stands its control: the same word from whoever may say it has its effect.
+Each attack comes with a control, which shows that the same message takes effect when a legitimate sender sends it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def victim(harness: SchedulerHarness) -> FakeWorker:
 
 
 def impostor(of: FakeWorker, **more: Any) -> FakeWorker:
-    """Play somebody who speaks in the name of a worker, and does not hear what it is told."""
+    """Return a worker that impersonates `of`, but does not receive the scheduler's responses to it."""
     fields = {"app": (of.apps or ["demo"])[0], "slots": of.slots, "site": of.site, "boot": of.instance_id, **more}
     return FakeWorker(of.name, of.kind, **fields)
 
@@ -48,9 +48,7 @@ def impostor(of: FakeWorker, **more: Any) -> FakeWorker:
 # ── heartbeats ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_heartbeat_in_a_workers_name_with_a_wrong_token_stops_nothing(
-    harness: SchedulerHarness, victim: FakeWorker
-) -> None:
+def test_forged_heartbeat_with_wrong_token_stops_nothing(harness: SchedulerHarness, victim: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(victim, harness.last_dispatch())
     harness.deliver(impostor(victim).heartbeat(grant.model_copy(update={"token": WRONG})))
@@ -61,7 +59,7 @@ def test_a_heartbeat_in_a_workers_name_with_a_wrong_token_stops_nothing(
     assert victim.extended == [grant.ref]
 
 
-def test_who_held_an_attempt_once_is_told_that_it_does_no_longer(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_former_holder_of_attempt_is_sent_stop(harness: SchedulerHarness, victim: FakeWorker) -> None:
     harness.submit({"a": job()})
     grant = harness.grant(victim, harness.last_dispatch())
     harness.advance(seconds=36)
@@ -69,7 +67,9 @@ def test_who_held_an_attempt_once_is_told_that_it_does_no_longer(harness: Schedu
     assert [(stop.ref, stop.reason) for stop in victim.stops] == [(grant.ref, "not yours")]
 
 
-def test_so_is_a_later_life_that_took_the_attempt_back(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_restarted_worker_that_recovered_expired_attempt_is_sent_stop(
+    harness: SchedulerHarness, victim: FakeWorker
+) -> None:
     harness.submit({"a": job()})
     grant = harness.grant(victim, harness.last_dispatch())
     harness.advance(seconds=36)
@@ -83,9 +83,7 @@ def test_so_is_a_later_life_that_took_the_attempt_back(harness: SchedulerHarness
 # ── reports ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_report_without_proof_brings_no_receipt_for_a_spooled_result(
-    harness: SchedulerHarness, victim: FakeWorker
-) -> None:
+def test_report_with_wrong_token_gets_no_receipt(harness: SchedulerHarness, victim: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     grant = harness.grant(victim, harness.last_dispatch())
     forged = grant.model_copy(update={"token": WRONG})
@@ -99,11 +97,11 @@ def test_a_report_without_proof_brings_no_receipt_for_a_spooled_result(
     assert [receipt.applied for receipt in victim.receipts] == [True, True]
 
 
-# ── which queue takes what ───────────────────────────────────────────────────────────────────────────────────
+# ── which messages each queue accepts ────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize("queue", ["reports.0", "submissions"])
-def test_a_heartbeat_counts_only_from_the_control_queue(
+def test_heartbeat_is_accepted_only_from_control_queue(
     harness: SchedulerHarness, victim: FakeWorker, queue: str
 ) -> None:
     ghost = FakeWorker("ghost", TaskKind.JOB)
@@ -115,7 +113,7 @@ def test_a_heartbeat_counts_only_from_the_control_queue(
     assert harness.engine.state.fleet.get("ghost") is not None
 
 
-def test_submissions_and_reports_do_not_come_by_other_queues(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_submissions_and_reports_from_wrong_queue_are_ignored(harness: SchedulerHarness, victim: FakeWorker) -> None:
     submit = harness.make_submission({"a": job()}, RunSubmission(key="one"))
     harness.deliver(
         harness.make_delivery(submit, queue="reports.0"), harness.make_delivery(submit, queue="control.one")
@@ -129,8 +127,8 @@ def test_submissions_and_reports_do_not_come_by_other_queues(harness: SchedulerH
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_a_hint_that_cannot_be_read_is_dropped_and_not_kept_for_people(harness: SchedulerHarness) -> None:
-    harness.deliver()  # what was ignored is told now, and from then on once a minute
+def test_unreadable_control_message_is_dropped_not_dead_lettered(harness: SchedulerHarness) -> None:
+    harness.deliver()  # Ignored messages are logged on this first tick, and then once a minute.
     harness.deliver(
         *(harness.make_delivery(b"{", kind=kind, queue="control.one") for kind in ("heartbeat/1", "members/9", "x"))
     )
@@ -141,19 +139,21 @@ def test_a_hint_that_cannot_be_read_is_dropped_and_not_kept_for_people(harness: 
 # ── claims ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_worker_never_heard_of_gets_nothing_and_moves_nothing(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_claim_of_unknown_worker_is_refused_and_changes_nothing(harness: SchedulerHarness, victim: FakeWorker) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     ghost = FakeWorker("ghost", TaskKind.JOB)
     harness.deliver(ghost.claim(dispatch))
-    harness.workers["ghost"] = ghost  # it hears, and never says that it is there
+    harness.workers["ghost"] = ghost  # It receives responses, but never sends a heartbeat.
     harness.advance(seconds=HEARTBEAT_WAIT.total_seconds())
     assert (ghost.grants, ghost.refusals) == ([], [(dispatch.ref, "no heartbeat of ghost was heard")])
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 1)
     assert harness.grant(victim, dispatch)
 
 
-def test_a_claim_before_the_first_heartbeat_is_granted_with_it(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_claim_before_first_heartbeat_is_granted_when_heartbeat_arrives(
+    harness: SchedulerHarness, victim: FakeWorker
+) -> None:
     harness.submit({"a": job()})
     earlier = FakeWorker("job-b", TaskKind.JOB)
     harness.deliver(earlier.claim(harness.last_dispatch()))
@@ -161,7 +161,7 @@ def test_a_claim_before_the_first_heartbeat_is_granted_with_it(harness: Schedule
     assert [grant.ref for grant in earlier.grants] == [harness.last_dispatch().ref]
 
 
-def test_a_claim_of_a_restarted_worker_that_serves_something_else_now_waits_for_its_heartbeat(
+def test_claim_of_worker_restarted_at_other_site_waits_for_its_heartbeat(
     harness: SchedulerHarness, victim: FakeWorker
 ) -> None:
     harness.submit({"a": job()})
@@ -181,13 +181,13 @@ def test_a_claim_of_a_restarted_worker_that_serves_something_else_now_waits_for_
     ],
     ids=["kind", "app", "site"],
 )
-def test_who_serves_another_lane_gets_nothing_and_moves_nothing(
+def test_claim_from_worker_of_other_task_queue_changes_nothing(
     harness: SchedulerHarness, victim: FakeWorker, ghost: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
     dispatch = harness.last_dispatch()
     harness.add_workers(ghost)
-    ghost.site = "local"  # what it says in its claim
+    ghost.site = "local"  # The site that it states in its claim.
     if ghost.kind is TaskKind.JOB:
         assert harness.engine.state.fleet.get("ghost").site == "elsewhere"
     for _ in range(50):
@@ -198,7 +198,7 @@ def test_who_serves_another_lane_gets_nothing_and_moves_nothing(
     assert harness.grant(victim, dispatch)
 
 
-def test_a_claim_from_the_wrong_site_does_not_take_the_order_from_who_has_it(harness: SchedulerHarness) -> None:
+def test_claim_from_wrong_site_does_not_invalidate_dispatch(harness: SchedulerHarness) -> None:
     north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job()})
@@ -210,10 +210,10 @@ def test_a_claim_from_the_wrong_site_does_not_take_the_order_from_who_has_it(har
     assert harness.get_task(run, dispatch.n).attempt == 1
 
 
-# ── lanes that are said to be lost ───────────────────────────────────────────────────────────────────────────
+# ── task queues that are reported lost ───────────────────────────────────────────────────────────────────────
 
 
-def test_only_who_serves_a_lane_may_say_that_it_is_lost_and_not_all_the_time(
+def test_lost_queue_reports_are_limited_to_its_workers_and_throttled(
     harness: SchedulerHarness, victim: FakeWorker
 ) -> None:
     run = harness.submit({"a": job()})
@@ -231,10 +231,10 @@ def test_only_who_serves_a_lane_may_say_that_it_is_lost_and_not_all_the_time(
     assert 2 <= harness.get_task(run).attempt <= 4
 
 
-# ── invented workers ─────────────────────────────────────────────────────────────────────────────────────────
+# ── forged workers ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_invented_workers_are_bounded_and_told_of_once(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_forged_workers_are_bounded_and_raise_one_alert(harness: SchedulerHarness, victim: FakeWorker) -> None:
     harness.engine.state.fleet.max_workers = 100
     for start in range(0, 1_000, 100):
         harness.deliver(*(FakeWorker(f"w{number}", TaskKind.ENV).heartbeat() for number in range(start, start + 100)))
@@ -246,8 +246,8 @@ def test_invented_workers_are_bounded_and_told_of_once(harness: SchedulerHarness
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_invented_lanes_are_bounded(harness: SchedulerHarness, victim: FakeWorker) -> None:
-    """The word of a scheduler's demand names them, and has bounds as every word."""
+def test_forged_task_queues_are_bounded(harness: SchedulerHarness, victim: FakeWorker) -> None:
+    """The scheduler's demand message lists the task queues, and has size limits like every message."""
     for number in range(160):
         ghost = FakeWorker(f"ghost-{number}", TaskKind.CALL)
         harness.deliver(ghost.heartbeat(apps=[f"a{number}-{app}" for app in range(64)]))
@@ -257,7 +257,7 @@ def test_invented_lanes_are_bounded(harness: SchedulerHarness, victim: FakeWorke
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_so_are_the_lanes_of_what_somebody_submits(harness: SchedulerHarness) -> None:
+def test_task_queues_in_demand_message_are_bounded(harness: SchedulerHarness) -> None:
     for first in (0, 550):
         harness.submit({f"t{n}": {"call": {"function": f"app{n}.f"}} for n in range(first, first + 550)})
     harness.advance(seconds=6)
@@ -266,7 +266,9 @@ def test_so_are_the_lanes_of_what_somebody_submits(harness: SchedulerHarness) ->
     assert len(demand.lanes) == 1_000
 
 
-def test_the_folders_and_lives_that_one_worker_names_are_bounded(harness: SchedulerHarness, victim: FakeWorker) -> None:
+def test_site_directories_and_instances_from_one_worker_are_bounded(
+    harness: SchedulerHarness, victim: FakeWorker
+) -> None:
     fleet = harness.engine.state.fleet
     for number in range(300):
         fleet.record_heartbeat(
@@ -283,7 +285,7 @@ def test_the_folders_and_lives_that_one_worker_names_are_bounded(harness: Schedu
     assert harness.get_task(run).state is TaskState.SUCCEEDED
 
 
-def test_what_workers_hold_is_counted_and_not_remembered(harness: SchedulerHarness) -> None:
+def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHarness) -> None:
     roll, picture = WorkerDirectory(), DemandTracker(0.0)
     held = [HeldAttempt(run="0" * 16, n=n, attempt=1, token=WRONG) for n in range(MAX_HELD_ATTEMPTS)]
     beat = FakeWorker("evil", TaskKind.JOB).heartbeat(attempts=held)
@@ -294,7 +296,7 @@ def test_what_workers_hold_is_counted_and_not_remembered(harness: SchedulerHarne
     assert len(pickle.dumps((roll._heartbeats, picture))) < 10_000
 
 
-def test_invented_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
+def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
     pools, picture = PoolRegistry(), DemandTracker(0.0)
     for number in range(1_100):
         counts = {"minimum": 0, "maximum": 1, "wanted": 1, "running": 1}
@@ -306,13 +308,13 @@ def test_invented_pools_and_schedulers_are_bounded(harness: SchedulerHarness) ->
     assert len(picture._demands) == 100
 
 
-def test_a_member_has_no_more_tags_than_gossip_spreads() -> None:
+def test_member_tags_beyond_serf_limit_are_rejected() -> None:
     seen = {"name": "m", "status": "alive", "tags": {f"{number:04}": "x" * 500 for number in range(2)}}
     with pytest.raises(InvalidMessageError, match="512 characters"):
         decode(MembershipUpdate.KIND, json.dumps({"members": [seen]}).encode(), MembershipUpdate)
 
 
-def test_the_silent_make_room_for_new_workers() -> None:
+def test_silent_workers_are_evicted_for_new_ones() -> None:
     harness = SchedulerHarness()
     fleet = WorkerRegistry(max_workers=10)
     for number in range(10):
@@ -322,7 +324,7 @@ def test_the_silent_make_room_for_new_workers() -> None:
     assert fleet.record_heartbeat(FakeWorker("new").heartbeat(), harness.now + timedelta(seconds=40))
 
 
-def test_work_for_workers_under_a_penalty_grows_with_their_number_and_not_with_its_square() -> None:
+def test_applying_quarantines_scales_linearly_with_workers() -> None:
     harness = SchedulerHarness()
     until = harness.now + timedelta(minutes=5)
 
@@ -341,7 +343,7 @@ def test_work_for_workers_under_a_penalty_grows_with_their_number_and_not_with_i
 # ── gossip ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_invented_members_are_bounded(harness: SchedulerHarness) -> None:
+def test_forged_members_are_bounded(harness: SchedulerHarness) -> None:
     fleet = harness.engine.state.fleet
     fleet.max_workers = 50
     for start in range(0, 500, 100):
@@ -350,7 +352,7 @@ def test_invented_members_are_bounded(harness: SchedulerHarness) -> None:
     assert len(fleet._failed_at) == 50
 
 
-def test_a_direct_call_is_reported_by_who_has_its_order_and_by_nobody_else(harness: SchedulerHarness) -> None:
+def test_direct_call_report_requires_dispatch_token(harness: SchedulerHarness) -> None:
     caller = FakeWorker("call-a")
     harness.add_workers(caller)
     run = harness.submit({"a": call()})
@@ -369,7 +371,7 @@ COSTLY = (
 
 
 @pytest.mark.parametrize("value", COSTLY, ids=("many", "long sums", "long lists"))
-def test_templates_that_take_long_to_read_keep_no_scheduler_busy(value: list[str]) -> None:
+def test_templates_too_expensive_to_parse_are_rejected(value: list[str]) -> None:
     harness = SchedulerHarness()
     tasks = {"a": {"call": {"function": "app.f", "args": {"value": value}}}}
     request = harness.make_delivery(harness.make_submission(tasks), reply_to="replies.client", correlation_id="c")

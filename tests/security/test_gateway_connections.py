@@ -1,4 +1,4 @@
-"""Whoever holds connections to the gateway without a token keeps nobody else out."""
+"""Unauthenticated clients that hold connections open cannot lock other clients out of the gateway."""
 
 from __future__ import annotations
 
@@ -59,21 +59,22 @@ async def closed_within(reader: asyncio.StreamReader, seconds: float) -> bool:
     return True
 
 
-async def test_a_client_may_open_a_hundred_connections_at_once(client: AsyncClient, port: int) -> None:
+async def test_client_can_open_100_concurrent_connections(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
-        with mock.patch.object(connections, "IO_TIMEOUT_S", 60.0):  # a busy machine takes seconds for so many requests
+        # A busy machine needs seconds for this many requests.
+        with mock.patch.object(connections, "IO_TIMEOUT_S", 60.0):
             answers = await asyncio.gather(*(other.get("/runs") for _ in range(100)))
     assert [answer.status_code for answer in answers] == [200] * 100
 
 
-async def test_half_requests_by_the_hundred_keep_nobody_waiting(client: AsyncClient, port: int) -> None:
+async def test_hundreds_of_incomplete_requests_do_not_delay_other_clients(client: AsyncClient, port: int) -> None:
     attackers = [await opened(port, HALF) for _ in range(600)]
     started_s = time.monotonic()
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as other:  # a connection of its own
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as other:  # This client opens a new connection.
         answer = await other.get("/runs", headers={"Authorization": f"Bearer {TOKEN}"})
     assert answer.status_code == 200
-    assert time.monotonic() - started_s < 3  # a second, on a machine that has nothing else to do
+    assert time.monotonic() - started_s < 3  # An idle machine needs one second.
     assert (await client.submit(WORKFLOW)).new
     assert all([await closed_within(reader, 5) for reader, _ in attackers])
     for _, writer in attackers:
@@ -87,18 +88,19 @@ async def test_half_requests_by_the_hundred_keep_nobody_waiting(client: AsyncCli
         HALF,
         b"\r\n",
         b"GET /health HTTP/1.1\r\nHost: gateway\r\n\r\n" + HALF,
-        b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Length: 100\r\n\r\n{",  # refused, and its body never comes
+        # The request is rejected, and the rest of its body never arrives.
+        b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Length: 100\r\n\r\n{",
     ],
     ids=["nothing", "half a head", "an empty line", "a request and a half", "a body without a token"],
 )
-async def test_a_connection_without_a_whole_request_is_closed(client: AsyncClient, port: int, text: bytes) -> None:
+async def test_connection_without_complete_request_is_closed(client: AsyncClient, port: int, text: bytes) -> None:
     reader, writer = await opened(port, text)
     assert await closed_within(reader, 5)
     writer.close()
     assert (await client.list_runs()).runs == []
 
 
-async def test_a_head_in_drops_gains_no_time(client: AsyncClient, port: int) -> None:
+async def test_trickled_headers_do_not_extend_timeout(client: AsyncClient, port: int) -> None:
     reader, writer = await opened(port, HALF)
 
     async def drip() -> None:
@@ -113,14 +115,14 @@ async def test_a_head_in_drops_gains_no_time(client: AsyncClient, port: int) -> 
     assert (await client.list_runs()).runs == []
 
 
-async def test_a_head_without_end_is_refused(client: AsyncClient, port: int) -> None:
+async def test_oversized_header_is_rejected(client: AsyncClient, port: int) -> None:
     reader, writer = await opened(port, HALF + b"X-Long: " + b"x" * 100_000)
     assert await closed_within(reader, 5)
     writer.close()
     assert (await client.list_runs()).runs == []
 
 
-async def test_whoever_waits_for_news_of_a_run_may_take_its_time(client: AsyncClient) -> None:
+async def test_long_poll_is_not_subject_to_io_timeout(client: AsyncClient) -> None:
     run = await client.submit(WORKFLOW)
     seen = (await client.get_status(run.id)).seen
     started_s = time.monotonic()
@@ -128,9 +130,7 @@ async def test_whoever_waits_for_news_of_a_run_may_take_its_time(client: AsyncCl
     assert time.monotonic() - started_s >= 2.5
 
 
-async def test_a_proxy_may_carry_more_waiting_requests_than_its_address_may_have_idle_connections(
-    client: AsyncClient, port: int
-) -> None:
+async def test_long_polls_do_not_count_against_idle_connections_per_address(client: AsyncClient, port: int) -> None:
     run = await client.submit(WORKFLOW)
     seen = (await client.get_status(run.id)).seen
     waiting = {"wait": "1", "seen": seen}
@@ -141,7 +141,7 @@ async def test_a_proxy_may_carry_more_waiting_requests_than_its_address_may_have
     assert [answer.status_code for answer in answers] == [200] * 12
 
 
-async def test_whoever_sends_too_much_hears_of_it(client: AsyncClient, port: int) -> None:
+async def test_client_sending_oversized_body_receives_413(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connections, "IO_TIMEOUT_S", 30.0):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
@@ -151,7 +151,7 @@ async def test_whoever_sends_too_much_hears_of_it(client: AsyncClient, port: int
 
 
 def _is_cut(connection: socket.socket) -> bool:
-    """Read what the buffers still hold; tell whether the other side has given the connection up."""
+    """Read the remaining buffered data, and return whether the peer has closed the connection."""
     connection.settimeout(3)
     try:
         while connection.recv(65_536):
@@ -163,7 +163,7 @@ def _is_cut(connection: socket.socket) -> bool:
     return True
 
 
-async def test_an_answer_that_nobody_reads_is_given_up(client: AsyncClient, port: int) -> None:
+async def test_connection_is_closed_if_response_is_not_read(client: AsyncClient, port: int) -> None:
     long = {"workflow": "w", "params": {"x": "x" * 900_000}, "tasks": {"t": {"job": {"argv": ["true"]}}}}
     run = await client.submit(long, {"x": "y" * 900_000})
     with socket.socket() as slow:
@@ -171,13 +171,13 @@ async def test_an_answer_that_nobody_reads_is_given_up(client: AsyncClient, port
         slow.connect(("127.0.0.1", port))
         head = f"GET /runs/{run.id} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
         with capture_logs() as reported:
-            slow.sendall(head.encode() * 8)  # more than the buffers of the system hold
+            slow.sendall(head.encode() * 8)  # The responses exceed the kernel's socket buffers.
             await wait_until(lambda: any(line.get("reason") == "the answer is not read" for line in reported))
         assert await asyncio.to_thread(_is_cut, slow)
-    assert len((await client.get_status(run.id)).params["x"]) == 900_000  # whoever reads gets it all
+    assert len((await client.get_status(run.id)).params["x"]) == 900_000  # A client that reads gets the whole response.
 
 
-async def test_two_thousand_questions_for_health_cost_the_broker_one_message_a_second(
+async def test_health_request_flood_causes_one_broker_probe_per_second(
     client: AsyncClient, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     published: list[str] = []

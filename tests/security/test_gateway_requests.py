@@ -1,4 +1,4 @@
-"""Requests that two readers could take for different ones are taken by none."""
+"""HTTP request smuggling: the gateway rejects requests that two parsers could interpret differently."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def settings(tmp_path: Path) -> AsyncIterator[Settings]:
 
 
 async def answers(settings: Settings, text: bytes) -> list[str]:
-    """Return the statuses of all that is answered until the connection is closed, or nothing more comes."""
+    """Send raw bytes, and return the status codes received until the connection closes or times out."""
     reader, writer = await asyncio.open_unix_connection(settings.listen_url.removeprefix("unix:"))
     writer.write(text)
     received = b""
@@ -52,25 +52,25 @@ async def answers(settings: Settings, text: bytes) -> list[str]:
     return [status.decode() for status in re.findall(rb"HTTP/1\.1 (\d{3}) ", received)]
 
 
-async def test_what_hides_a_second_request_is_refused_and_answered_once(settings: Settings) -> None:
+async def test_smuggling_attempt_gets_single_400_response(settings: Settings) -> None:
     found = dict(
         zip(SMUGGLED, await asyncio.gather(*(answers(settings, text) for text in SMUGGLED.values())), strict=True)
     )
     assert {name: statuses for name, statuses in found.items() if statuses != ["400"]} == {}
 
 
-async def test_the_same_requests_without_a_trick_are_answered_both(settings: Settings) -> None:
+async def test_valid_pipelined_requests_are_both_answered(settings: Settings) -> None:
     whole = POST + b"Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n" + LAST
     assert await answers(settings, whole) == ["422", "200"]
     assert await answers(settings, INNER + LAST) == ["200", "200"]
 
 
-async def test_texts_without_an_end_hold_nobody_up(settings: Settings) -> None:
+async def test_body_with_unterminated_string_is_rejected_without_blocking(settings: Settings) -> None:
     body = b"{{" + b'"\\' * 400_000
     assert await answers(settings, POST + b"Content-Length: %d\r\n\r\n" % len(body) + body + LAST) == ["400", "200"]
 
 
-async def test_an_upgrade_is_not_taken(settings: Settings) -> None:
+async def test_protocol_upgrade_is_ignored(settings: Settings) -> None:
     for wanted in (b"websocket", b"h2c"):
         head = b"GET /runs HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade, close\r\nUpgrade: " + wanted + b"\r\n\r\n"
         assert await answers(settings, head) == ["200"]

@@ -1,4 +1,4 @@
-"""The tokens of the gateway: long enough, and two while clients change over."""
+"""Gateway tokens must be long enough, and two can be valid at once during a rotation."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def scope(*authorization: str) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("token", ["a", "x" * 31, f"{NEW},short", f"{NEW},"])
-async def test_a_token_that_could_be_guessed_is_refused_with_a_way_to_make_one(tmp_path: Path, token: str) -> None:
+async def test_short_token_is_rejected_with_hint_to_generate_one(tmp_path: Path, token: str) -> None:
     with pytest.raises(
         InvalidSettingsError, match=r"WARRENER_TOKEN.*at least 32 characters.*openssl rand -hex 32"
     ) as reported:
@@ -27,7 +27,7 @@ async def test_a_token_that_could_be_guessed_is_refused_with_a_way_to_make_one(t
     assert NEW not in str(reported.value)
 
 
-def test_the_old_token_is_taken_beside_the_new_one() -> None:
+def test_old_and_new_tokens_are_both_accepted_during_rotation() -> None:
     both, one = TokenAuthenticator(f"{NEW},{OLD}"), TokenAuthenticator(NEW)
     for token in (NEW, OLD):
         assert both.is_authenticated(scope(f"Bearer {token}"))

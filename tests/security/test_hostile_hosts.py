@@ -1,4 +1,4 @@
-"""SSH hosts that answer what they like to a worker whose jobs run there."""
+"""Malicious SSH hosts that send arbitrary responses to the worker whose jobs run on them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from warrener_services.job_submission.file_stager import JobFileStager
 
 
 class HostileChannel:
-    """A channel to a host with these answers."""
+    """A fake RPC channel that answers each method with the given function's result."""
 
     is_cut = False
 
@@ -44,14 +44,14 @@ def file(name: str, kind: str = "file", mode: int = 0o777, link: str = "") -> li
 
 
 async def fetch(worker: JobExecutorHarness, *files: list[Any]) -> None:
-    """Fetch the output `out` of a job from a host that offers these files."""
+    """Download the job output `out` from a host that offers these files."""
     carried = JobFileStager(
         target(keep=lambda: list(files), fetch=lambda: ""), worker.site, SiteLayout("there", Path("/there"))
     )
     await carried.download_outputs(worker.make_assignment(outputs=["out"]).dispatch, ["out"])
 
 
-async def test_it_changes_no_file_of_its_worker_by_a_link(tmp_path: Path) -> None:
+async def test_host_cannot_change_worker_file_through_symlink(tmp_path: Path) -> None:
     worker, key = JobExecutorHarness(tmp_path), tmp_path / "key"
     key.touch(0o600)
     with pytest.raises(TaskFailedError, match="its outputs cannot be fetched"):
@@ -60,13 +60,13 @@ async def test_it_changes_no_file_of_its_worker_by_a_link(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("name", ["out/../../../x", "out/a\0b", "out/" + "a/" * 5_000 + "x"])
-async def test_it_makes_no_file_where_none_can_be(tmp_path: Path, name: str) -> None:
+async def test_host_cannot_create_file_at_invalid_path(tmp_path: Path, name: str) -> None:
     with pytest.raises(TaskFailedError, match="its outputs cannot be fetched"):
         await fetch(JobExecutorHarness(tmp_path), file(name))
     assert not [path for path in tmp_path.rglob("*") if path.name in ("a", "x")]
 
 
-async def test_it_finds_no_jobs_without_end() -> None:
+async def test_endless_job_listing_is_rejected() -> None:
     numbers = itertools.count()
     found = target(found=lambda: [[["0123456789abcdef", next(numbers), 1], "x" * 1_000_000]])
     with pytest.raises(OSError, match="more jobs"):
@@ -74,12 +74,12 @@ async def test_it_finds_no_jobs_without_end() -> None:
 
 
 @pytest.mark.parametrize("text", [None, 7, [], [["Ended"]], [["Ended", {"exit_code": "x"}]], [[[], {}]]])
-async def test_nonsense_is_no_end_of_a_job(tmp_path: Path, text: Any) -> None:
+async def test_malformed_poll_response_yields_status_unknown(tmp_path: Path, text: Any) -> None:
     job = JobHandle(JobExecutorHarness(tmp_path).make_assignment().ref, "")
     assert isinstance((await target(look=lambda: text).poll([job], 0))[job.ref], JobStatusUnknown)
 
 
 @pytest.mark.parametrize("text", [None, 7, ["x", "", 0], [1, ""]])
-async def test_nonsense_about_the_keeper_is_no_answer(text: Any) -> None:
+async def test_malformed_active_worker_record_raises_error(text: Any) -> None:
     with pytest.raises(OSError, match="nobody understands"):
         await target(hear=lambda: text).read_active_record("here")

@@ -1,4 +1,4 @@
-"""Jobs that turn against their worker. `scripts/chaos hostile` lets the same ones loose on a fleet."""
+"""Jobs that attack their worker. `scripts/chaos hostile` runs the same jobs against a full installation."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from warrener.core.errors import TaskFailedError
 
 
 @pytest.mark.parametrize("name", JOBS)
-async def test_a_hostile_job_finds_its_runner_and_holds_nobody_up(name: str, tmp_path: Path) -> None:
+async def test_job_attacking_its_runner_does_not_block_other_jobs(name: str, tmp_path: Path) -> None:
     worker, mark = JobExecutorHarness(tmp_path), tmp_path / "found"
     hostile = worker.make_assignment(JOBS[name], env={"FOUND": str(mark)}, timeout_s=20)
     performing = asyncio.create_task(worker.executor.execute(hostile))
     await wait_until(lambda: mark.exists() or performing.done())
     assert mark.exists(), "it did not find the folder of its attempt"
     assert await worker.executor.execute(worker.make_assignment(attempt=2)) == {"exit_code": 0}
-    if name == "its runner frozen":  # nothing but its worker can end it, which does so after its timeout
+    if name == "its runner frozen":  # Only the worker can kill this job, and it would wait for the timeout.
         hostile.stop_reason = "cancelled"
         performing.cancel()
     with suppress(TaskFailedError, asyncio.CancelledError):

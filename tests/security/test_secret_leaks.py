@@ -1,4 +1,4 @@
-"""Secrets stay out of packs and of provenance."""
+"""Secrets do not leak into code packages or provenance exports."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener_services.gateway.provenance.collector import SecretRedactor
 
 
 @pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/orders.key", "private/token"])
-def test_a_link_brings_no_file_into_a_pack_that_is_left_out(tmp_path: Path, secret: str) -> None:
+def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str) -> None:
     (tmp_path / secret).parent.mkdir(exist_ok=True)
     (tmp_path / secret).write_text("hunter2")
     (tmp_path / ".warrenerignore").write_text("private")
@@ -32,12 +32,12 @@ def test_a_link_brings_no_file_into_a_pack_that_is_left_out(tmp_path: Path, secr
     ],
     ids=["within", "before", "longer"],
 )
-def test_provenance_hides_a_secret_wherever_it_stands(params: dict[str, object]) -> None:
+def test_provenance_redacts_secret_wherever_it_appears(params: dict[str, object]) -> None:
     hidden = SecretRedactor().redact_value({**params, "year": 2026})
     assert "hunter2" not in str(hidden)
     assert hidden["year"] == 2026
 
 
-def test_a_task_with_a_telling_name_is_no_secret() -> None:
+def test_secret_like_task_or_parameter_name_in_definition_is_not_redacted() -> None:
     definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"job": {"argv": ["curl"]}}}}
     assert SecretRedactor().redact_value(definition) == definition

@@ -1,4 +1,4 @@
-"""A program that binds every topic overhears no look; answers are bounded like other outputs."""
+"""A consumer bound to every topic cannot read sensor check requests, and sensor results have a size limit."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener.messages.sensors import SensorCheck, SensorCheckRequest, SensorChe
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 
 
-async def test_only_the_asked_worker_learns_the_token_of_a_look(amqp_url: str) -> None:
+async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) -> None:
     config, worker = Mock(rng=SystemRandom()), Mock(boot="b")
     config.name, worker.name, config.keys.signer = "scheduler", "honest", None
     wanted = {at: SensorRequest(SensorCheck(what="file", at=at), "stage", None, None) for at in ("/small", "/large")}

@@ -1,4 +1,4 @@
-"""One broken URL opens the circuit of its host; the sensors of others go on."""
+"""One broken URL opens the circuit breaker of its host, but other sensors for that host keep working."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ def sensing(events_harness: EventsHarness, *paths: str, faults: int = 0) -> None
         events_harness.advance_and_settle()
 
 
-def test_an_open_circuit_lets_a_sensor_without_faults_look() -> None:
+def test_open_circuit_allows_check_of_sensor_without_failures() -> None:
     sensing(events_harness := EventsHarness(), "broken", faults=5)
     sensing(events_harness, "sound")
     assert [one.at for one in events_harness.answer_sensor_checks("there")] == ["https://podaac/sound"]
 
 
-def test_no_sensor_waits_for_a_probe_for_ever() -> None:
+def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
     sensing(events_harness := EventsHarness(), "broken", "mended", faults=3)
     assert not events_harness.answer_sensor_checks("down")
     events_harness.advance_and_settle(minutes=5)
     assert len(events_harness.answer_sensor_checks("down")) == 2
 
 
-def test_a_circuit_that_a_person_has_opened_holds_every_sensor() -> None:
+def test_manually_opened_circuit_blocks_all_sensors() -> None:
     (events_harness := EventsHarness()).client.control_circuit("host:podaac", "open")
     sensing(events_harness, "sound")
     assert not events_harness.answer_sensor_checks("there")

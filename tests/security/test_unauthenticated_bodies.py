@@ -1,4 +1,4 @@
-"""Slow, large and broken bodies at the routes that need no token."""
+"""Slow, oversized and incomplete request bodies sent to the routes that need no token."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def guarding(app: AsyncMock) -> RequestGuardMiddleware:
     )
 
 
-async def test_slow_strangers_keep_no_webhook_out() -> None:
+async def test_slow_anonymous_requests_do_not_block_webhooks() -> None:
     guard, silence = guarding(app := AsyncMock()), asyncio.Queue[AsgiMessage]()
     async with asyncio.TaskGroup() as tasks:
         slow = [tasks.create_task(guard(HOOK, silence.get, AsyncMock())) for _ in range(70)]
@@ -40,12 +40,12 @@ async def test_slow_strangers_keep_no_webhook_out() -> None:
 @pytest.mark.parametrize(
     ("last", "status"), [({"type": "http.disconnect"}, 400), ({**LAST, "body": bytes(2**18)}, 413)]
 )
-async def test_a_broken_or_large_body_reaches_no_route(last: AsgiMessage, status: int) -> None:
+async def test_incomplete_or_oversized_body_does_not_reach_route(last: AsgiMessage, status: int) -> None:
     await guarding(app := AsyncMock())(HOOK, AsyncMock(side_effect=[PART, last]), send := AsyncMock())
     app.assert_not_awaited()
     assert send.await_args_list[0].args[0]["status"] == status
 
 
-def test_a_large_answer_is_refused_before_its_items_are_examined() -> None:
+def test_oversized_output_is_rejected_before_its_items_are_validated() -> None:
     with pytest.raises(InvalidRequestError, match="bytes"):
         validate_output_json([float("nan")] * 20_000, "output")

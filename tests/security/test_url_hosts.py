@@ -1,4 +1,4 @@
-"""Names of hosts that are none: each is refused with a sentence, never with an error of a library."""
+"""URLs with invalid hosts are rejected with a clear Warrener error, never with a library's exception."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ NO_HOSTS = (
 
 
 @pytest.mark.parametrize("url", NO_HOSTS, ids=str)
-async def test_what_is_no_host_is_refused(url: str) -> None:
+async def test_invalid_host_is_rejected(url: str) -> None:
     with pytest.raises(TaskFailedError) as failed:
         await resolve_allowed_addresses(parse_url(url).host, 80, frozenset())
     assert failed.value.cause is FailureCause.REFUSED
     assert "secret" not in str(failed.value)
 
 
-async def test_a_host_is_a_host() -> None:
+async def test_valid_allowed_host_is_resolved() -> None:
     assert await resolve_allowed_addresses(parse_url("http://127.0.0.1/x").host, 80, frozenset({"127.0.0.1"})) == [
         "127.0.0.1"
     ]

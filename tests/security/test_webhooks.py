@@ -1,4 +1,4 @@
-"""Copies of a webhook gain nothing, and cost its source nothing."""
+"""Replaying a webhook has no effect, and does not count against its source's rate limit."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 KEY = b64decode(SECRET.removeprefix("whsec_"))
 
 
-def test_the_example_of_standard_webhooks_holds_for_five_minutes() -> None:
+def test_standard_webhooks_example_signature_is_valid_for_five_minutes() -> None:
     headers = {
         "webhook-id": "msg_p5jXN8AQM9LWM0D4loKWxJek",
         "webhook-timestamp": "1614265330",
@@ -24,7 +24,7 @@ def test_the_example_of_standard_webhooks_holds_for_five_minutes() -> None:
     assert found == [None, headers["webhook-id"], None]
 
 
-async def test_copies_take_no_rate_and_a_timed_secret_takes_no_other_signature(tmp_path: Path) -> None:
+async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_accepted(tmp_path: Path) -> None:
     (tmp_path / "s").touch(0o600)
     (tmp_path / "s").write_text(SECRET)
     settings = make_settings(tmp_path, secrets=tmp_path)

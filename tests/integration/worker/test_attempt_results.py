@@ -1,4 +1,4 @@
-"""How the work of a worker ends: stopped, done, or with whatever a performer raises."""
+"""How a worker reports attempts that are stopped, succeed, or raise an exception in the executor."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from warrener.worker.executor import Assignment
 
 
 @virtual_time
-async def test_a_stop_ends_the_work_as_its_reason_says() -> None:
+async def test_stop_reason_decides_whether_attempt_is_reported() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
     async with WorkerHarness(owner, executor, SITE):
@@ -37,7 +37,7 @@ async def test_a_stop_ends_the_work_as_its_reason_says() -> None:
 
 
 @virtual_time
-async def test_a_stop_that_comes_with_the_grant_is_heeded() -> None:
+async def test_stop_arriving_with_grant_prevents_start() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE):
@@ -50,7 +50,7 @@ async def test_a_stop_that_comes_with_the_grant_is_heeded() -> None:
 
 
 @virtual_time
-async def test_success_before_the_kill_is_success() -> None:
+async def test_attempt_that_succeeds_despite_stop_is_reported_as_succeeded() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
 
     async def finishes_anyway(_assignment: Assignment) -> str:
@@ -70,7 +70,7 @@ async def test_success_before_the_kill_is_success() -> None:
 
 
 @virtual_time
-async def test_whatever_a_performer_raises_is_a_report() -> None:
+async def test_every_executor_failure_becomes_report() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.STAGE)
 
     async def fail(_assignment: Assignment) -> None:
@@ -116,7 +116,7 @@ async def test_whatever_a_performer_raises_is_a_report() -> None:
 
 
 @virtual_time
-async def test_an_attempt_whose_files_go_slowly_holds_up_no_other_report() -> None:
+async def test_slow_cleanup_does_not_delay_other_reports() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     gone, forget = asyncio.Event(), executor.clean_up
 
@@ -129,7 +129,7 @@ async def test_an_attempt_whose_files_go_slowly_holds_up_no_other_report() -> No
     async with WorkerHarness(owner, executor, SITE):
         for n in range(2):
             await dispatch_and_grant(owner, n)
-            async with asyncio.timeout(1):  # before anything is sent again
+            async with asyncio.timeout(1):  # Shorter than the resend interval.
                 report = await owner.next_report()
             assert report.n == n
             await owner.send_receipts(report)

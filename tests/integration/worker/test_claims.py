@@ -1,4 +1,4 @@
-"""What a worker claims it does once, when its owner has granted it."""
+"""A worker runs a claimed attempt once, and only after the scheduler has granted the claim."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from warrener.messages.reports import AttemptOutcome, ClaimBatch, ReportBatch
 
 
 @virtual_time
-async def test_a_claimed_order_runs_once_granted_and_is_reported_until_its_receipt() -> None:
+async def test_granted_attempt_runs_and_is_reported_until_receipt() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE) as instance:
         await owner.send_dispatches(owner.make_dispatch())
@@ -29,7 +29,7 @@ async def test_a_claimed_order_runs_once_granted_and_is_reported_until_its_recei
         assert (report.outcome, report.output) == (AttemptOutcome.SUCCEEDED, {"n": 0})
         assert report.token == owner.make_token(report)
         assert report.ref in instance.spool.entries
-        assert await owner.next_report() == report  # no receipt came: again
+        assert await owner.next_report() == report  # Without a receipt, the report is sent again.
         await owner.send_receipts(report)
         await executor.wait_until(lambda: executor.forgotten == [report.ref])
         assert not instance.spool.entries
@@ -38,7 +38,7 @@ async def test_a_claimed_order_runs_once_granted_and_is_reported_until_its_recei
 
 
 @virtual_time
-async def test_a_refused_order_is_dropped() -> None:
+async def test_dispatch_is_dropped_if_claim_is_refused() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
@@ -50,7 +50,7 @@ async def test_a_refused_order_is_dropped() -> None:
 
 
 @virtual_time
-async def test_an_order_that_is_wanted_back_goes_to_another_worker() -> None:
+async def test_dispatch_is_requeued_if_refusal_requests_it() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
@@ -61,20 +61,20 @@ async def test_an_order_that_is_wanted_back_goes_to_another_worker() -> None:
 
 
 @virtual_time
-async def test_a_grant_of_another_life_or_another_claim_starts_nothing() -> None:
+async def test_grant_for_other_instance_or_claim_starts_nothing() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
         claims = await owner.next_claims()
         await owner.answer(instance_id="other", grants=[owner.make_grant(claims.claims[0], claims.seq)])
         await owner.answer(grants=[owner.make_grant(claims.claims[0], claims.seq + 7)])
-        again = await owner.next_claims()  # after ten seconds without a proper answer
+        again = await owner.next_claims()  # The claim is repeated after ten seconds without a valid response.
         assert again.seq > claims.seq
         assert now_s() >= 10
         assert not executor.started
         await owner.grant(again)
         await owner.next_report()
-        await owner.grant(again)  # already finished in this life
+        await owner.grant(again)  # This instance has already finished the attempt.
         await owner.answer(grants=[owner.make_grant(claims.claims[0], claims.seq)])
         beat = await owner.next_heartbeat()
         assert beat.boot == owner.instance_id
@@ -82,7 +82,7 @@ async def test_a_grant_of_another_life_or_another_claim_starts_nothing() -> None
 
 
 @virtual_time
-async def test_without_any_answer_the_order_goes_back_and_pulling_rests() -> None:
+async def test_unanswered_claim_requeues_dispatch_and_pauses_consuming() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
@@ -90,23 +90,23 @@ async def test_without_any_answer_the_order_goes_back_and_pulling_rests() -> Non
             await owner.next_claims()
         await asyncio.sleep(10.1)
         assert len(owner.get_queue("orders.job")) == 1
-        claims = await owner.next_claims()  # after the rest
+        claims = await owner.next_claims()  # After the pause.
         await owner.grant(claims)
         await owner.next_report()
 
 
 @virtual_time
-async def test_a_rest_is_never_long_and_ends_at_once_when_a_scheduler_calls_the_roll() -> None:
+async def test_pause_is_bounded_and_ends_on_heartbeat_request() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
-        for _ in range(6):  # times that nobody answers
+        for _ in range(6):  # Six rounds of unanswered claims.
             for _ in range(3):
                 last_s = now_s() if await owner.next_claims() else 0.0
         await owner.next_claims()
         assert now_s() - last_s < 10 + 15.1
         await asyncio.sleep(31)
-        assert len(owner.get_queue("orders.job")) == 1  # it rests again
+        assert len(owner.get_queue("orders.job")) == 1  # The worker has paused again.
         called_s = now_s()
         await owner.request_heartbeats()
         while not owner.has_no_message(ClaimBatch):
@@ -117,7 +117,7 @@ async def test_a_rest_is_never_long_and_ends_at_once_when_a_scheduler_calls_the_
 
 
 @virtual_time
-async def test_a_grant_that_comes_too_late_for_its_lease_does_not_start() -> None:
+async def test_grant_too_late_for_its_lease_does_not_start_attempt() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch(lease_s=8.0))
@@ -125,14 +125,15 @@ async def test_a_grant_that_comes_too_late_for_its_lease_does_not_start() -> Non
         await asyncio.sleep(7.0)
         await owner.grant(claims)
         late = await owner.next_report()
-        assert (late.n, late.cause, late.begun) == (0, "lost", False)  # so that nobody waits for its lease
+        # The worker reports the attempt, so that the scheduler need not wait for the lease to expire.
+        assert (late.n, late.cause, late.begun) == (0, "lost", False)
         await dispatch_and_grant(owner, 1)
         await owner.next_report()
     assert [ref.n for ref in executor.started] == [1]
 
 
 @virtual_time
-async def test_claims_that_come_up_together_travel_together() -> None:
+async def test_simultaneous_claims_are_batched() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE, slots=10):
         await owner.send_dispatches(*(owner.make_dispatch(n) for n in range(5)))

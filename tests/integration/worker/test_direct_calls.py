@@ -1,4 +1,4 @@
-"""Direct calls: done without a claim, in bundles, and claimed when they take long."""
+"""Direct calls arrive in batches and run without a claim. The worker claims them only if they run for long."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from warrener.worker.executor import Assignment
 
 
 @virtual_time
-async def test_an_old_order_is_claimed_even_if_it_was_direct() -> None:
+async def test_old_or_flagged_direct_dispatch_is_claimed() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     async with WorkerHarness(owner, executor, SITE):
         dispatch = owner.make_dispatch(kind=TaskKind.CALL, app="app")
@@ -41,7 +41,7 @@ async def test_an_old_order_is_claimed_even_if_it_was_direct() -> None:
 
 
 @virtual_time
-async def test_a_bundle_of_direct_calls_is_settled_when_all_its_reports_are_confirmed() -> None:
+async def test_batch_is_acknowledged_only_when_all_its_reports_are_confirmed() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
@@ -60,7 +60,7 @@ async def test_a_bundle_of_direct_calls_is_settled_when_all_its_reports_are_conf
     assert sorted(report.n for report in reports) == [0, 2]
     assert {report.token for report in reports} == {dispatches[0].token, dispatches[2].token}
     await instance.kill()
-    # The whole order comes back, marked; of it only what is open is granted again.
+    # The whole batch is redelivered, and only its unfinished call is granted.
     executor.actions.clear()
     async with WorkerHarness(owner, executor, SITE, slots=4):
         claims = await owner.next_claims()
@@ -76,7 +76,7 @@ async def test_a_bundle_of_direct_calls_is_settled_when_all_its_reports_are_conf
 
 
 @virtual_time
-async def test_a_call_that_waits_does_not_hold_up_the_rest_of_its_bundle() -> None:
+async def test_blocked_call_does_not_delay_rest_of_batch() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
@@ -98,7 +98,7 @@ async def test_a_call_that_waits_does_not_hold_up_the_rest_of_its_bundle() -> No
 
 
 @virtual_time
-async def test_a_duplicate_of_a_direct_call_is_dropped() -> None:
+async def test_duplicate_direct_call_is_dropped() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     async with WorkerHarness(owner, executor, SITE):
         dispatch = owner.make_dispatch(kind=TaskKind.CALL, app="app")
@@ -115,7 +115,7 @@ async def test_a_duplicate_of_a_direct_call_is_dropped() -> None:
 
 
 @virtual_time
-async def test_a_long_direct_call_asks_for_a_lease_and_is_a_claimed_one_from_then_on() -> None:
+async def test_long_direct_call_is_claimed_and_gets_lease() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
@@ -142,7 +142,7 @@ async def test_a_long_direct_call_asks_for_a_lease_and_is_a_claimed_one_from_the
 
 
 @virtual_time
-async def test_the_report_of_a_long_call_waits_for_the_answer_to_its_claim() -> None:
+async def test_report_of_long_call_waits_for_claim_response() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     gate = asyncio.Event()
 
@@ -172,7 +172,7 @@ async def test_the_report_of_a_long_call_waits_for_the_answer_to_its_claim() -> 
 
 
 @virtual_time
-async def test_more_calls_than_slots_run_one_after_another() -> None:
+async def test_concurrent_calls_are_limited_to_slots() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     at_once = maximum = 0
 
@@ -197,7 +197,7 @@ async def test_more_calls_than_slots_run_one_after_another() -> None:
 
 
 @virtual_time
-async def test_a_timed_out_call_is_interrupted_and_the_next_one_runs() -> None:
+async def test_timed_out_call_is_interrupted_and_next_call_runs() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE, slots=1):
@@ -210,12 +210,12 @@ async def test_a_timed_out_call_is_interrupted_and_the_next_one_runs() -> None:
 
 
 @virtual_time
-async def test_a_call_that_catches_its_time_out_has_failed_all_the_same() -> None:
+async def test_call_that_suppresses_its_timeout_still_fails() -> None:
     assert await the_end_after_a_time_out(took_s=0.6) == (AttemptOutcome.FAILED, FailureCause.TIMEOUT, None)
 
 
 @virtual_time
-async def test_a_call_that_ended_in_time_while_the_loop_stood_still_has_succeeded() -> None:
+async def test_call_that_finished_in_time_succeeds_although_event_loop_was_blocked() -> None:
     assert await the_end_after_a_time_out(took_s=0.1) == (AttemptOutcome.SUCCEEDED, None, "an answer")
 
 

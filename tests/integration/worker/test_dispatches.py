@@ -1,4 +1,4 @@
-"""Which orders a worker takes, and which it leaves to others."""
+"""Which dispatches a worker accepts, and which it leaves in the queue for other workers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from warrener.messages.reports import ClaimBatch
 
 
 @virtual_time
-async def test_a_forged_or_unreadable_order_is_parked_and_never_run() -> None:
+async def test_forged_or_invalid_dispatch_is_dead_lettered_and_not_run() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     await owner.broker.declare([topology.DEAD_LETTER_QUEUE])
     dead_letters = await owner.broker.subscribe([topology.DEAD_LETTER_QUEUE], prefetch=10)
@@ -42,7 +42,7 @@ async def test_a_forged_or_unreadable_order_is_parked_and_never_run() -> None:
 
 
 @virtual_time
-async def test_a_full_worker_leaves_orders_to_others() -> None:
+async def test_full_worker_leaves_dispatches_in_queue() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
     async with WorkerHarness(owner, executor, SITE):
@@ -60,7 +60,7 @@ async def test_a_full_worker_leaves_orders_to_others() -> None:
 
 
 @virtual_time
-async def test_a_heavy_order_waits_for_enough_slots_and_takes_them() -> None:
+async def test_multi_slot_dispatch_waits_for_and_occupies_its_slots() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
     async with WorkerHarness(owner, executor, SITE, slots=4):
@@ -72,7 +72,7 @@ async def test_a_heavy_order_waits_for_enough_slots_and_takes_them() -> None:
 
 
 @virtual_time
-async def test_a_heavy_order_goes_back_seldom_and_comes_as_soon_as_it_fits() -> None:
+async def test_multi_slot_dispatch_is_rarely_requeued_and_claimed_once_it_fits() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE, slots=4) as instance:
@@ -89,7 +89,7 @@ async def test_a_heavy_order_goes_back_seldom_and_comes_as_soon_as_it_fits() -> 
 
 
 @virtual_time
-async def test_what_is_light_is_taken_once_another_worker_has_the_heavy_order() -> None:
+async def test_small_dispatch_is_claimed_once_other_worker_takes_large_one() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE, slots=4):
@@ -106,7 +106,7 @@ async def test_what_is_light_is_taken_once_another_worker_has_the_heavy_order() 
 
 
 def counted_returns(instance: WorkerHarness) -> list[int]:
-    """Note how many deliveries this worker gives back, each time that it does."""
+    """Return a list that records the number of deliveries each time this worker requeues some."""
     subscription, returns = instance.service._consumer._subscription, list[int]()
     assert subscription is not None
     give_back = subscription.requeue

@@ -1,4 +1,4 @@
-"""A worker holds work for as long as its owner extends the lease."""
+"""A worker keeps an attempt running for as long as the scheduler extends its lease."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from warrener.worker.executor import Assignment
 
 
 @virtual_time
-async def test_heartbeats_list_what_is_held_and_their_answers_extend_the_leases() -> None:
+async def test_heartbeats_list_attempts_and_responses_extend_leases() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE):
@@ -42,7 +42,7 @@ async def test_heartbeats_list_what_is_held_and_their_answers_extend_the_leases(
 
 
 @virtual_time
-async def test_heartbeats_and_the_report_say_how_far_the_work_is() -> None:
+async def test_heartbeats_and_report_include_progress() -> None:
     owner, executor, over = await start_fake_scheduler(), ScriptedExecutor(), asyncio.Event()
 
     async def half(assignment: Assignment) -> None:
@@ -63,7 +63,7 @@ def _extended(executor: ScriptedExecutor, until_s: float) -> bool:
 
 
 @virtual_time
-async def test_without_extension_the_work_stops_before_its_lease_ends_and_nothing_is_reported() -> None:
+async def test_attempt_stops_unreported_before_unextended_lease_expires() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE):
@@ -79,7 +79,7 @@ async def test_without_extension_the_work_stops_before_its_lease_ends_and_nothin
 
 
 @virtual_time
-async def test_the_lease_also_runs_while_the_host_sleeps() -> None:
+async def test_lease_expires_while_host_is_suspended() -> None:
     owner, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE, clock=clock):
@@ -92,7 +92,7 @@ async def test_the_lease_also_runs_while_the_host_sleeps() -> None:
 
 
 @virtual_time
-async def test_what_had_ended_well_while_the_host_slept_is_reported() -> None:
+async def test_attempt_that_succeeded_during_host_suspend_is_reported() -> None:
     owner, executor, clock = await start_fake_scheduler(), ScriptedExecutor(), LoopClock()
 
     async def ends_unheard(_assignment: Assignment) -> str:
@@ -109,7 +109,7 @@ async def test_what_had_ended_well_while_the_host_slept_is_reported() -> None:
 
 
 @virtual_time
-async def test_work_that_no_copy_follows_runs_on_without_a_lease() -> None:
+async def test_attempt_with_on_lost_hold_continues_after_lease_expires() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
@@ -126,7 +126,7 @@ async def test_work_that_no_copy_follows_runs_on_without_a_lease() -> None:
 
 
 @virtual_time
-async def test_a_rollcall_is_answered_at_once() -> None:
+async def test_heartbeat_request_is_answered_immediately() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE, load=lambda: 0.5):
         asked_s = now_s()

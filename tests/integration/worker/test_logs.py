@@ -1,4 +1,4 @@
-"""What an attempt prints reaches its owner before its report."""
+"""An attempt's log reaches the scheduler before the attempt's report."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def chat(assignment: Assignment) -> None:
 
 
 async def printed_before_the_report(owner: FakeScheduler) -> dict[str, str]:
-    """Return what came until the report did, by stream and in order."""
+    """Wait for a report, and return the log text received so far, per stream and combined."""
     await wait_until(lambda: not owner.has_no_message(ReportBatch))
     chunks = [chunk for logs in drained(owner.received[LogBatch]) for chunk in logs.chunks]
     text, at = {"stdout": "", "stderr": "", "both": ""}, 0
@@ -45,7 +45,7 @@ def drained(queue: asyncio.Queue[Any]) -> list[Any]:
 
 
 @virtual_time
-async def test_what_an_attempt_prints_is_there_before_its_report_with_its_beginning_and_its_end() -> None:
+async def test_head_and_tail_of_log_arrive_before_report() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = chat
     async with WorkerHarness(owner, executor, SITE):
@@ -61,7 +61,7 @@ async def test_what_an_attempt_prints_is_there_before_its_report_with_its_beginn
 
 
 @virtual_time
-async def test_what_a_direct_call_prints_is_there_before_its_report() -> None:
+async def test_log_of_direct_call_arrives_before_report() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
 
     async def report(assignment: Assignment) -> None:
@@ -80,7 +80,7 @@ async def test_what_a_direct_call_prints_is_there_before_its_report() -> None:
 
 
 @virtual_time
-async def test_what_was_printed_survives_the_end_of_the_worker_with_the_report() -> None:
+async def test_log_is_resent_with_report_after_worker_restart() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = chat
     instance = await WorkerHarness(owner, executor, SITE).__aenter__()

@@ -1,4 +1,4 @@
-"""A worker that ends, as planned or at any point, and what its next life does."""
+"""A worker stops gracefully or crashes at any point, and its next instance recovers its work."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from warrener.worker.persistence.spool import DirectorySpool, MemorySpool
 
 
 @virtual_time
-async def test_a_new_life_sends_the_spool_again_under_the_old_boot() -> None:
+async def test_restarted_worker_resends_spool_with_old_instance_id() -> None:
     owner, executor, spool = await start_fake_scheduler(), ScriptedExecutor(), MemorySpool()
     instance = WorkerHarness(owner, executor, SITE, spool=spool)
     await instance.__aenter__()
@@ -44,14 +44,15 @@ async def test_a_new_life_sends_the_spool_again_under_the_old_boot() -> None:
         assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[
             0
         ].token
-        await owner.send_receipts(first.reports[0], instance_id=first.boot)  # whatever life it is meant for
+        # A receipt for the earlier instance is accepted too.
+        await owner.send_receipts(first.reports[0], instance_id=first.boot)
         await executor.wait_until(lambda: executor.forgotten == [first.reports[0].ref])
     assert not spool.entries
     assert len(executor.started) == 1
 
 
 @virtual_time
-async def test_a_new_life_takes_back_what_an_earlier_one_left() -> None:
+async def test_restarted_worker_recovers_attempts_of_previous_instance() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     gate = asyncio.Event()
 
@@ -68,14 +69,14 @@ async def test_a_new_life_takes_back_what_an_earlier_one_left() -> None:
         beat = await owner.next_heartbeat()
         assert (beat.attempts[0].token, beat.free) == (token, 1)
         await owner.extend(beat)
-        await asyncio.sleep(20)  # longer than the old lease, and than the time given to join
+        await asyncio.sleep(20)  # Longer than both the old lease and the time allowed for reattaching.
         gate.set()
         reports = await owner.next_reports()
         assert (reports.boot, reports.reports[0].token, reports.reports[0].output) == ("old", token, "joined")
 
 
 @virtual_time
-async def test_a_job_is_left_to_its_runner_when_its_worker_stops() -> None:
+async def test_job_keeps_running_when_worker_stops() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE):
@@ -89,7 +90,7 @@ async def test_a_job_is_left_to_its_runner_when_its_worker_stops() -> None:
 
 
 @virtual_time
-async def test_other_work_may_finish_within_the_grace_and_is_reported() -> None:
+async def test_non_job_task_can_finish_within_grace_period_and_is_reported() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.ENV)
 
     async def wait(_assignment: Assignment) -> str:
@@ -110,7 +111,7 @@ async def test_other_work_may_finish_within_the_grace_and_is_reported() -> None:
 
 
 @virtual_time
-async def test_an_order_in_question_goes_back_when_the_worker_stops() -> None:
+async def test_dispatch_with_pending_claim_is_requeued_when_worker_stops() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
@@ -124,8 +125,8 @@ _OF_JOBS = ("worker.filled", "worker.started", "worker.moved-output")
 @pytest.mark.parametrize(
     "point", [name for name in crash_points.CRASH_POINTS if name.startswith("worker.") and name not in _OF_JOBS]
 )
-def test_a_worker_that_dies_anywhere_loses_no_finished_attempt(point: str) -> None:
-    """Each attempt ends in one report of its grant, or its order is still there, or its lease will run out."""
+def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
+    """Each attempt is either reported under its grant, still has its dispatch queued, or has a lease that will expire."""
 
     async def main() -> None:
         owner, spool = await start_fake_scheduler(), MemorySpool()
@@ -157,7 +158,7 @@ def test_a_worker_that_dies_anywhere_loses_no_finished_attempt(point: str) -> No
         assert len(owner.get_queue("parked")) in (1, 2)
         replies.cancel()
         done = {report.n for reports in _reports(owner) for report in reports.reports}
-        # Granted and not finished: the scheduler's sweep places it anew; everything else was reported.
+        # The scheduler requeues an attempt that was granted but did not finish. All other attempts were reported.
         lost = {"worker.granted": 0, "worker.settled-order": 0, "worker.performed": 0}.get(point)
         assert done | {lost} >= {0, 1}
 
@@ -185,7 +186,7 @@ def test_a_worker_that_dies_anywhere_loses_no_finished_attempt(point: str) -> No
         crash_points.arm(None)
 
 
-async def test_a_claimed_attempt_leaves_a_file_until_its_receipt(tmp_path: Path) -> None:
+async def test_claimed_attempt_has_spool_file_until_receipt(tmp_path: Path) -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     site = SiteLayout("s1", tmp_path)
     directory = site.get_spool_dir("w1")  # type: ignore[arg-type]
