@@ -45,7 +45,7 @@ async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected
 
     async def ends(n: int) -> None:
         await wait_until(lambda: failover_group.has_ended(n), timeout_s=60)
-        assert "another worker is called hpc, and has taken over its jobs" in failover_group.read_log(n)
+        assert "another worker named hpc has taken over this worker's jobs" in failover_group.read_log(n)
 
     async with failover_group.make_client() as client:
         run = await submitted(client, {"job": {"argv": ["sh", "-c", SCRIPT]}})

@@ -118,7 +118,7 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
         client.call("sums.breaks", how="x").result(60)
     assert raised.value.cause is FailureCause.ERROR
     with pytest.raises(
-        TaskFailedError, match="the output has 70,002 bytes as JSON; at most 65,536 travel: write the data"
+        TaskFailedError, match=r"the output has 70,002 bytes as JSON \(maximum: 65,536\): write the data"
     ):
         client.call("sums.breaks", how="large").result(60)
     with pytest.raises(TaskFailedError, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:

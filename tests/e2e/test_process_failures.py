@@ -47,7 +47,7 @@ def testbed(testbed: MultiProcessInstallation) -> MultiProcessInstallation:
     """
     testbed.fleet.start("scheduler@2", "gossip")
     for name in ROLLING:
-        if description := WORKS.get(name.partition("@")[0], "worker starts"):
+        if description := WORKS.get(name.partition("@")[0], "worker starting"):
             wait_for_log(testbed, name, description)
     return testbed
 
@@ -105,7 +105,7 @@ async def restart(testbed: MultiProcessInstallation, name: str) -> None:
     assert testbed.fleet.returncode(name) == 0, testbed.fleet.read_log(name)[-2000:]
     log_offset = len(testbed.fleet.read_log(name))
     await asyncio.to_thread(testbed.fleet.restart, name)
-    description = WORKS.get(name.partition("@")[0], "worker starts")
+    description = WORKS.get(name.partition("@")[0], "worker starting")
     await asyncio.to_thread(wait_for_log, testbed, name, description, log_offset)
     assert log_offset >= before
 

@@ -59,7 +59,7 @@ def test_slots_shift_to_kind_with_backlog(fleet: LocalInstallation, client: Clie
         key="b",
     )
     assert staging.wait(timeout=60).state == "failed"  # The tasks were executed, although the stage kind had no slots.
-    assert "slots shift to where the backlog is" in fleet.read_log("several")
+    assert "rebalancing slots to match the backlog" in fleet.read_log("several")
 
 
 def test_drained_worker_exits_after_running_tasks_finish(fleet: LocalInstallation, client: Client) -> None:

@@ -129,7 +129,7 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
 
     for lying in (lie(read_keys(others).signer), lie(read_keys(keys).signer, token="0ld")):
         liar = asyncio.create_task(lying)
-        with pytest.raises(UnavailableError, match="no folder is removed"):
+        with pytest.raises(UnavailableError, match="no directories were removed"):
             await housekeeper(site, MemoryBroker(broker.node), keys).clean()
         await liar
     assert site.get_run_dir(run).exists()

@@ -147,7 +147,7 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
             stored: AttemptRef = (await owner.next_report()).ref
             assert [entry.ref for entry in await spool.load()] == [stored]
     reported = {line["event"]: line["error"] for line in logs if "error" in line}
-    for event in ("cannot write to the spool", "the limit cannot be kept", "the proof of this life cannot be kept"):
+    for event in ("cannot write to the spool", "cannot save the slot limit", "cannot save the worker instance token"):
         assert any(one.startswith(event) and "No space left" in error for one, error in reported.items()), event
     assert not list((small_disk / "spool").glob(".*.draft"))
 

@@ -89,7 +89,7 @@ def test_duplicate_name_notice_requires_signature_and_matching_instance() -> Non
         await owner._publish(
             CONTROL_EXCHANGE, "rollcall", DuplicateWorkerNotice.KIND, body, {SIGNATURE_HEADER: owner.signer.sign(body)}
         )
-        with pytest.raises(InvalidSettingsError, match=r"another worker is called .* on h2, and began first"):
+        with pytest.raises(InvalidSettingsError, match=r"another worker named .* is already running on h2"):
             await instance.task
         await instance.broker.close()
 

@@ -23,8 +23,8 @@ from warrener.worker.executor import Assignment, LightweightExecutor, TaskExecut
 from warrener.worker.models import ActiveAttempt, to_progress_report
 
 LINGERING_THREAD_REMARK = (
-    "its result no longer counts; the thread runs on, because nothing can stop it, and keeps its slot until the"
-    " function returns (isolate=True gives a function a process that can be stopped)"
+    "its result will be ignored; the thread cannot be stopped, so it keeps running and holds "
+    "its slot until the function returns (use isolate=True to run the function in a process that can be stopped)"
 )
 
 _JOB_MARGIN_S = 60.0
@@ -122,7 +122,7 @@ class AttemptRunner:
             return self._build_stopped_result(attempt)
         if isinstance(error, asyncio.CancelledError):
             return results.build_failure(
-                FailureCause.ERROR, "the work cancelled itself (CancelledError)", _get_duration_s(attempt)
+                FailureCause.ERROR, "the task cancelled itself (CancelledError)", _get_duration_s(attempt)
             )
         return results.build_failure_from_error(error, _get_duration_s(attempt))
 

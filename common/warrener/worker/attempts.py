@@ -176,7 +176,7 @@ class AttemptManager:
         try:
             found = await self._executor.recover()
         except Exception as error:
-            log.exception("cannot recover earlier attempts; their leases will run out", error=str(error))
+            log.exception("cannot recover earlier attempts, their leases will expire", error=str(error))
             return False
         for assignment in found:
             if assignment.ref not in self._spooled_reports and assignment.ref not in self._active:
@@ -285,7 +285,7 @@ class AttemptManager:
             until_s = reply.claimed_s + dispatch.lease_s
             if self._leases.has_time_left(until_s, dispatch.lease_s):
                 return self._register_granted(dispatch, reply.token, until_s, stop)
-            log.warning("a grant came too late to begin", attempt=str(dispatch.ref))
+            log.warning("claim granted too late to start the attempt", attempt=str(dispatch.ref))
             self._spooled_reports.add(
                 results.build_late_grant_report(dispatch.ref, reply.token),
                 self._identity.instance_id,
@@ -450,7 +450,9 @@ class AttemptManager:
             self._leases.hold(attempt)
 
     def _abandon_running(self, attempt: ActiveAttempt) -> None:
-        log.info("stopped a long call: its attempt is another's by now", attempt=str(attempt.ref))
+        log.info(
+            "stopped a long-running call because its claim was denied or granted too late", attempt=str(attempt.ref)
+        )
         if attempt.finished:
             self._log_sender.drop(attempt)
             self._active.pop(attempt.ref, None)
@@ -493,7 +495,7 @@ class AttemptManager:
             async with asyncio.timeout(grace_s):
                 await self._wait()
         except TimeoutError:
-            log.warning("the grace is over; ending the attempts that still run", count=len(self._tasks))
+            log.warning("grace period expired, cancelling running attempts", count=len(self._tasks))
             self._slots.close()
             for task in list(self._tasks):
                 task.cancel()

@@ -92,7 +92,7 @@ class DispatchConsumer:
             async with asyncio.timeout(_PAUSE_TIMEOUT_S):
                 await self._pause("stopping")
         except TimeoutError:
-            log.warning("the broker did not take the pause; orders that come now are given back")
+            log.warning("timed out pausing the consumer, new dispatches will be requeued")
 
     async def close(self) -> None:
         """Close the subscription, which requeues all unacknowledged dispatches."""
@@ -153,7 +153,7 @@ class DispatchConsumer:
         for dispatch in message.orders:
             if dispatch.task_kind is not self._identity.kind:
                 raise InvalidMessageError(
-                    f"an order of kind {dispatch.task_kind} came to {self._identity.name}, "
+                    f"a dispatch of kind {dispatch.task_kind} was sent to {self._identity.name}, "
                     f"a worker of kind {self._identity.kind}"
                 )
         # The schedulers know that this worker's jobs are detached, and do not start a second copy.
@@ -206,7 +206,7 @@ class DispatchConsumer:
     async def _back_off(self) -> None:
         self._unanswered_count += 1
         if self._unanswered_count == 1:
-            log.warning("no scheduler answers claims; taking no orders for a while")
+            log.warning("no scheduler is responding to claims, pausing the consumer")
         await self._pause("silence")
         delay_s = compute_backoff_s(
             self._unanswered_count, self._instance.rng, initial_s=_INITIAL_BACKOFF_S, max_s=_MAX_BACKOFF_S

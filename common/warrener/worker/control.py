@@ -81,9 +81,9 @@ class ControlMessageHandler:
         for notice in decode_deliveries(self._filter_signed(delivery), DuplicateWorkerNotice):
             if notice.boot == self._instance.identity.instance_id:
                 self.duplicate_name_error = (
-                    f"WARRENER_WORKER: another worker is called {self._instance.identity.name}, "
-                    f"on {notice.host}, and began"
-                    " first: this one ends. Give it a name and a state folder of its own"
+                    f"WARRENER_WORKER: another worker named {self._instance.identity.name} "
+                    f"is already running on {notice.host}, so this one is exiting. "
+                    "Give each worker its own name and state directory"
                 )
                 self._instance.stopping.set()
 
@@ -91,7 +91,7 @@ class ControlMessageHandler:
         try:
             self._verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
         except ForgedMessageError as error:
-            log.debug("ignored a message that no scheduler has signed", kind=delivery.kind, reason=str(error))
+            log.debug("ignored a message without a valid scheduler signature", kind=delivery.kind, reason=str(error))
             return []
         return [delivery]
 
@@ -117,7 +117,7 @@ class ControlMessageHandler:
                 topology.CONTROL_EXCHANGE, topic, response, durable=False, mandatory=False
             )
         except Exception:
-            log.exception("sightings cannot be sent; the dispatcher asks again")
+            log.exception("cannot send sensor results, the scheduler will repeat the checks")
         finally:
             self._active_sensor_checks -= 1
 
@@ -138,9 +138,9 @@ class ControlMessageHandler:
                         topology.CONTROL_EXCHANGE, topic, page, durable=False, mandatory=False
                     )
         except InvalidMessageError as error:
-            log.debug("a log that no message can carry", reason=str(error))
+            log.debug("invalid log request or response", reason=str(error))
         except Exception as error:
-            log.exception("the performer could not show a log", error=str(error))
+            log.exception("executor failed to read a full log", error=str(error))
         finally:
             self._active_log_requests -= 1
 
@@ -151,7 +151,7 @@ async def run_sensor_check(executor: SensorExecutor, check: SensorCheck) -> Sens
         async with asyncio.timeout(SENSOR_CHECK_TIMEOUT_S):
             return await executor.check_sensor(check)
     except TimeoutError:
-        return SensorResult(state="down", says=f"no answer within {SENSOR_CHECK_TIMEOUT_S:g} s")
+        return SensorResult(state="down", says=f"no response within {SENSOR_CHECK_TIMEOUT_S:g} s")
     except TaskFailedError as error:
         return SensorResult(state="refused" if error.cause is FailureCause.REFUSED else "down", says=str(error))
     except Exception as error:  # noqa: BLE001 - adapters are third-party code

@@ -94,7 +94,7 @@ class Assignment:
             return model.model_validate(self.dispatch.body)
         except ValidationError as error:
             problems = [
-                f"{'.'.join(str(step) for step in problem['loc']) or 'the section'}: {format_error_detail(problem)}"
+                f"{'.'.join(str(step) for step in problem['loc']) or 'the task spec'}: {format_error_detail(problem)}"
                 for problem in error.errors(include_url=False)[:5]
             ]
             subject = f"the {self.dispatch.task_kind} of task {self.dispatch.task_name}"

@@ -123,18 +123,20 @@ class FailoverCoordinator:
                 if (is_gone or silence.is_expired) and await self._store.acquire(active_record.token + 1):
                     break
             except OSError as error:
-                log.warning("the place of the jobs cannot be looked at", worker=self._name, error=str(error))
+                log.warning("cannot read the failover lease at the target", worker=self._name, error=str(error))
                 await asyncio.sleep(get_poll_interval_s(self._record.lease_s))
                 continue
             if record.host != logged_host:
                 log.info(
-                    "another worker of this name is at work; this one stands by", worker=self._name, on=record.host
+                    "another worker with this name is active, waiting as standby",
+                    worker=self._name,
+                    active_host=record.host,
                 )
                 logged_host = record.host
             await asyncio.sleep(get_poll_interval_s(lease_s))
         if logged_host:
             log.warning(
-                "taking over the jobs of a worker that does not come back", worker=self._name, was_on=logged_host
+                "taking over jobs from the previously active worker", worker=self._name, previous_host=logged_host
             )
         if not is_gone and await self._has_changed(active_record):
             await asyncio.sleep(get_active_period_s(lease_s))
@@ -155,11 +157,11 @@ class FailoverCoordinator:
                 self._renewed_at_s = float("-inf")
                 on_lost()
                 raise FencedError(
-                    f"another worker is called {self._name}, and has taken over its jobs, because this one was silent:"
-                    " it ends. Start it again, and it stands by"
+                    f"another worker named {self._name} has taken over this worker's jobs because this worker "
+                    "stopped renewing its lease. Exiting; restart it to run it as a standby"
                 ) from None
             except OSError as error:
-                log.warning("the place of the jobs takes no words", worker=self._name, error=str(error))
+                log.warning("cannot renew the failover lease at the target", worker=self._name, error=str(error))
             await asyncio.sleep(get_poll_interval_s(self._record.lease_s))
 
     async def _renew(self) -> None:

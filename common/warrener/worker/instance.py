@@ -76,7 +76,9 @@ class WorkerPublisher:
             "origin_routing_key": delivery.routing_key,
             "origin_kind": delivery.kind,
         }
-        log.warning("parked a message", queue=delivery.queue, kind=delivery.kind, reason=reason)
+        log.warning(
+            "sending a message to the dead-letter queue", queue=delivery.queue, kind=delivery.kind, reason=reason
+        )
         tries = 0
         while not await self._publish(
             Message(
@@ -117,7 +119,12 @@ class WorkerPublisher:
         except UnroutableError as error:
             if message.routing_key not in self._unroutable_keys:
                 self._unroutable_keys.add(message.routing_key)
-                log.warning("nobody listens", exchange=message.exchange, key=message.routing_key, error=str(error))
+                log.warning(
+                    "message is unroutable, no queue is bound",
+                    exchange=message.exchange,
+                    key=message.routing_key,
+                    error=str(error),
+                )
             return False
         except BrokerUnavailableError as error:
             self.log_outage(error)
@@ -129,12 +136,12 @@ class WorkerPublisher:
     def log_outage(self, error: BrokerUnavailableError) -> None:
         """Log that the broker is unavailable, once per outage."""
         if not self._broker_down:
-            log.warning("the broker does not answer; going on, and trying again", error=str(error))
+            log.warning("broker unavailable, retrying", error=str(error))
         self._broker_down = True
 
     def _log_recovery(self) -> None:
         if self._broker_down:
-            log.info("the broker answers again")
+            log.info("broker available again")
         self._broker_down = False
 
 

@@ -117,7 +117,7 @@ class MultiKindWorker:
             return
         self._next_s = now_s + self._cooldown.total_seconds() * self._rng.uniform(1, 1.5)
         log.info(
-            "slots shift to where the backlog is",
+            "rebalancing slots to match the backlog",
             **{task_queue: f"{targets[task_queue]}→{divided[task_queue]}" for task_queue in divided},
         )
         for task_queue, slots in divided.items():
@@ -148,7 +148,7 @@ class MultiKindWorker:
                 spare -= taken
                 member.slots.grow(taken)
                 member.on_slots_changed()
-        assert spare == 0, "what is parted with is meant for somebody"
+        assert spare == 0, "every released slot must be assigned to a task queue"
 
 
 def _sum_queue_demand(task_queue: str, demands: list[SchedulerDemand], site: str) -> SlotDemand:

@@ -72,13 +72,13 @@ def build_success(output: Json, seconds: float) -> AttemptResult:
             return build_failure(FailureCause.ERROR, _format_output_too_large(len(raw)), seconds)
         if duplicate_keys := _find_duplicate_json_keys(output):
             return build_failure(
-                FailureCause.ERROR, f"the output has two keys that are one in JSON: {duplicate_keys}", seconds
+                FailureCause.ERROR, f"the output has two keys that are identical in JSON: {duplicate_keys}", seconds
             )
         # Parse the output as the scheduler will, nested inside a message. This turns tuples into lists and rejects
         # nesting that is too deep.
         output = from_json(b"[[[[%b]]]]" % raw)[0][0][0][0]
     except (TypeError, ValueError, RecursionError) as error:
-        message = f"the output is not JSON: {error}; return text, numbers, booleans, lists and objects of these"
+        message = f"the output is not JSON: {error}; return only strings, numbers, booleans, lists and dicts"
         return build_failure(FailureCause.ERROR, message, seconds)
     return AttemptResult(
         AttemptOutcome.SUCCEEDED, output=output, seconds=seconds, size_bytes=BASE_REPORT_BYTES + len(raw)
@@ -127,14 +127,16 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
             blames_host=_is_host_fault(error)
         )
     except BaseException:  # noqa: BLE001 - formatting a user's exception runs user code
-        return build_failure(FailureCause.ERROR, f"it raised {type(error).__name__}, which cannot be shown", seconds)
+        return build_failure(
+            FailureCause.ERROR, f"the task raised {type(error).__name__}, which cannot be formatted", seconds
+        )
 
 
 def format_exception(error: BaseException) -> str:
     """Format an exception for the function's author, with its message, its causes and its traceback."""
     summary = _format_exception_only(error)
     if isinstance(error, SystemExit | KeyboardInterrupt):
-        summary = f"it tried to end the process: {summary}"
+        summary = f"the task tried to exit the process: {summary}"
     if isinstance(error, BaseExceptionGroup):
         summary = "\n".join(
             [summary, *(f"  - {_format_exception_only(nested)}" for nested in error.exceptions[:_MAX_NESTED_ERRORS])]
@@ -180,7 +182,7 @@ def _is_host_fault(error: BaseException) -> bool:
 
 def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
     """Return the report for an attempt whose grant arrived too late to start, for example after a stall."""
-    message = "its worker was held up, and did not begin"
+    message = "the attempt was not started because its worker was delayed until the lease had almost expired"
     return AttemptReport(
         run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=AttemptOutcome.FAILED, cause=FailureCause.LOST,
         message=message, begun=False,
@@ -235,6 +237,6 @@ def sanitize_text(text: str) -> str:
 
 def _format_output_too_large(size: int) -> str:
     return (
-        f"the output has {size:,} bytes as JSON; at most {MAX_OUTPUT_BYTES:,} travel: write the data to a file,"
-        " return its path, and stage it"
+        f"the output has {size:,} bytes as JSON (maximum: {MAX_OUTPUT_BYTES:,}): write the data to a file, "
+        "return its path, and stage it"
     )

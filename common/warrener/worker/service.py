@@ -118,7 +118,7 @@ class WorkerService:
             self._instance.spawn(self._drain())
 
     async def _drain(self) -> None:
-        log.info("worker drains: it takes no more orders, and ends with its last attempt", worker=self.identity.name)
+        log.info("worker draining, will exit after its last attempt", worker=self.identity.name)
         self.heartbeats.trigger()
         await self._consumer.stop()
         await self._attempts.wait_until_idle()
@@ -160,9 +160,9 @@ class WorkerService:
     async def _start(self) -> None:
         identity = self.identity
         log.info(
-            "worker starts",
+            "worker starting",
             worker=identity.name,
-            boot=identity.instance_id,
+            instance_id=identity.instance_id,
             kind=str(identity.kind),
             slots=identity.slots,
         )
@@ -172,7 +172,8 @@ class WorkerService:
             await self._spooled_reports.load()
         except OSError as error:
             raise InvalidSettingsError(
-                f"WARRENER_SITE_ROOT: the spool of {identity.name} below {identity.site.root} cannot be used: {error}"
+                f"WARRENER_SITE_ROOT: cannot use the spool directory of {identity.name} in "
+                f"{identity.site.root}: {error}"
             ) from error
         if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
             self.heartbeats.site_dir_id = await asyncio.to_thread(get_site_dir_id, identity.site.root)
@@ -208,7 +209,7 @@ class WorkerService:
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
         """Shut down in order: stop consuming, finish the attempts, send their reports, and send a last heartbeat."""
-        log.info("worker stops", worker=self.identity.name)
+        log.info("worker stopping", worker=self.identity.name)
         self.heartbeats.state = "draining"
         self.heartbeats.trigger()
         try:
@@ -230,7 +231,7 @@ class WorkerService:
                 await self._history.mark_graceful_exit()
                 await self.heartbeats.send_heartbeat()
         except TimeoutError:
-            log.warning("not everything could be reported; the spool is sent again at the next start")
+            log.warning("timed out sending final reports, spooled reports will be sent at the next start")
 
     async def _listen(
         self, queues: Sequence[QueueDeclaration], handler: Callable[[Sequence[Delivery]], Awaitable[None]]
@@ -254,7 +255,7 @@ class WorkerService:
             for extension in reply.extensions:
                 self.heartbeats.handle_extension(extension)
         if not self.heartbeats.is_authentic(reply):
-            log.debug("ignored an answer that no scheduler can have sent")
+            log.debug("ignored an unauthenticated scheduler reply")
             return
         if reply.boot == self.identity.instance_id and reply.proof is not None:
             self._instance.spawn(self._history.save_token(NO_ATTEMPT, reply.proof))
@@ -287,4 +288,4 @@ async def _run_forever(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
     except asyncio.CancelledError:
         if task is None or task.cancelling():
             raise
-    raise RuntimeError("the intake of orders ended by itself")
+    raise RuntimeError("the dispatch consumer stopped unexpectedly")

@@ -248,5 +248,7 @@ async def _get_member_name(membership: Membership) -> str | None:
     try:
         return await membership.get_local_name()
     except MembershipUnavailableError as error:
-        log.warning("no gossip: a failure of this host will be known by its silence only", error=str(error))
+        log.warning(
+            "gossip unavailable, a failure of this host will only be detected by missed heartbeats", error=str(error)
+        )
         return None

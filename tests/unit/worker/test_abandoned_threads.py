@@ -52,7 +52,7 @@ async def test_retry_waits_for_thread_of_previous_attempt(
             await wait_until(lambda: begun)
             await owner.stop(first, "cancelled")
         report = await owner.next_report()
-        assert "the thread runs on" in report.message
+        assert "the thread cannot be stopped" in report.message
         await owner.send_receipts(report)
         assert instance.service.slots.free == 1
         again = owner.make_dispatch(kind=TaskKind.CALL, app="app", body=body, attempt=2)

@@ -95,7 +95,7 @@ async def test_disconnected_worker_loses_lease_before_standby_takes_over(tmp_pat
             way.open.set()
             await asyncio.Event().wait()
 
-    with pytest.raises(FencedError, match="another worker is called hpc, and has taken over its jobs"):
+    with pytest.raises(FencedError, match="another worker named hpc has taken over this worker's jobs"):
         await fall_silent()
     assert lost == ["its name"]
     assert not first.has_valid_lease()

@@ -81,7 +81,7 @@ def test_non_json_output_fails_attempt_with_reason(value: Any) -> None:
 def test_keys_that_collide_in_json_fail_attempt(value: Any) -> None:
     report = travelled(build_success(value, 1.0))
     assert (report.outcome, report.cause) == (AttemptOutcome.FAILED, FailureCause.ERROR)
-    assert "two keys that are one in JSON" in report.message
+    assert "two keys that are identical in JSON" in report.message
 
 
 def test_non_string_keys_are_converted_to_strings() -> None:

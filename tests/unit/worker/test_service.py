@@ -75,7 +75,7 @@ def test_worker_stops_if_dispatch_intake_ends_unexpectedly() -> None:
         with pytest.raises(ExceptionGroup) as caught:
             async with asyncio.timeout(60):
                 await instance.service.run()
-        assert caught.group_contains(RuntimeError, match="intake of orders ended by itself")
+        assert caught.group_contains(RuntimeError, match="dispatch consumer stopped unexpectedly")
 
     run_in_virtual_time(main)
 

@@ -174,7 +174,7 @@ class EventLoopPool:
         if blocker is not None and loop.missed_probes == BLOCKED_AFTER_PROBES:
             self._on_blocked(blocker)
         if loop.missed_probes == ABANDON_AFTER_PROBES:
-            log.warning("an event loop stays blocked: the calls that wait on it are given up", calls=len(loop.calls))
+            log.warning("event loop is still blocked, abandoning its calls", calls=len(loop.calls))
         for call in loop.take_unstarted():
             self._get_responsive_loop().submit(call)
         for call in list(loop.calls):
@@ -239,8 +239,8 @@ class CoroutineCall:
         """Fail the call as lost, so that it is requeued. It is cancelled if its loop ever becomes responsive again."""
         if self._on_complete is not None:
             self.cancel()
-            blocker_name = blocker.dispatch.body["function"] if blocker else "a task that a function left there"
-            reason = f"the event loop on which it waited is blocked by {blocker_name}"
+            blocker_name = blocker.dispatch.body["function"] if blocker else "a background task that a function started"
+            reason = f"the call's event loop is blocked by {blocker_name}"
             self._notify_complete(None, TaskFailedError(FailureCause.LOST, reason))
 
     def _notify_complete(self, output: Any, error: BaseException | None) -> None:

@@ -58,7 +58,7 @@ class FunctionLoadError(TaskFailedError):
     """The function cannot be imported in a subprocess."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(FailureCause.ERROR, f"the process for this function cannot load it: {reason}")
+        super().__init__(FailureCause.ERROR, f"the function cannot be loaded in its subprocess: {reason}")
 
 
 class CallProcessPool:
@@ -149,7 +149,9 @@ class _CallProcess:
                 parent_socket.close()
                 self._log_pipes.close()
                 raise TaskFailedError(
-                    FailureCause.ERROR, f"no process can be started for it: {error.strerror}", blames_host=True
+                    FailureCause.ERROR,
+                    f"cannot start a subprocess for the function: {error.strerror}",
+                    blames_host=True,
                 ) from error
         self._rlimit_marker = int(marker[:14], 16)
         # There is no race, because the process runs no function until it gets a request.
@@ -210,7 +212,7 @@ class _CallProcess:
         while self._process.poll() is None and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         code = self._process.poll()
-        log.warning("a function ended its process", attempt=str(assignment.ref), exit_code=code)
+        log.warning("function subprocess exited unexpectedly", attempt=str(assignment.ref), exit_code=code)
         return ProcessDiedError(code)
 
     def kill(self) -> None:
@@ -245,12 +247,12 @@ def _record_progress(assignment: Assignment, progress: tuple[float | None, str] 
 
 def _describe_exit(code: int | None) -> str:
     if code is None:
-        return "its process closed the line to its worker, and was killed"
+        return "the function's process closed its connection to the worker and was killed"
     if code >= 0:
-        return f"its process ended with exit code {code} before the function returned"
+        return f"the function's process ended with exit code {code} before the function returned"
     if -code == signal.SIGKILL:
-        return "its process was killed (SIGKILL), as a host does when its memory is full"
-    return f"its process crashed ({signal.Signals(-code).name})"
+        return "the function's process was killed (SIGKILL), possibly because the host ran out of memory"
+    return f"the function's process crashed ({signal.Signals(-code).name})"
 
 
 def _build_import_spec(app: str, modules: Sequence[str]) -> dict[str, Any]:

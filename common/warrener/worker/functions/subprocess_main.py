@@ -183,7 +183,7 @@ def _load_worker(import_spec: dict[str, Any]) -> Any:
     worker = process_state.workers.get(import_spec["app"])
     if worker is None:
         raise LookupError(
-            f"Worker({import_spec['app']!r}) is not made at the top of {' or '.join(import_spec['modules'])}"
+            f"Worker({import_spec['app']!r}) is not created at the top level of {' or '.join(import_spec['modules'])}"
         )
     return worker
 

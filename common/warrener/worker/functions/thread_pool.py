@@ -38,7 +38,7 @@ class CallThreadPool(Executor):
         future: Future[T] = Future()
         with self._changed:
             if self._closed:
-                raise RuntimeError("these threads take no more calls")
+                raise RuntimeError("the thread pool is closed")
             self._jobs.append((future, lambda: fn(*args, **kwargs)))
             try:
                 self._start_thread_if_needed()

@@ -50,11 +50,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 log = structlog.get_logger("warrener.worker")
 
-_BLOCKING_ADVICE = "it should await its long steps, or be a plain `def`"
+_BLOCKING_ADVICE = "await its slow operations, or make it a plain `def`"
 
 _FORCED_ISOLATION_REMARK = (
-    "workers fell silent during earlier attempts, so this one had a process of its own;"
-    " isolate=True gives each of its calls one"
+    "workers stopped responding during earlier attempts, "
+    "so this attempt ran in its own process; set isolate=True to do that for every call"
 )
 
 _FUNCTION_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){0,7}")
@@ -97,7 +97,7 @@ class RegisteredFunction:
             raise TaskFailedError(FailureCause.REFUSED, self._format_binding_error(args, error)) from error
         raise TaskFailedError(
             FailureCause.REFUSED,
-            f"{self.name}: args must be an object of arguments by name, or a list, not {args!r:.80}",
+            f"{self.name}: args must be an object of keyword arguments or a list, not {args!r:.80}",
         )
 
     def _format_binding_error(self, args: Json, error: TypeError) -> str:
@@ -105,8 +105,8 @@ class RegisteredFunction:
         given = set(args) if isinstance(args, Mapping) else set()
         unknown = sorted(given - set(known))
         missing = [name for name in known if isinstance(args, Mapping) and name in self.required - given]
-        faults = [f"no argument {name!r}" for name in unknown] + [f"{name!r} is missing" for name in missing]
-        return f"{self.name}{self.signature} cannot be called like this: {', '.join(faults) or error}"
+        faults = [f"unknown argument {name!r}" for name in unknown] + [f"{name!r} is missing" for name in missing]
+        return f"{self.name}{self.signature} cannot be called with these arguments: {', '.join(faults) or error}"
 
 
 class Worker:
@@ -126,7 +126,7 @@ class Worker:
     def __init__(self, app: str, *, isolate: bool = False) -> None:
         if not is_valid_name(app):
             raise InvalidSettingsError(
-                f"the app name {app!r} must have 1 to 64 of a-z, 0-9 and -, without - at its ends"
+                f"the app name {app!r} must have 1 to 64 characters (a-z, 0-9 and -), and must not start or end with -"
             )
         self.app = app
         self.isolate = isolate
@@ -167,13 +167,16 @@ class Worker:
         short_name = name or str(getattr(call, "__name__", ""))
         if not _FUNCTION_NAME.fullmatch(short_name):
             raise InvalidSettingsError(
-                f"{short_name!r} cannot name a function of {self.app}; say @worker.function(name=...)"
+                f"{short_name!r} is not a valid name for a function of {self.app}; "
+                "set one with @worker.function(name=...)"
             )
         full_name = f"{self.app}.{short_name}"
         if full_name in self.functions:
             raise InvalidSettingsError(f"{full_name} is registered twice; give one of them another name")
         if inspect.isasyncgenfunction(call) or inspect.isgeneratorfunction(call):
-            raise InvalidSettingsError(f"{full_name} is a generator; a function of a worker returns its output at once")
+            raise InvalidSettingsError(
+                f"{full_name} is a generator; a worker function must return its output instead of yielding it"
+            )
         # detects objects with `async def __call__`
         is_async = inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(getattr(call, "__call__", None))  # noqa: B004
         isolated = self.isolate if isolate is None else isolate
@@ -195,8 +198,8 @@ class Worker:
         if settings.broker.startswith("memory:") and not settings.join:
             module = Path(sys.argv[0]).stem if self.module == "__main__" else self.module
             raise InvalidSettingsError(
-                "WARRENER_BROKER is not set, and programs of a fleet meet at a broker: set it to"
-                f" amqp://user:password@host/vhost; on one machine, `warrener up --app {module}` serves these functions"
+                "WARRENER_BROKER is not set, and a standalone worker needs a broker: set it to "
+                f"amqp://user:password@host/vhost; on a single machine, run `warrener up --app {module}` instead"
             )
         return settings
 
@@ -311,7 +314,7 @@ class CallExecutor:
 
     async def _run_on_dedicated_loop(self, assignment: Assignment, name: str, call: Callable[[], Any]) -> Any:
         assignment.failure_note = (
-            f"{name} has blocked its event loop before, so each call has one of its own; {_BLOCKING_ADVICE}"
+            f"{name} has blocked its event loop before, so each call runs on a dedicated loop; {_BLOCKING_ADVICE}"
         )
         own_loop = DedicatedLoopCall(call)
         try:
@@ -338,12 +341,12 @@ class CallExecutor:
         name = str(assignment.dispatch.body["function"])
         self._blocking.add(name)
         assignment.failure_note = f"{name} blocks its event loop; {_BLOCKING_ADVICE}"
-        log.warning("a function blocks its event loop; from now on it gets one of its own", function=name)
+        log.warning("function blocks its event loop, future calls will use a dedicated loop", function=name)
 
     def _format_unknown_function(self, name: str) -> str:
         near = difflib.get_close_matches(name, self._worker.functions, n=3)
         known = ", ".join(near or sorted(self._worker.functions)[:10]) or "(none)"
-        hint = "did you mean" if near else "it has"
+        hint = "did you mean" if near else "available functions:"
         return f"the worker {self._worker.app} has no function {name[:80]!r}; {hint} {known}"
 
 

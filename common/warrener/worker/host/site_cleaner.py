@@ -98,8 +98,8 @@ class PeriodicSiteCleaner:
             try:
                 await (self.clean() if connect_remote is None else self.clean_remote(connect_remote))
             except Exception as error:  # noqa: BLE001 - a remote host can return anything
-                where = str(self._site.root) if connect_remote is None else "the host of the jobs"
-                log.warning("the site is not cleaned this time", site=where, reason=str(error))
+                where = str(self._site.root) if connect_remote is None else "remote target"
+                log.warning("site cleanup failed, retrying at the next interval", site=where, reason=str(error))
 
     async def clean(self) -> list[Removal]:
         """Remove unneeded directories, unless another worker is doing so or has just done so.
@@ -142,19 +142,19 @@ class PeriodicSiteCleaner:
                 return []
             found = cleaner.scan(policy)
             if cleaner.has_only_unknown_runs:
-                log.warning("the store knows none of the runs at this site, so no folder is removed")
+                log.warning("none of the runs at this site are in the database, no run directories removed")
             done = cleaner.remove(select_removals(found, policy, cleaner.get_free_bytes()))
         except CleanupStoppedError:
             return []
         for removal in done.removed:
             log.info(
-                "removed a folder that no run needs",
-                what=f"{removal.candidate.kind} {removal.candidate.name}",
-                why=removal.reason,
+                "removed an unused directory",
+                item=f"{removal.candidate.kind} {removal.candidate.name}",
+                reason=removal.reason,
                 size_bytes=removal.candidate.size_bytes,
             )
         for error in done.errors:
-            log.warning("a folder at the site cannot be removed", what=error)
+            log.warning("cannot remove a directory at the site", error=error)
         return done.removed
 
     def _build_run_lookup(self, thread: _CleanupThread) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
@@ -169,7 +169,9 @@ class PeriodicSiteCleaner:
                 self._broker, self._worker, "ends", request, read, timeout_s=_REPLY_TIMEOUT_S
             )
         except TimeoutError:
-            raise UnavailableError("no scheduler says which runs are over, so no folder is removed") from None
+            raise UnavailableError(
+                "no scheduler responded with the list of finished runs, so no directories were removed"
+            ) from None
         return {completion.run: completion for completion in completions}
 
     def _parse_verified_reply(self, token: str, delivery: Delivery) -> list[RunCompletion] | None:
@@ -178,7 +180,7 @@ class PeriodicSiteCleaner:
             self._verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
             response = decode(delivery.kind, delivery.body, RunCompletionResponse)
         except (ForgedMessageError, InvalidMessageError) as error:
-            log.debug("ignored an answer that is not a scheduler's", reason=str(error))
+            log.debug("ignored an invalid or unsigned reply", reason=str(error))
             return None
         return response.ends if response.token == token else None
 

@@ -114,7 +114,7 @@ def get_site_dir_id(root: Path) -> str:
             _create_site_dir_id(path)
         found = read_regular_file(path, 100).decode("ascii").strip()
     except (OSError, ValueError) as error:
-        log.warning("the id of the site's folder cannot be read", file=str(path), error=str(error))
+        log.warning("cannot read the site directory ID", file=str(path), error=str(error))
         return ""
     return found if found.isalnum() and len(found) <= 32 else ""  # noqa: PLR2004 - the maximum length in a heartbeat
 

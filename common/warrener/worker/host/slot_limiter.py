@@ -46,7 +46,7 @@ class SlotLimiter:
         """Apply the limit that an earlier worker process saved. Raises `OSError` if it cannot be read."""
         saved = await self._state_store.load_limit()
         if saved is not None and saved.slots is not None:
-            log.info("an earlier limit is obeyed", slots=saved.slots, reason=saved.reason)
+            log.info("applying saved slot limit", slots=saved.slots, reason=saved.reason)
             self.limit = saved.slots
             self._apply()
 
@@ -55,16 +55,16 @@ class SlotLimiter:
         if limit.slots == self.limit:
             return
         if limit.slots is None:
-            log.info("no limit any more: all slots may be filled")
+            log.info("slot limit removed")
         else:
-            log.warning("a scheduler limits this worker", slots=limit.slots, reason=limit.reason)
+            log.warning("slot limit set by a scheduler", slots=limit.slots, reason=limit.reason)
         self.limit = limit.slots
         self._apply()
         self._on_change()
         try:
             await self._state_store.save_limit(limit)
         except OSError as error:  # After a restart, the worker then accepts work until a scheduler repeats the limit.
-            log.warning("the limit cannot be kept", error=str(error))
+            log.warning("cannot save the slot limit", error=str(error))
 
     async def watch(self) -> None:
         """Sample the host's load periodically, until cancelled."""
@@ -82,7 +82,7 @@ class SlotLimiter:
         if withheld == self.withheld_by_load:
             return
         log.info(
-            "slots are withheld for the load of this host" if withheld else "the load withholds no slots any more",
+            "withholding slots because of host load" if withheld else "host load is back to normal, no slots withheld",
             withheld=withheld, load=round(throttle.load, 1), memory_free=round(sample.memory_free, 3),
         )  # fmt: skip
         self.withheld_by_load = withheld

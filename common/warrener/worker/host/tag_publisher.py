@@ -65,7 +65,7 @@ class TagPublisher:
             self._on_member_name(await self._membership.get_local_name())
             return (await self._membership.get_local_tags()).get(self._key)
         except MembershipUnavailableError as error:
-            self._warn(error, "gossip does not hear of this worker")
+            self._warn(error, "cannot publish this worker's gossip tag")
             return None
 
     async def _publish_with_fallback(self) -> str | None:
@@ -78,15 +78,17 @@ class TagPublisher:
                 if short:
                     self._warn(
                         error,
-                        "the tags of the workers beside one agent do not fit into 512 bytes; gossip does not hear of"
-                        " this worker, its heartbeats say everything: give workers shorter names, or fewer one agent",
+                        "cannot publish this worker's gossip tag because the agent's tags would exceed 512 "
+                        "bytes (heartbeats are not affected); use shorter worker names or fewer workers per agent",
                     )
             except MembershipUnavailableError as error:
-                self._warn(error, "gossip does not hear of this worker")
+                self._warn(error, "cannot publish this worker's gossip tag")
                 return None
             else:
                 if short and not self._short:
-                    log.info("this worker's tag is a short one: others beside the agent take room", worker=self._worker)
+                    log.info(
+                        "using a short gossip tag because the agent's tag space is nearly full", worker=self._worker
+                    )
                 self._short, self._last_error_type = short, None
                 return text
         return None
@@ -95,7 +97,7 @@ class TagPublisher:
         try:
             await self._membership.set_tags({self._key: text})
         except (MembershipUnavailableError, InvalidRequestError) as error:
-            self._warn(error, "gossip does not hear of this worker")
+            self._warn(error, "cannot publish this worker's gossip tag")
 
     def _warn(self, error: Exception, message: str) -> None:
         if self._last_error_type is not type(error):

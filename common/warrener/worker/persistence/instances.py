@@ -60,7 +60,7 @@ class InstanceHistory:
         self.journal.open(await self._state_store.open_journal())
         if self.journal.interrupted:
             tasks = [interrupted.task_name for interrupted in self.journal.interrupted[:10]]
-            log.warning("the last process died with this in hand", worker=self._identity.name, tasks=tasks)
+            log.warning("previous worker process died while running tasks", worker=self._identity.name, tasks=tasks)
 
     async def save_token(self, ref: AttemptRef, token: str) -> None:
         """Save a claim token that was granted to this instance. Only the first call has an effect."""
@@ -73,7 +73,7 @@ class InstanceHistory:
             await self._state_store.save_instance(self._current)
         # After a restart, this instance's attempts are then requeued only when their leases expire.
         except OSError as error:
-            log.warning("the proof of this life cannot be kept", worker=self._identity.name, error=str(error))
+            log.warning("cannot save the worker instance token", worker=self._identity.name, error=str(error))
         self.token_saved.set()
 
     async def mark_graceful_exit(self) -> None:
@@ -95,7 +95,9 @@ class InstanceHistory:
         try:
             await self._state_store.delete_instances([instance.boot for instance in announced])
         except OSError as error:  # The next instance then announces them again.
-            log.warning("the proofs of earlier lives cannot be removed", worker=self._identity.name, error=str(error))
+            log.warning(
+                "cannot delete the tokens of earlier worker instances", worker=self._identity.name, error=str(error)
+            )
 
 
 LOCK_POLL_INTERVAL_S = 0.2
@@ -109,9 +111,11 @@ async def hold_instance_lock(directory: Path, name: str) -> AsyncIterator[None]:
         while not _try_lock(descriptor):
             if not logged:
                 log.warning(
-                    "another process holds this worker's name, and this one waits for its end: end it, or give one of"
-                    " them another name with WARRENER_WORKER", worker=name, process=_describe_lock_holder(descriptor),
-                )  # fmt: skip
+                    "another process is using this worker name, waiting for it to exit; stop it, "
+                    "or set a different WARRENER_WORKER for one of them",
+                    worker=name,
+                    process=_describe_lock_holder(descriptor),
+                )
                 logged = True
             await asyncio.sleep(LOCK_POLL_INTERVAL_S)
         yield
@@ -135,7 +139,7 @@ def _describe_lock_holder(descriptor: int) -> str:
                     pid, lock
                 ):
                     return f"{pid} ({Path(f'/proc/{pid}/comm').read_text(errors='replace').strip()})"
-    return "not visible from here: in another container, or on another host"
+    return "unknown (in another container or on another host)"
 
 
 def _has_file_open(pid: str, file: os.stat_result) -> bool:

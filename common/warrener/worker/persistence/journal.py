@@ -180,5 +180,5 @@ def open_journal(directory: Path) -> JournalBuffer:
             path.rename(path.with_name(f"{path.name}.{os.urandom(4).hex()}"))  # A job has put something else there.
         return JournalFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
     except OSError as error:
-        log.warning("the attempts in hand cannot be noted", folder=str(directory), error=str(error))
+        log.warning("cannot open the journal of running attempts", directory=str(directory), error=str(error))
         return bytearray(JOURNAL_SIZE_BYTES)

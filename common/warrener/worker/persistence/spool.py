@@ -225,18 +225,18 @@ class DirectorySpool:
             self._quarantine_file(path, error)
             return None
         if path.name != _get_file_name(entry.ref):
-            self._quarantine_file(path, ValueError(f"it holds the report of {entry.ref}"))
+            self._quarantine_file(path, ValueError(f"the file contains the report of another attempt, {entry.ref}"))
             return None
         return entry
 
     def _quarantine_file(self, path: Path, error: Exception) -> None:
         bad = self._directory / "bad"
-        log.error("a spooled report cannot be read; it was moved aside", file=str(path), to=str(bad), error=str(error))
+        log.error("cannot read a spooled report, quarantining it", file=str(path), to=str(bad), error=str(error))
         try:
             bad.mkdir(exist_ok=True, mode=0o700)
             path.replace(bad / path.name)
         except OSError as failure:
-            log.error("the unreadable report stays where it is", file=str(path), error=str(failure))
+            log.error("cannot quarantine the unreadable report", file=str(path), error=str(failure))
 
     def _put(self, entries: Iterable[SpoolEntry]) -> None:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)

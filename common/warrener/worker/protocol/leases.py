@@ -95,7 +95,7 @@ class LeaseTracker:
         try:
             await executor.extend_lease(attempt.assignment)
         except Exception as error:
-            log.exception("the performer did not take an extension", attempt=str(attempt.ref), error=str(error))
+            log.exception("executor failed to extend a lease", attempt=str(attempt.ref), error=str(error))
 
     async def enforce_expiry(self, on_expired: Callable[[ActiveAttempt], None]) -> None:
         """Call `on_expired` for each attempt whose lease is about to expire. Runs until cancelled.

@@ -259,7 +259,9 @@ class SpooledReportSender:
             await self._spool.put([entry.spooled for entry in fresh])
         except OSError as error:
             # Send the reports from memory anyway. They are lost only if the worker crashes before the receipt.
-            log.error("cannot write to the spool; reports are sent unkept", count=len(fresh), error=str(error))
+            log.error(
+                "cannot write to the spool, sending reports without saving them", count=len(fresh), error=str(error)
+            )
         crash_point("worker.spooled")
         del self._unwritten[: len(fresh)]
         for entry in fresh:
@@ -341,7 +343,7 @@ async def clean_up_attempt(executor: TaskExecutor, ref: AttemptRef) -> None:
         try:
             await executor.clean_up(ref)
         except Exception as error:
-            log.exception("the performer could not forget an attempt", attempt=str(ref), error=str(error))
+            log.exception("executor failed to clean up an attempt", attempt=str(ref), error=str(error))
 
 
 def _split_into_batches(due: Sequence[_PendingReport]) -> Iterator[list[_PendingReport]]:

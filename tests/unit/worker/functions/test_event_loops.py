@@ -183,8 +183,9 @@ async def test_failure_message_mentions_that_function_blocked_its_loop(
     executor.close()
     threads.shutdown()
     await owner.close()
-    advice = "it should await its long steps, or be a plain `def`"
+    advice = "await its slow operations, or make it a plain `def`"
     assert text == [
         f"ValueError: no; app.blocks blocks its event loop; {advice}",
-        f"ValueError: no; app.blocks has blocked its event loop before, so each call has one of its own; {advice}",
+        "ValueError: no; app.blocks has blocked its event loop before, "
+        f"so each call runs on a dedicated loop; {advice}",
     ]

@@ -218,15 +218,15 @@ async def test_function_reports_progress_and_reads_progress_of_last_attempt(call
 
 async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
     for function, code, text in (
-        ("exits", 3, "exit code 3"), ("crashes", 139, "SIGSEGV"), ("is_killed", 137, "memory is full"),
+        ("exits", 3, "exit code 3"), ("crashes", 139, "SIGSEGV"), ("is_killed", 137, "out of memory"),
     ):  # fmt: skip
         with pytest.raises(TaskFailedError, match=text) as caught:
             await call(function)
         assert (caught.value.cause, caught.value.exit_code) == (FailureCause.EXIT, code)
-    with pytest.raises(TaskFailedError, match="memory is full") as caught:
+    with pytest.raises(TaskFailedError, match="out of memory") as caught:
         await call("is_killed", isolated=True)
     assert caught.value.cause is FailureCause.POISON
-    for function, text in (("raises", "ValueError: no"), ("leaves", "tried to end the process")):
+    for function, text in (("raises", "ValueError: no"), ("leaves", "tried to exit the process")):
         with pytest.raises(TaskFailedError, match=text) as caught:
             await call(function)
         assert caught.value.cause is FailureCause.ERROR
@@ -234,7 +234,7 @@ async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
 
 async def test_call_isolated_by_scheduler_has_note_with_reason(call: Caller) -> None:
     assert await call("here", isolated=True) != os.getpid()
-    assert "workers fell silent during earlier attempts" in call.last.failure_note
+    assert "workers stopped responding during earlier attempts" in call.last.failure_note
     await call("pid", isolated=True)
     assert call.last.failure_note == ""
 

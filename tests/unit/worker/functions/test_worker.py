@@ -100,7 +100,7 @@ async def test_sync_and_async_functions_accept_keyword_or_positional_arguments()
     ("function", "args", "text"),
     [
         ("images.thumbnail", {"size": 1}, "'path' is missing"),
-        ("images.thumbnail", {"path": "a", "colour": 1}, "no argument 'colour'"),
+        ("images.thumbnail", {"path": "a", "colour": 1}, "unknown argument 'colour'"),
         ("images.thumbnail", [1, 2, 3], "too many positional arguments"),
         ("images.thumbnail", "a", "args must be an object"),
         ("images.thumbnial", {}, "did you mean images.thumbnail"),
@@ -116,7 +116,7 @@ async def test_invalid_call_is_rejected_with_reason(function: str, args: Any, te
 @pytest.mark.parametrize(
     ("function", "error", "text"),
     [
-        ("leave", TaskFailedError, "tried to end the process"),
+        ("leave", TaskFailedError, "tried to exit the process"),
         ("exhausted", RuntimeError, "StopIteration"),
         ("closed", RuntimeError, "GeneratorExit"),
         ("fails", TaskFailedError, "told so"),
@@ -150,14 +150,14 @@ def test_worker_without_broker_exits_and_suggests_warrener_up(tmp_path: Path) ->
     )
     assert done.returncode == 2
     assert "WARRENER_BROKER is not set" in done.stderr
-    assert "`warrener up --app images` serves these functions" in done.stderr
+    assert "run `warrener up --app images` instead" in done.stderr
 
 
 def test_invalid_function_registrations_are_rejected() -> None:
     mine = Worker("mine")
-    with pytest.raises(InvalidSettingsError, match="cannot name a function"):
+    with pytest.raises(InvalidSettingsError, match="is not a valid name for a function"):
         mine.function(lambda: None)
-    with pytest.raises(InvalidSettingsError, match="cannot name a function"):
+    with pytest.raises(InvalidSettingsError, match="is not a valid name for a function"):
         mine.function(functools.partial(print))
     mine.function(print)
     with pytest.raises(InvalidSettingsError, match="registered twice"):

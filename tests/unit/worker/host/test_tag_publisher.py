@@ -67,13 +67,13 @@ async def test_short_tag_is_used_if_full_tag_does_not_fit() -> None:
     gossip = pool(other="x" * 470)
     with capture_logs() as logs:
         await shines(gossip, lambda reported: reported.get("w:job-a") == tags.format_worker_tag(TAG, short=True))
-    assert "short one" in str(logs)
+    assert "short gossip tag" in str(logs)
 
 
 async def test_tag_that_does_not_fit_is_logged_once() -> None:
     gossip, polls = pool(other="x" * 490), []
     with capture_logs() as logs:
         await shines(gossip, lambda _: polls.append(1) or len(polls) > 30)
-    text = [line for line in logs if "do not fit into 512 bytes" in line["event"]]
+    text = [line for line in logs if "would exceed 512 bytes" in line["event"]]
     assert len(text) == 1
     assert text[0]["worker"] == NAME

@@ -30,7 +30,7 @@ async def test_second_instance_starts_after_first_releases_lock(tmp_path: Path) 
                 assert not begun.is_set()
             await asyncio.wait_for(begun.wait(), 5)
     (text,) = logs
-    assert "give one of them another name with WARRENER_WORKER" in text["event"]
+    assert "set a different WARRENER_WORKER for one of them" in text["event"]
 
 
 async def test_process_forked_by_function_does_not_keep_lock(tmp_path: Path) -> None:
