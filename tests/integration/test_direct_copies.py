@@ -151,7 +151,7 @@ async def test_full_disk_does_not_corrupt_authorized_keys(pair: HostPair) -> Non
     [
         ("ssh", 'ssh -p "${SSH_CONNECTION##* }" "$@"', "Host key verification failed", 2),  # A different host responds.
         ("ssh", 'ssh -b 127.0.0.2 "$@"', "Permission denied", 2),
-        ("ssh-keygen", "echo 'cert-authority ssh-ed25519 A' >key.pub", "strange answer", 2),
+        ("ssh-keygen", "echo 'cert-authority ssh-ed25519 A' >key.pub", "unexpected response", 2),
         ("ssh", 'ssh "$@" | tr x y', "has arrived with the sha256", 1),
     ],
 )
@@ -161,7 +161,7 @@ async def test_failed_direct_copy_falls_back_to_worker_and_failed_login_is_not_r
     worker = pair.worker()
     with replace_program(pair.to, program, script), capture_logs() as logs:
         await pair.copy(worker)
-    (line,) = [line for line in logs if line["event"] == "a file goes through the worker"]
+    (line,) = [line for line in logs if line["event"] == "direct copy not possible, copying through the worker"]
     assert reason in line["reason"]
     assert pair.has_no_key_left()
     await pair.copy(worker)

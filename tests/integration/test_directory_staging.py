@@ -138,7 +138,7 @@ async def test_glob_stages_only_matching_files(world: StagingTestbed, way: str) 
     write(world.places[way], {"2026-01/a.csv": b"1", "2026-01/a.txt": b"2", "2026-02/a.csv": b"3", "2025/a.csv": b"4"})
     await world.stage(f"{world.urls[way]}/2026-*/*.csv", "in/")
     assert read(world.run) == {"in/2026-01/a.csv": b"1", "in/2026-02/a.csv": b"3"}
-    with pytest.raises(TaskFailedError, match="no file there has such a name"):
+    with pytest.raises(TaskFailedError, match="no file matches the pattern"):
         await world.stage(f"{world.urls[way]}/2027-*/", "in/")
 
 
@@ -291,7 +291,7 @@ async def test_free_space_is_checked_before_transfer(
     world = StagingTestbed(tmp_path, sshd.client, {"one": host}, small=small_disk)
     write(world.run / "out", {"a": bytes(1_500_000), "b": bytes(1_500_000)})
     to = f"file:{small_disk}/x/" if way == "file" else f"sftp://{host}{small_disk}/x/"
-    with pytest.raises(TaskFailedError, match=r"MiB are free there, 2\.861 MiB are to come") as failed:
+    with pytest.raises(TaskFailedError, match=r"MiB free at the destination, 2\.861 MiB needed") as failed:
         await world.stage("out/", to)
     assert failed.value.cause is FailureCause.STAGE
     assert not read(small_disk)

@@ -59,7 +59,7 @@ async def testbed(sshd: SshServer, tmp_path: Path) -> AsyncIterator[ScpTestbed]:
 
 
 async def test_large_executable_is_uploaded_and_downloaded_without_sftp(testbed: ScpTestbed) -> None:
-    with pytest.raises(UnavailableError, match="no SFTP session"):
+    with pytest.raises(UnavailableError, match="cannot open an SFTP session"):
         await testbed.hosts.get_sftp(("127.0.0.1", testbed.server.port))
     data = os.urandom(9_000_000)
     (testbed.run / "b").write_bytes(data)
@@ -135,8 +135,8 @@ async def test_full_remote_disk_is_reported(testbed: ScpTestbed) -> None:
         ("sh", "yes", "prints too much"),
         ("sh", "cat /dev/zero", "prints too much"),
         ("sh", "cat >/dev/null", "too slow"),
-        ("sh", "echo only scp here", "has to run sh .*only scp here"),
-        ("stat", "echo -1 644 0", "strange answer"),
+        ("sh", "echo only scp here", "must be able to run sh .*only scp here"),
+        ("stat", "echo -1 644 0", "unexpected response"),
     ],
 )
 async def test_hostile_host_causes_clear_error_and_changes_no_files(

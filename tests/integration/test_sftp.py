@@ -81,10 +81,10 @@ async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: P
     (testbed.archive / "link").symlink_to(tmp_path / "secret")
     (testbed.archive / "out").symlink_to(tmp_path)
     for name in ("link", "out/secret"):
-        with pytest.raises(TaskFailedError, match="lies outside") as failed:
+        with pytest.raises(TaskFailedError, match="is outside") as failed:
             await testbed.fetched(name)
         assert failed.value.cause is FailureCause.REFUSED
-    with pytest.raises(TaskFailedError, match="lies outside"):
+    with pytest.raises(TaskFailedError, match="is outside"):
         await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/out/new/b")
     assert not (tmp_path / "new").exists()
 
@@ -117,7 +117,7 @@ async def test_login_is_refused_if_host_key_changed(sshd: SshServer, tmp_path: P
     key = (client / "id_ed25519.pub").read_text()  # Any key other than the host's will do.
     (client / "known_hosts").write_text(f"[127.0.0.1]:{sshd.port} {key}")
     place = SftpTestbed(tmp_path, sshd, client)
-    with pytest.raises(TaskFailedError, match="its host key is not the one"):
+    with pytest.raises(TaskFailedError, match="its host key is missing from"):
         await place.fetched()
     (client / "known_hosts").unlink()
     with pytest.raises(TaskFailedError, match="known_hosts is missing"):
@@ -129,9 +129,9 @@ async def test_failed_login_is_not_retried_immediately(sshd: SshServer, tmp_path
     shutil.copytree(sshd.client, client)
     (client / "id_ed25519").unlink()
     place = SftpTestbed(tmp_path, sshd, client)
-    with pytest.raises(TaskFailedError, match="refuses our login"):
+    with pytest.raises(TaskFailedError, match="rejected the login"):
         await place.fetched()
-    with pytest.raises(TaskFailedError, match="So that we are not banned"):
+    with pytest.raises(TaskFailedError, match="To avoid a ban"):
         await place.fetched()
 
 

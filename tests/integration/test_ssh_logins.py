@@ -80,8 +80,8 @@ async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart
     key.parent.mkdir(parents=True)
     async with TargetFactory(make_ssh_settings(ssh.parent, ssh=ssh, ssh_key="secret://hpc/key")) as location:
         for data, mode, description in (
-            (b"canary", 0o644, "chmod 600"), (b"canary", 0o600, "is no private key"),
-            (STRANGE.export_private_key(), 0o600, f"refuses our login; renew {key}"),
+            (b"canary", 0o644, "chmod 600"), (b"canary", 0o600, "is not a private key"),
+            (STRANGE.export_private_key(), 0o600, f"rejected the login; renew {key}"),
         ):  # fmt: skip
             key.write_bytes(data)
             key.chmod(mode)
@@ -104,13 +104,13 @@ async def test_logins_are_throttled_after_repeated_disconnects(sshd: SshServer, 
     for _ in range(10):
         await hosts.get_connection(host)
         await hosts.close()
-    with pytest.raises(UnavailableError, match="ends our connections again and again"):
+    with pytest.raises(UnavailableError, match="keeps closing the connection"):
         await hosts.get_connection(host)
 
 
 async def test_account_worker_logs_in_only_as_its_account(ssh: Path) -> None:
     async with TargetFactory(make_ssh_settings(ssh.parent, target="hpc", account="no-such-user")) as location:
-        with pytest.raises(UnavailableError, match="refuses our login as no-such-user"):
+        with pytest.raises(UnavailableError, match="rejected the login as no-such-user"):
             await log_in(location)
 
 
@@ -121,7 +121,7 @@ async def test_logins_are_throttled_after_repeated_connection_resets(ssh: Path) 
 
     async with await asyncio.start_server(reset, "127.0.0.1") as server:
         hosts = SshConnectionPool(ssh)
-        for description in ["cannot be reached"] * 10 + ["ends our connections again and again"]:
+        for description in ["cannot be reached"] * 10 + ["keeps closing the connection"]:
             with pytest.raises(UnavailableError, match=description):
                 await hosts.get_connection(server.sockets[0].getsockname())
 

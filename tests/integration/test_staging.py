@@ -211,9 +211,9 @@ async def test_protected_directories_are_inaccessible_even_inside_root(site: Sit
     local = site.get_run_dir(RUN) / "x"
     await transfer.fetch("file:data", local, sha256=None)
     for url in ("file:keys/orders.key", f"file:{keys}/orders.key"):
-        with pytest.raises(TaskFailedError, match="neither reads nor writes"):
+        with pytest.raises(TaskFailedError, match="cannot read or write"):
             await transfer.fetch(url, local, sha256=None)
-        with pytest.raises(TaskFailedError, match="neither reads nor writes"):
+        with pytest.raises(TaskFailedError, match="cannot read or write"):
             await transfer.deliver(local, url)
 
 
@@ -315,12 +315,12 @@ async def test_status_size_timeout_and_connection_errors_have_clear_messages(sit
     assert "HTTP 503" in busy
     assert "s3cr3t" not in busy
     for path in ("/big", "/endless"):
-        assert "1000 are allowed" in str(await refusal(http(site, web, limit_bytes=1000), site, web.url(path)))
+        assert "(maximum: 1000)" in str(await refusal(http(site, web, limit_bytes=1000), site, web.url(path)))
     quick = http(site, web, timeout=timedelta(milliseconds=200))
     assert "no data for 0.2 s" in str(await refusal(quick, site, web.url("/slow")))
     nobody = HttpTransfer(site, ("127.0.0.1",))
     refused = str(await refusal(nobody, site, "http://127.0.0.1:1/a"))
-    assert refused.endswith("127.0.0.1 does not take the connection: nothing listens there, or no network leads to it")
+    assert refused.endswith("cannot connect to 127.0.0.1: nothing listens there, or no network leads to it")
     not_tls = str(await refusal(nobody, site, web.url("/big", scheme="https")))
     assert not_tls.endswith("the other side speaks no TLS: is it http:, not https:?")
 
@@ -328,7 +328,7 @@ async def test_status_size_timeout_and_connection_errors_have_clear_messages(sit
 async def test_download_from_trickling_server_times_out(site: SiteLayout, web: WebServer) -> None:
     web.pages["/drips"] = FakeResponse(b"xy", unannounced=True, drips=True)
     quick = http(site, web, chunk_timeout=timedelta(milliseconds=200))
-    assert "less than 1 MiB came within 0.2 s" in str(await refusal(quick, site, web.url("/drips")))
+    assert "less than 1 MiB was received in 0.2 s" in str(await refusal(quick, site, web.url("/drips")))
 
 
 async def test_full_disk_during_download_leaves_no_partial_file(web: WebServer, small_disk: Path) -> None:
@@ -336,14 +336,14 @@ async def test_full_disk_during_download_leaves_no_partial_file(web: WebServer, 
     site = SiteLayout("tiny", small_disk)
     failed = await refusal(http(site, web), site, web.url("/big"))
     assert failed.cause is FailureCause.STAGE
-    assert "the disk is full: it gave way after" in str(failed)
+    assert "the disk is full: writing failed after" in str(failed)
 
 
 async def test_download_of_unknown_size_may_use_half_of_free_space(web: WebServer, small_disk: Path) -> None:
     web.pages["/more"] = FakeResponse(b"x" * 600_000, unannounced=True)
     web.pages["/less"] = FakeResponse(b"x" * 300_000, unannounced=True)
     site = SiteLayout("tiny", small_disk)
-    assert "the disk is full: it gave way after" in str(await refusal(http(site, web), site, web.url("/more")))
+    assert "the disk is full: writing failed after" in str(await refusal(http(site, web), site, web.url("/more")))
     assert len(await fetch(http(site, web), site, web.url("/less"))) == 300_000
 
 
@@ -501,5 +501,5 @@ async def test_two_items_with_same_destination_are_rejected(
     (directory / "d").mkdir()
     (site.get_run_dir(RUN) / "d").mkdir(parents=True)
     items = [{"from": f"file:{source}", "to": to.replace("ROOT", str(directory))} for source, to in (first, second)]
-    with pytest.raises(TaskFailedError, match="two items go to"):
+    with pytest.raises(TaskFailedError, match="two items have the destination"):
         await StageExecutor(open_transfers(site, roots=(directory,))).execute(assignment(site, items, []))

@@ -105,5 +105,5 @@ def test_error_for_thousands_of_unknown_fields_is_short(path: str, status: str) 
 
 @pytest.mark.parametrize("port", [65_536, 10**30])
 def test_out_of_range_port_is_rejected_before_connecting(port: int) -> None:
-    with pytest.raises(TaskFailedError, match="impossible port"):
+    with pytest.raises(TaskFailedError, match="invalid port"):
         asyncio.run(RestrictedHttpClient(["127.0.0.1"]).request("GET", f"http://127.0.0.1:{port}/"))

@@ -227,7 +227,7 @@ class VenvBuilder:
             return False
         damage = await run_in_thread(self._integrity_checker.find_damage, directory)
         if damage and log is not None:
-            log("stdout", f"the environment {directory.name} is damaged ({damage}): building it anew\n")
+            log("stdout", f"the environment {directory.name} is damaged ({damage}): rebuilding it\n")
         return not damage
 
     async def _build_with_lock(
@@ -266,8 +266,8 @@ class VenvBuilder:
         if uv is None and not python.has_ensurepip:
             raise TaskFailedError(
                 FailureCause.ENV,
-                f"{python.executable} cannot make environments: install python3-venv (on Debian and Ubuntu:"
-                f" apt install python{python.minor}-venv), or the package uv beside warrener",
+                f"{python.executable} cannot create virtual environments: install python3-venv (on Debian and "
+                f"Ubuntu: apt install python{python.minor}-venv), or install the package uv alongside warrener",
             )
         log("stdout", f"building {directory.name} for Python {python.version} with {'uv' if uv else 'pip'}\n")
         create, install = _build_uv_commands(uv, python, directory) if uv else _build_pip_commands(python, directory)
@@ -304,7 +304,8 @@ class VenvBuilder:
         except (ImportError, FileNotFoundError) as error:
             if self._builder == "uv":
                 raise TaskFailedError(
-                    FailureCause.ENV, "the worker is told to build with uv, which is missing: install the package uv"
+                    FailureCause.ENV,
+                    "the worker is configured to build with uv, which is missing: install the package uv",
                 ) from error
             return None
 

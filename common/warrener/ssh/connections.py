@@ -111,7 +111,7 @@ class SshConnectionPool:
                         session = await connection.start_sftp_client()
                 except (asyncssh.Error, TimeoutError) as error:
                     raise UnavailableError(
-                        f"{host[0]} gives us no SFTP session: {explain_connection_error(describe_error(error))}"
+                        f"cannot open an SFTP session on {host[0]}: {explain_connection_error(describe_error(error))}"
                     ) from error
                 self._sessions[host] = _TimeoutSftpClient(session, lambda: self._sessions.pop(host, None))
             return self._sessions[host]  # type: ignore[return-value]
@@ -156,7 +156,7 @@ class SshConnectionPool:
     def _start_cooldown(self, host: SshHost, cooldown_s: float, problem: str) -> UnavailableError:
         """Block logins to a host for a while, and return an error that explains why."""
         retry_at = datetime.now(UTC) + timedelta(seconds=cooldown_s)
-        reason = f"{problem}. So that we are not banned, the next try comes at {retry_at:%H:%M} UTC, or after a restart"
+        reason = f"{problem}. To avoid a ban, the next login is at {retry_at:%H:%M} UTC, or after a restart"
         self._cooldowns[host] = _LoginCooldown(time.monotonic() + cooldown_s, reason, self._hash_config_files())
         return UnavailableError(reason)
 
@@ -165,7 +165,7 @@ class SshConnectionPool:
         now_s = time.monotonic()
         due_s = self._next_login_s[host] = max(now_s, self._next_login_s.get(host, now_s)) + _LOGIN_INTERVAL_S
         if (cooldown_s := due_s - now_s - (_LOGIN_BURST - 1) * _LOGIN_INTERVAL_S) > 0:
-            self._start_cooldown(host, cooldown_s, f"{host[0]} ends our connections again and again")
+            self._start_cooldown(host, cooldown_s, f"{host[0]} keeps closing the connection")
 
     def _hash_config_files(self) -> Sequence[object]:
         """Return digests of the files that a login depends on, so that changes to them can be detected."""
@@ -183,7 +183,9 @@ class SshConnectionPool:
         named = f"{name}:{port}" if port else name
         known_hosts, trust = self._directory / "known_hosts", f"`warrener targets trust {named}`"
         if not known_hosts.is_file():
-            raise UnavailableError(f"no SSH host is known to this worker: {known_hosts} is missing; {trust} writes it")
+            raise UnavailableError(
+                f"this worker has no trusted SSH hosts: {known_hosts} is missing; run {trust} to create it"
+            )
         try:
             keys = [_read_private_key(self._key)] if self._key else self._list_usable_keys()
             return await asyncssh.connect(
@@ -192,14 +194,14 @@ class SshConnectionPool:
                 connect_timeout=CONNECT_TIMEOUT_S, login_timeout=_LOGIN_TIMEOUT_S, keepalive_interval=_KEEPALIVE_S,
             )  # fmt: skip
         except asyncssh.HostKeyNotVerifiable as error:
-            problem = f"its host key is not the one in {known_hosts}, or is not there; compare it by {trust}"
-            raise self._start_cooldown(host, _LOGIN_INTERVAL_S, f"nobody logs in at {name}: {problem}") from error
+            problem = f"its host key is missing from {known_hosts} or does not match; verify it with {trust}"
+            raise self._start_cooldown(host, _LOGIN_INTERVAL_S, f"cannot log in to {name}: {problem}") from error
         except asyncssh.PermissionDenied as error:
             remedy = (
-                f"renew {self._key}, or add its public key" if self._key else f"add a public key of {self._directory}"
+                f"renew {self._key}, or add its public key" if self._key else f"add a public key from {self._directory}"
             )
             user_text = f" as {self._user}" if self._user else ""
-            problem = f"{name} refuses our login{user_text}; {remedy} to ~/.ssh/authorized_keys there"
+            problem = f"{name} rejected the login{user_text}; {remedy} to ~/.ssh/authorized_keys on that host"
             raise self._start_cooldown(host, _AUTH_FAILURE_COOLDOWN_S, problem) from error
         except (OSError, ValueError, asyncssh.Error) as error:  # ValueError means that a local SSH file is invalid.
             # The attempt reached the host's sshd, so it counts towards the rate limit.
@@ -222,7 +224,7 @@ class SshConnectionPool:
         if found and not usable:
             own = self._directory / "id_warrener"
             raise UnavailableError(
-                f"each key in {self._directory} has a passphrase, or cannot be read; make one for this worker:"
+                f"every key in {self._directory} has a passphrase or cannot be read; create one for this worker:"
                 f' ssh-keygen -t ed25519 -N "" -f {own}'
             )
         return usable
@@ -242,9 +244,9 @@ def _read_private_key(file: Path) -> asyncssh.SSHKey:
 
     try:
         if file.stat().st_mode & 0o077:
-            raise UnavailableError(f"WARRENER_SSH_KEY: others can read {file}: chmod 600")
+            raise UnavailableError(f"WARRENER_SSH_KEY: other users can access {file}; run chmod 600 on it")
         return asyncssh.read_private_key(file)
     except OSError as error:
         raise UnavailableError(f"WARRENER_SSH_KEY: {file} cannot be read: {error.strerror}") from None
     except ValueError:
-        raise UnavailableError(f"WARRENER_SSH_KEY: {file} is no private key, or has a passphrase") from None
+        raise UnavailableError(f"WARRENER_SSH_KEY: {file} is not a private key, or has a passphrase") from None

@@ -56,7 +56,7 @@ async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
             f"{host[0]} cannot be reached: {explain_connection_error(describe_error(error))}"
         ) from error
     if key is None:
-        raise UnavailableError(f"{host[0]} shows no host key")
+        raise UnavailableError(f"{host[0]} did not present a host key")
     key_text = " ".join(key.export_public_key().decode().split()[:2])
     return OfferedHostKey(
         name, key_text, key.get_fingerprint(), [pinned_key.get_fingerprint() for pinned_key in pinned]

@@ -53,7 +53,7 @@ class ScriptSession:
     async def send_values(self, *values: object) -> None:
         """Send values, one per line, which the script reads with its `hear` function."""
         if any("\n" in str(value) for value in values):
-            raise UnavailableError("a name has a line break; rename it")
+            raise UnavailableError("a file name contains a line break; rename the file")
         await self.write("".join(f"{value}\n" for value in values).encode())
 
     async def write(self, chunk: bytes) -> None:
@@ -74,7 +74,7 @@ class ScriptSession:
                 reply = await self._read_reply()
         found = re.fullmatch(pattern, reply, re.ASCII)
         if found is None:
-            raise UnavailableError(f"{self._name} gives a strange answer: {_sanitize_text(reply)}")
+            raise UnavailableError(f"{self._name} sent an unexpected response: {_sanitize_text(reply)}")
         return found
 
     async def read(self, size_bytes: int) -> bytes:
@@ -88,13 +88,15 @@ class ScriptSession:
         while line := await self._process.stdout.readline():
             remaining_bytes -= len(line)
             if remaining_bytes < 0:
-                raise UnavailableError(f"{self._name} prints too much; quieten the start files of the account there")
+                raise UnavailableError(
+                    f"{self._name} prints too much output at login; silence the account's shell startup files"
+                )
             text = line.decode(errors="replace").strip()
             if text.startswith(self.marker):
                 return text.removeprefix(self.marker).strip()
             last = text or last
         raise UnavailableError(
-            f"{self._name} says: {_sanitize_text(last)}" if last else f"{self._name} has ended the session"
+            f"{self._name} reported: {_sanitize_text(last)}" if last else f"{self._name} closed the session"
         )
 
 
@@ -117,7 +119,7 @@ async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: s
             await session.send_values(session.marker)
             await session.expect_reply("ready")
         except UnavailableError as error:
-            raise UnavailableError(f"our login there has to run sh and GNU's coreutils, but {error}") from error
+            raise UnavailableError(f"the SSH account must be able to run sh and GNU coreutils, but {error}") from error
         yield session
     finally:
         process.channel.abort()
@@ -133,9 +135,9 @@ def _translate_errors(name: str) -> Iterator[None]:
     try:
         yield
     except TimeoutError as error:
-        raise UnavailableError(f"{name} is too slow, or does not answer") from error
+        raise UnavailableError(f"{name} is too slow or is not responding") from error
     except EOFError as error:
-        raise UnavailableError(f"{name} has sent less than it announced") from error
+        raise UnavailableError(f"{name} sent less data than it announced") from error
     except (OSError, asyncssh.Error) as error:
         raise UnavailableError(
             f"the session with {name} has failed: {_sanitize_text(explain_connection_error(describe_error(error)))}"

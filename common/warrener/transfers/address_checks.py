@@ -88,7 +88,7 @@ async def resolve_allowed_addresses(
             FailureCause.STAGE, f"the host {host} cannot be found: {explain_connection_error(describe_error(error))}"
         ) from error
     except UnicodeError as error:  # A label of the name is empty or longer than 63 characters.
-        raise TaskFailedError(FailureCause.REFUSED, f"{host[:100]!r} is no name of a host") from error
+        raise TaskFailedError(FailureCause.REFUSED, f"{host[:100]!r} is not a valid host name") from error
     display_host = f"[{host}]" if ":" in host else host
     if display_host.lower() in allowed or f"{display_host.lower()}:{port}" in allowed:
         return addresses
@@ -96,7 +96,7 @@ async def resolve_allowed_addresses(
         if not is_public(ip_address(address.partition("%")[0])):
             raise TaskFailedError(
                 FailureCause.REFUSED,
-                f"{display_host}:{port} has the address {address}, which is not public, and staging connects to no"
-                " other: an operator can allow this host in WARRENER_STAGE_HOSTS",
+                f"{display_host}:{port} has the address {address}, which is not public, and staging only "
+                "connects to public addresses; an operator can allow this host in WARRENER_STAGE_HOSTS",
             )
     return addresses

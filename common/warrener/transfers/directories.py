@@ -100,13 +100,13 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
     while waiting:
         directory, pattern = waiting.pop()
         if directory.count("/") > MAX_DEPTH:
-            raise _build_rejection(location, f"has more than {MAX_DEPTH} folders within one another")
+            raise _build_rejection(location, f"has directories nested more than {MAX_DEPTH} levels deep")
         for entry in await list_dir(directory, MAX_ENTRIES + 1 - names):
             names += 1
             text += len(directory) + len(entry.name)
             if names > MAX_ENTRIES or text > MAX_TOTAL_PATH_CHARS:
                 raise _build_rejection(
-                    location, f"has more than {MAX_ENTRIES:,} names, or very long ones; pack them into archives"
+                    location, f"has more than {MAX_ENTRIES:,} entries, or very long paths; put the files into archives"
                 )
             if not _matches_glob(entry.name, pattern[0]) or (len(pattern) > 1 and entry.kind == "file"):
                 continue
@@ -116,7 +116,7 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
             elif len(pattern) > 1 or pattern[0] == _MATCH_ALL:
                 waiting.append((f"{directory}{entry.name}/", pattern[1:] or pattern))
     if not files and "*" in location:
-        raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: no file there has such a name")
+        raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: no file matches the pattern")
     return tuple(sorted(files, key=lambda file: file.path))
 
 
@@ -148,17 +148,19 @@ def _validate_entry(entry: DirectoryEntry, directory: str, location: str) -> Non
     """Reject symlinks, special files, and names that escape the directory or cannot be shown in outputs and logs."""
     display_name = ascii(f"{directory}{entry.name}"[:_MAX_DISPLAY_CHARS])
     if entry.name in ("", ".", "..") or "/" in entry.name:
-        raise _build_rejection(location, f"has the name {display_name}, which leads elsewhere")
+        raise _build_rejection(location, f"contains the name {display_name}, which points outside the directory")
     if not entry.name.isprintable() and any(category(character) in _FORBIDDEN_CATEGORIES for character in entry.name):
         raise _build_rejection(
-            location, f"has the name {display_name}, which is not plain text; rename it, or pack the folder"
+            location, f"contains the name {display_name}, which is not plain text; rename it, or archive the directory"
         )
     if entry.kind == "link":
         raise _build_rejection(
-            location, f"has the symbolic link {display_name}: staging follows none; leave it out by a pattern with *"
+            location,
+            f"contains the symbolic link {display_name}, and staging does not follow links; "
+            "exclude it by using a pattern with *",
         )
     if entry.kind == "other":
-        raise _build_rejection(location, f"has {display_name}, which is a pipe, a socket or a device")
+        raise _build_rejection(location, f"contains {display_name}, which is a pipe, a socket or a device")
 
 
 def _build_rejection(location: str, reason: str) -> TaskFailedError:
@@ -210,10 +212,10 @@ async def transfer_directory(
         except TransferInterruptedError as error:
             if pause_s is None:
                 raise
-            log.info("a folder waits for its host", source=source, to=to, reason=str(error))
+            log.info("directory transfer interrupted, retrying", source=source, to=to, reason=str(error))
             await asyncio.sleep(pause_s)
             expect = _ignore_expected_size
-    raise AssertionError("the last one raises")
+    raise AssertionError("unreachable: the last try raises")
 
 
 def _ignore_expected_size(_size_bytes: int) -> None:

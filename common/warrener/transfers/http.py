@@ -107,7 +107,7 @@ class HttpTransfer(AsyncCloseable):
     ) -> TransferredFile:
         raise TaskFailedError(
             FailureCause.REFUSED,
-            f"cannot deliver {source} to {destination}: HTTP cannot write; deliver to a file: URL",
+            f"cannot deliver {source} to {destination}: HTTP uploads are not supported; deliver to a file: URL",
         )
 
     @asynccontextmanager
@@ -155,20 +155,20 @@ class HttpTransfer(AsyncCloseable):
         except TimeoutError as error:
             raise TaskFailedError(
                 FailureCause.STAGE,
-                f"cannot stage {redact_url(url)}: the server is too slow, less than 1 MiB came within"
-                f" {self._chunk_timeout_s:g} s",
+                f"cannot stage {redact_url(url)}: the server is too slow, "
+                f"less than 1 MiB was received in {self._chunk_timeout_s:g} s",
             ) from error
 
     def _build_too_large_error(self, url: httpx.URL, size_bytes: int) -> TaskFailedError:
         return TaskFailedError(
             FailureCause.STAGE,
-            f"cannot stage {redact_url(url)}: it has {size_bytes} bytes or more, {self._limit_bytes} are allowed",
+            f"cannot stage {redact_url(url)}: it has {size_bytes} bytes or more (maximum: {self._limit_bytes})",
         )
 
     def _build_error(self, error: httpx.HTTPError, url: httpx.URL) -> TaskFailedError:
         reason = explain_connection_error(describe_error(error))
         if isinstance(error, httpx.ConnectTimeout | httpx.ConnectError):
-            reason = f"{url.host} does not take the connection: {reason}"
+            reason = f"cannot connect to {url.host}: {reason}"
         elif isinstance(error, httpx.TimeoutException):
             reason = f"no data for {self._timeout_s:g} s"
         return TaskFailedError(FailureCause.STAGE, f"cannot stage {redact_url(url)}: {reason}")
@@ -225,12 +225,14 @@ def parse_url(text: str) -> httpx.URL:
         ) from error
     if url.userinfo:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"the URL of {url.host} holds a user or password: workflows are stored and shown"
+            FailureCause.REFUSED,
+            f"the URL for {url.host} contains a user or password; remove it, "
+            "because workflows are stored and displayed",
         )
     if url.scheme not in DEFAULT_PORTS or not url.host:
         raise TaskFailedError(FailureCause.REFUSED, f"{redact_url(url)} is not an http: or https: URL with a host")
     if url.port is not None and url.port not in range(2**16):
-        raise TaskFailedError(FailureCause.REFUSED, f"the URL of {url.host} has an impossible port; ports end at 65535")
+        raise TaskFailedError(FailureCause.REFUSED, f"the URL for {url.host} has an invalid port (maximum: 65535)")
     return url
 
 
@@ -248,7 +250,8 @@ def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_
         raise TaskFailedError(FailureCause.STAGE, f"{redact_url(current_url)} redirects to an invalid URL") from error
     if current_url.scheme == "https" and next_url.scheme == "http":
         raise TaskFailedError(
-            FailureCause.REFUSED, f"{redact_url(current_url)} redirects from https down to http: {redact_url(next_url)}"
+            FailureCause.REFUSED,
+            f"{redact_url(current_url)} redirects from https to insecure http: {redact_url(next_url)}",
         )
     return parse_url(str(next_url))
 
@@ -316,7 +319,7 @@ class RestrictedHttpClient:
         except TaskFailedError as error:
             raise error if error.cause is FailureCause.REFUSED else TargetDownError(f"{url.host}: {error}") from None
         except (TimeoutError, httpx.TimeoutException) as error:
-            raise TargetDownError(f"{url.host} has not answered within {REQUEST_TIMEOUT_S:g} s") from error
+            raise TargetDownError(f"{url.host} did not respond within {REQUEST_TIMEOUT_S:g} s") from error
         except httpx.HTTPError as error:
             raise TargetDownError(
                 f"{url.host} cannot be reached: {explain_connection_error(describe_error(error))}"
@@ -330,6 +333,6 @@ class RestrictedHttpClient:
 
 async def _read_response(response: httpx.Response, max_bytes: int) -> HttpResponse:
     if response.is_server_error or response.status_code in _RETRYABLE_STATUSES:
-        raise TargetDownError(f"it has answered HTTP {response.status_code}")
+        raise TargetDownError(f"the server answered HTTP {response.status_code}")
     body = await anext(response.aiter_raw(max_bytes), b"") if max_bytes else b""
     return HttpResponse(response.status_code, response.headers, body)

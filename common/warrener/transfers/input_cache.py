@@ -63,7 +63,8 @@ class InputCache:
             if result := await _copy_from_cache(cached, file, to, pass_through):
                 return result
         raise TaskFailedError(
-            FailureCause.STAGE, f"cannot stage {source} to {to}: a job has changed {cached} meanwhile"
+            FailureCause.STAGE,
+            f"cannot stage {source} to {to}: a job modified the cached file {cached} during the transfer",
         )
 
     def _free_space_for(self, file: SourceFile) -> bool:

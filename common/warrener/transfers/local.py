@@ -269,8 +269,8 @@ def _resolve_in_roots(url: str, roots: Sequence[Path], access: str) -> ConfinedP
     allowed = ", ".join(str(root) for root in roots) or "none"
     raise TaskFailedError(
         FailureCause.REFUSED,
-        f"{url} lies outside the folders that staging may {access} ({allowed}): add its folder to the worker's"
-        " WARRENER_STAGE_ROOTS, or stage it by another way",
+        f"{url} is outside the directories that staging may {access} ({allowed}): "
+        "add its directory to the worker's WARRENER_STAGE_ROOTS, or use another URL scheme",
     )
 
 
@@ -282,7 +282,7 @@ def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
     """
     file = confine_path(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
     if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run directory and a file in it
-        raise TaskFailedError(FailureCause.REFUSED, f"{path} does not lie below the folder of a run in {runs}")
+        raise TaskFailedError(FailureCause.REFUSED, f"{path} is not inside a run directory in {runs}")
     return file
 
 
@@ -292,7 +292,8 @@ def _parse_file_url(url: str) -> str:
         host, slash, rest = path[2:].partition("/")
         if host not in ("", "localhost"):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"{url} names the host {host!r}: a file: URL has none; write file:/path"
+                FailureCause.REFUSED,
+                f"{url} names the host {host!r}, but a file: URL cannot have a host; write file:/path",
             )
         path = slash + rest
     return unquote(path)

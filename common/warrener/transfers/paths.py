@@ -62,7 +62,9 @@ def confine_path(root: Path, relative: str) -> ConfinedPath:
             FailureCause.REFUSED, f"the path {relative!r} may not contain '..': it must stay below {root}"
         )
     if not names or relative.endswith(("/", "/.")):
-        raise TaskFailedError(FailureCause.REFUSED, f"the path {relative!r} names a folder: add the name of the file")
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"the path {relative!r} names a directory: add the name of the file"
+        )
     return ConfinedPath(root, names)
 
 
@@ -148,7 +150,8 @@ def _reject_symlink(error: OSError, directory: int, file: ConfinedPath, depth: i
     if stat.S_ISLNK(mode):
         link = file.root.joinpath(*file.names[:depth])
         raise TaskFailedError(
-            FailureCause.REFUSED, f"{link} is a symbolic link: staging follows none; name the file it leads to"
+            FailureCause.REFUSED,
+            f"{link} is a symbolic link, and staging does not follow links; use the path of its target",
         ) from error
 
 
@@ -185,7 +188,7 @@ class StagingRoots:
         if any(resolved.is_relative_to(directory) for directory in self.forbidden):
             raise TaskFailedError(
                 FailureCause.REFUSED,
-                f"{file} lies in a folder of Warrener itself, which staging neither reads nor writes",
+                f"{file} is in one of Warrener's own directories, which staging cannot read or write",
             )
         return file
 
@@ -206,11 +209,11 @@ def require_directories(roots: Sequence[Path]) -> None:
 def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
     if path == Path("/"):
         raise InvalidSettingsError(
-            "WARRENER_STAGE_ROOTS names /, which would open every file: name the folders of the data"
+            "WARRENER_STAGE_ROOTS names /, which would expose every file: list only the data directories"
         )
     for directory in forbidden:
         if path.is_relative_to(directory.resolve()):
             raise InvalidSettingsError(
-                f"WARRENER_STAGE_ROOTS names {path}, which lies in {directory}: Warrener keeps its own files there."
-                " Name a folder outside it"
+                f"WARRENER_STAGE_ROOTS names {path}, which is inside {directory}, "
+                "where Warrener keeps its own files. Choose a directory outside it"
             )

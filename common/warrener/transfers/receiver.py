@@ -213,8 +213,8 @@ def verify_transfer(source: SourceFile, to: object, size_bytes: int, sha256: str
     if source.size_bytes is not None and size_bytes != source.size_bytes:
         raise TaskFailedError(
             FailureCause.STAGE,
-            f"cannot stage {source.name} to {to}: {size_bytes} bytes came instead of the {source.size_bytes} announced;"
-            " the source was cut off or changed meanwhile",
+            f"cannot stage {source.name} to {to}: received {size_bytes} bytes instead of the "
+            f"{source.size_bytes} announced; the source was truncated or modified during the transfer",
         )
     if source.sha256 is not None and sha256 != source.sha256:
         raise TaskFailedError(
@@ -235,9 +235,9 @@ def build_transfer_error(
         )
     reasons: dict[int | None, str] = {
         errno.ENOENT: "there is no such file",
-        errno.EISDIR: "it is a directory; to stage all of one, let both places end with /",
-        errno.ENOTDIR: "a part of the path is a file, not a folder",
-        errno.EACCES: "the worker's user may not",
+        errno.EISDIR: "it is a directory; to stage a whole directory, end both locations with /",
+        errno.ENOTDIR: "a part of the path is a file, not a directory",
+        errno.EACCES: "permission denied for the worker's user",
         errno.ENAMETOOLONG: "the name is too long",
         errno.EROFS: "the file system is read-only",
     }
@@ -249,7 +249,7 @@ def build_transfer_error(
 def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: int | None, written_bytes: int) -> str:
     what = "the quota is used up" if error.errno == errno.EDQUOT else "the disk is full"
     if size_bytes is None:
-        needed = f"it gave way after {written_bytes} bytes, of a size that the source does not announce"
+        needed = f"writing failed after {written_bytes} bytes, and the source's total size is unknown"
     else:
         try:
             disk_stats = os.statvfs(destination.root)
@@ -257,12 +257,13 @@ def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: i
             needed = f"{size_bytes} bytes are needed, {free_bytes} are free"
         except OSError:
             needed = f"{size_bytes} bytes are needed"
-    return f"{what}: {needed}; make room below {destination.root}, then retry"
+    return f"{what}: {needed}; free up space in {destination.root}, then retry"
 
 
 def build_no_space_error(source: str, to: str, free_bytes: int, required_bytes: int) -> TaskFailedError:
     """Return the error for a transfer that is not started because the destination has too little space."""
     free, required = format_binary_size(free_bytes), format_binary_size(required_bytes)
     return TaskFailedError(
-        FailureCause.STAGE, f"cannot stage {source} to {to}: {free} are free there, {required} are to come; make room"
+        FailureCause.STAGE,
+        f"cannot stage {source} to {to}: {free} free at the destination, {required} needed; free up space",
     )

@@ -135,7 +135,7 @@ class ScpTransfer(AsyncCloseable):
                 await session.send_values(root.directory, path, name)
                 if (await session.expect_reply("inside|outside"))[0] == "outside":
                     raise TaskFailedError(
-                        FailureCause.REFUSED, f"{url} leads to a place outside {root.host}{root.directory}"
+                        FailureCause.REFUSED, f"{url} resolves to a path outside {root.host}{root.directory}"
                     )
                 yield session
         except UnavailableError as error:
@@ -170,5 +170,6 @@ async def _verify_checksum(session: ScriptSession, sha256: str) -> None:
     remote_sha256 = (await session.expect_reply("[0-9a-f]{64}", timeout_s=CHECKSUM_TIMEOUT_S))[0]
     if remote_sha256 != sha256:
         raise UnavailableError(
-            f"the file there has the sha256 {remote_sha256}, but {sha256} has travelled; it has changed meanwhile"
+            f"the remote file has the sha256 {remote_sha256}, but the transferred data has {sha256}; "
+            "the file was modified during the transfer"
         )

@@ -210,14 +210,14 @@ class StageExecutor:
         transfer = self._transfers.get(scheme)
         if transfer is None:
             known = ", ".join(f"{name}:" for name in sorted(self._transfers))
-            raise TaskFailedError(FailureCause.REFUSED, f"this worker knows {known}, not {scheme}:")
+            raise TaskFailedError(FailureCause.REFUSED, f"this worker supports the URL schemes {known}, not {scheme}:")
         return transfer
 
     def _get_writer(self, url: str) -> FileWriter:
         backend = self._get_transfer(url)
         if not isinstance(backend, FileWriter):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"cannot stage to {_redact_location(url)}: its scheme only fetches"
+                FailureCause.REFUSED, f"cannot stage to {_redact_location(url)}: its URL scheme is read-only"
             )
         return backend
 
@@ -226,7 +226,8 @@ class StageExecutor:
         backend = self._get_transfer(location) if has_scheme(location) else run
         if not isinstance(backend, DirectoryStore):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"cannot stage {_redact_location(location)}: its scheme only has single files"
+                FailureCause.REFUSED,
+                f"cannot stage {_redact_location(location)}: its URL scheme only supports single files",
             )
         return backend
 
@@ -237,7 +238,7 @@ def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
             return read_item_page(file, spec.at, is_json=spec.is_json).model_dump()
     except OSError as error:
-        hint = f"let the task of made_by leave this file in {run.directory}"
+        hint = f"the made_by task must write this file to {run.directory}"
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error.strerror}; {hint}") from error
     except ValueError as error:
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error}") from error
@@ -284,7 +285,9 @@ def _incoming_paths(items: Sequence[StageItemSpec], arrived: Sequence[Sequence[T
 
 
 def _build_collision_error(location: str) -> TaskFailedError:
-    return TaskFailedError(FailureCause.REFUSED, f"two items go to {location}: give each a name of its own")
+    return TaskFailedError(
+        FailureCause.REFUSED, f"two items have the destination {location}: give each a different name"
+    )
 
 
 def _describe_file(item: StageItemSpec, file: TransferredFile) -> Json:

@@ -40,14 +40,14 @@ async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorChec
     files, location = transfers.get("file"), (check.at if has_scheme(check.at) else f"file:{check.at}").rstrip("/")
     if not isinstance(files, FileTransfer) or not location.startswith("file:"):
         raise TaskFailedError(
-            FailureCause.REFUSED, "a sensor of files takes a path, or a file: URL; for the web there is http:"
+            FailureCause.REFUSED, "a file sensor needs a path or a file: URL; use an http: sensor for web URLs"
         )
     if (found := await asyncio.to_thread(_stat, files, location)) is None:
         return SensorResult(state="absent")
     is_dir = stat.S_ISDIR(found.st_mode)
     directory = f"{location}/" if is_dir else location[: max(location.rfind("/") + 1, len("file:"))]
     if check.done and await asyncio.to_thread(_stat, files, directory + check.done) is None:
-        return SensorResult(state="absent", says=f"its done-mark {check.done} is missing")
+        return SensorResult(state="absent", says=f"the done marker {check.done} is missing")
     size_bytes = (
         sum(entry.size_bytes for entry in (await files.build_manifest(directory)).files) if is_dir else found.st_size
     )

@@ -30,7 +30,8 @@ class EnvExecutor:
         if environment is None:
             known = ", ".join(sorted(self._environments))
             raise TaskFailedError(
-                FailureCause.REFUSED, f"this worker has no environments of {manager!r}, only of: {known}"
+                FailureCause.REFUSED,
+                f"this worker does not support the environment manager {manager!r}; supported: {known}",
             )
         built = await environment.build(spec, log=assignment.log, run=assignment.dispatch.run)
         (key,) = get_cache_keys(self.kind, assignment.dispatch.body)

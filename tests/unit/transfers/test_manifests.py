@@ -72,13 +72,13 @@ async def test_percent_encoded_star_is_literal() -> None:
 @pytest.mark.parametrize(
     ("seen", "text"),
     [
-        (DirectoryEntry("a/../../b", "file", 1, 0), "leads elsewhere"),
-        (DirectoryEntry("..", "folder", 1, 0), "leads elsewhere"),
-        (DirectoryEntry("", "file", 1, 0), "leads elsewhere"),
+        (DirectoryEntry("a/../../b", "file", 1, 0), "points outside the directory"),
+        (DirectoryEntry("..", "folder", 1, 0), "points outside the directory"),
+        (DirectoryEntry("", "file", 1, 0), "points outside the directory"),
         (DirectoryEntry("a\nb", "file", 1, 0), r"'a\\nb', which is not plain text"),
         (DirectoryEntry("a\x1b[2J", "file", 1, 0), "not plain text"),
         (DirectoryEntry(b"caf\xe9".decode(errors="surrogateescape"), "file", 1, 0), "not plain text"),
-        (DirectoryEntry("latest", "link", 1, 0), "the symbolic link 'latest': staging follows none"),
+        (DirectoryEntry("latest", "link", 1, 0), "the symbolic link 'latest', and staging does not follow links"),
         (DirectoryEntry("tty", "other", 1, 0), "a pipe, a socket or a device"),
     ],
 )
@@ -102,7 +102,7 @@ async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
         return [DirectoryEntry("d", "folder", 0, 0)]
 
     for endless, text in (
-        (many, f"more than {MAX_ENTRIES:,} names"),
+        (many, f"more than {MAX_ENTRIES:,} entries"),
         (long, "names"),
         (deep, f"more than {MAX_DEPTH}"),
     ):

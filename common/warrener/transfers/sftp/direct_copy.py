@@ -125,7 +125,7 @@ class DirectCopier:
         connection = await self._hosts.get_connection(host)
         key = connection.get_server_host_key()
         if key is None:
-            raise UnavailableError(f"{host[0]} has shown no host key")
+            raise UnavailableError(f"{host[0]} did not present a host key")
         host_key = f"{key.get_algorithm()} {b64encode(key.public_data).decode()}"
         return *map(connection.get_extra_info, ("username", "host", "port")), host_key
 

@@ -81,7 +81,7 @@ class ResumableSftpFile:
                 async with asyncio.timeout(_CHUNK_TIMEOUT_S):
                     await file.close()
             except (ConnectionError, asyncssh.Error, TimeoutError) as error:
-                raise UnavailableError("its connection was cut at the last moment") from error
+                raise UnavailableError("the connection was lost while the file was being closed") from error
 
     async def iter_chunks(self, at: int) -> AsyncIterator[bytes]:
         """Yield the content from the offset `at` to the end, or to the size in the known attributes."""
@@ -114,9 +114,9 @@ class ResumableSftpFile:
                 self._file = None
                 if pause_s is None:
                     raise
-                log.info("a file waits for its SSH host", path=self._path, host=self._host[0], reason=str(error))
+                log.info("SFTP connection lost, retrying", path=self._path, host=self._host[0], reason=str(error))
                 await asyncio.sleep(pause_s)
-        raise AssertionError("the last one raises")
+        raise AssertionError("unreachable: the last try raises")
 
     async def _open(self) -> Any:
         session = await self._hosts.get_sftp(self._host)
@@ -178,9 +178,7 @@ async def _run_remote_command(
             process.stdin.write_eof()
             output = await _read_output(process, max_bytes)
     except (UnavailableError, asyncssh.Error, OSError) as error:  # OSError includes timeouts.
-        log.info(
-            "an SSH host does not run a program for us", host=host[0], program=command, reason=describe_error(error)
-        )
+        log.info("cannot run a command on an SSH host", host=host[0], command=command, reason=describe_error(error))
         return None, b""
     return process.exit_status, output
 
@@ -335,9 +333,9 @@ class SftpUpload:
         if not self._direct.can_copy(old, new):
             return None
         if await self._get_resume_offset():
-            reason = "an earlier transfer has brought its beginning"
+            reason = "an earlier partial transfer is being resumed"
         elif (checksum := await self._get_source_checksum()) is None:
-            reason = f"{old.host} tells no checksum"
+            reason = f"{old.host} cannot compute a checksum"
         else:
             try:
                 await self._direct.copy(old, new, size_bytes, checksum)
@@ -346,7 +344,9 @@ class SftpUpload:
                 await self._remove()
             else:
                 return size_bytes, checksum
-        log.warning("a file goes through the worker", source=source.name, to=new.host_name, reason=reason)
+        log.warning(
+            "direct copy not possible, copying through the worker", source=source.name, to=new.host_name, reason=reason
+        )
         return None
 
     async def _check_size(self, size_bytes: int, location: str) -> None:
@@ -359,7 +359,7 @@ class SftpUpload:
         if remote_bytes != size_bytes:
             raise TaskFailedError(
                 FailureCause.STAGE,
-                f"cannot stage {self._source.name} to {location}: {remote_bytes} of {size_bytes} bytes are there",
+                f"cannot stage {self._source.name} to {location}: {remote_bytes} of {size_bytes} bytes were written",
             )
 
     async def _remove(self) -> None:

@@ -61,8 +61,8 @@ def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> t
     allowed = ", ".join(f"{root.host}{root.directory}" for root in roots if root.is_writable or not writing)
     raise TaskFailedError(
         FailureCause.REFUSED,
-        f"{url} lies outside the folders that staging may {'write' if writing else 'read'} on SSH hosts"
-        f" ({allowed or 'none'}): an operator can add its folder to the worker's WARRENER_STAGE_SFTP",
+        f"{url} is outside the directories that staging may {'write' if writing else 'read'} on SSH hosts "
+        f"({allowed or 'none'}): an operator can add its directory to the worker's WARRENER_STAGE_SFTP",
     )
 
 
@@ -88,6 +88,6 @@ def _parse_location(url: str) -> SftpLocation:
     if parts.username is not None or parts.query or parts.fragment:
         raise TaskFailedError(
             FailureCause.REFUSED,
-            f"{host}: a {scheme}: URL has no user, no ? and no #; write such characters as %3F, %23",
+            f"{host}: {scheme}: URLs cannot contain a user, ? or #; encode these characters as %3F and %23",
         )
     return SftpLocation(host, port, posixpath.normpath(path))

@@ -216,8 +216,8 @@ class SftpTransfer(AsyncCloseable):
                 await session.remove(path)
             raise TaskFailedError(
                 FailureCause.STAGE,
-                f"cannot stage to {place}: a file there has the sha256 {found[mismatched[0]]},"
-                f" but {sums[mismatched[0]]} was expected",
+                f"cannot stage to {place}: an uploaded file has the sha256 {found[mismatched[0]]}, "
+                f"but {sums[mismatched[0]]} was expected",
             )
 
     async def _resolve_path(self, session: asyncssh.SFTPClient, path: str, root: SftpRoot, url: str) -> str:
@@ -227,7 +227,7 @@ class SftpTransfer(AsyncCloseable):
         found = str(await session.realpath(path))
         if not is_within(found, self._real_roots[root]):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"{url} leads to {found}, which lies outside {root.host}{root.directory}"
+                FailureCause.REFUSED, f"{url} resolves to {found}, which is outside {root.host}{root.directory}"
             )
         return found
 
@@ -249,20 +249,20 @@ class SftpTransfer(AsyncCloseable):
             raise TransferInterruptedError(FailureCause.STAGE, f"{error_prefix}: {error}") from error
         except get_disconnect_errors() as error:
             raise TransferInterruptedError(
-                FailureCause.STAGE, f"{error_prefix}: the connection with {place.host} was cut"
+                FailureCause.STAGE, f"{error_prefix}: the connection to {place.host} was lost"
             ) from error
         except asyncssh.SFTPNoSuchFile as error:
             raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: there is no such file") from error
         except asyncssh.SFTPPermissionDenied as error:
-            raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: our user may not, on {place.host}") from error
+            raise TaskFailedError(FailureCause.STAGE, f"{error_prefix}: permission denied on {place.host}") from error
         except TimeoutError as error:
             raise TaskFailedError(
-                FailureCause.STAGE, f"{error_prefix}: {place.host} is too slow, or does not answer"
+                FailureCause.STAGE, f"{error_prefix}: {place.host} is too slow or is not responding"
             ) from error
         except asyncssh.Error as error:
             raise TaskFailedError(
                 FailureCause.STAGE,
-                f"{error_prefix}: {place.host} says: {explain_connection_error(describe_error(error))}",
+                f"{error_prefix}: {place.host} reported: {explain_connection_error(describe_error(error))}",
             ) from error
 
 
