@@ -81,4 +81,4 @@ def test_archived_runs_can_be_restored_exported_and_imported(tmp_path: Path, mon
     forged = CliRunner().invoke(app, ["archive", "import", "-"], input=exported.replace('\\"true', '\\"id'))
     assert "does not match its digest" in forged.output
     nested = CliRunner().invoke(app, ["archive", "import", "-"], input="[" * 100_000)
-    assert "cannot be read as lines of JSON" in str(nested.exception)
+    assert "is not valid JSON Lines" in str(nested.exception)

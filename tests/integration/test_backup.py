@@ -82,15 +82,15 @@ async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) ->
     create_keys(settings.keys_dir)
     await accept(settings, "one")
     await create_backup(settings, tmp_path / "backup")
-    with pytest.raises(InvalidRequestError, match="is there already"):
+    with pytest.raises(InvalidRequestError, match="already exists"):
         await create_backup(settings, tmp_path / "backup")
     with (tmp_path / "backup/store.db").open("r+b") as file:
         file.seek(5000)
         file.write(b"?")
-    with pytest.raises(InvalidRequestError, match=r"store\.db is missing, or is not as it was written"):
+    with pytest.raises(InvalidRequestError, match=r"store\.db is missing or has been modified"):
         verify_backup(tmp_path / "backup")
     (tmp_path / "backup/manifest.json").write_text("[]")
-    with pytest.raises(InvalidRequestError, match="is no backup"):
+    with pytest.raises(InvalidRequestError, match="is not a Warrener backup"):
         verify_backup(tmp_path / "backup")
     assert (await found(settings))[0] == ["one"]
 

@@ -50,7 +50,7 @@ def checkout_git_source(source: str) -> Iterator[tuple[Path, str]]:
     """
     if (found := _GIT_SOURCE_PATTERN.fullmatch(source)) is None:
         raise InvalidRequestError(
-            "name a repository with a commit or a tag, as in git+https://example.org/lab/plots.git@4f2a9c1"
+            "specify a repository with a commit or a tag, as in git+https://example.org/lab/plots.git@4f2a9c1"
         )
     url, revision = found.groups()
     display_url = _USERINFO_PATTERN.sub("", url)
@@ -81,9 +81,7 @@ def list_git_ignored(directory: Path) -> set[str]:
         output = _run_git(directory, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
     except InvalidRequestError as error:
         if any(os.path.lexists(ancestor / ".git") for ancestor in (directory, *directory.parents)):
-            raise InvalidRequestError(
-                f"git cannot tell which files of {directory} it ignores: {error}; {advice}"
-            ) from None
+            raise InvalidRequestError(f"git cannot list the ignored files in {directory}: {error}; {advice}") from None
         return set()
     if "./" in output.split("\0"):
         raise InvalidRequestError(
@@ -113,7 +111,7 @@ def _run_git(directory: Path, *args: str) -> str:
         # no shell is involved
         result = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603
     except OSError:
-        raise InvalidRequestError("this host has no git; install it") from None
+        raise InvalidRequestError("git is not installed on this host; install it") from None
     if result.returncode:
         stderr = result.stderr.decode(errors="replace").partition("\n")[0].removeprefix("fatal: ")
         raise InvalidRequestError(
@@ -145,7 +143,7 @@ _ALWAYS_EXCLUDED = (
 )
 _EXCLUDED_DIR_MARKERS = ("pyvenv.cfg", "orders.key", "keys/orders.key")
 """A directory with one of these files is excluded, because it is a venv or holds an installation's keys or state."""
-_IGNORE_HINT = f"leave it out by a line in {IGNORE_FILE}"
+_IGNORE_HINT = f"exclude it in {IGNORE_FILE}"
 _TAR_BLOCK_BYTES = tarfile.BLOCKSIZE
 _TAR_END_MARKER = bytes(2 * _TAR_BLOCK_BYTES)
 
@@ -189,10 +187,10 @@ def build_package(directory: Path, source: str = "") -> CodePackage:
                 directory, name, names, MAX_PACKAGE_BYTES - len(_TAR_END_MARKER) - len(content) - _TAR_BLOCK_BYTES
             )
     except OSError as error:
-        raise InvalidRequestError(f"{error.filename} cannot be packed: {error.strerror}") from error
+        raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
     if not content:
         raise InvalidRequestError(
-            f"{source or directory} has no files to pack; name the folder with the code of the jobs"
+            f"{source or directory} has no files to package; specify the directory that contains the jobs' code"
         )
     return CodePackage(bytes(content + _TAR_END_MARKER), source)
 
@@ -209,14 +207,18 @@ def list_package_files(content: bytes) -> list[PackageFile]:
         try:
             header = tarfile.TarInfo.frombuf(content[offset : offset + _TAR_BLOCK_BYTES], "utf-8", "strict")
         except (tarfile.HeaderError, ValueError):
-            raise InvalidRequestError(f"the pack is damaged at byte {offset:,}") from None
+            raise InvalidRequestError(f"the code package is damaged at byte {offset:,}") from None
         offset += _TAR_BLOCK_BYTES
         if header.type != tarfile.REGTYPE or not 0 <= header.size <= len(content) - offset:
-            raise InvalidRequestError(f"the pack has {header.name!r}, which is no whole regular file")
+            raise InvalidRequestError(
+                f"the code package contains {header.name!r}, which is truncated or is not a regular file"
+            )
         if {"", ".", "..", PACKAGE_MARKER_FILE} & {*header.name.split("/")} or header.name in files:
-            raise InvalidRequestError(f"the pack has {header.name!r}, which is no path of its own below a folder")
+            raise InvalidRequestError(
+                f"the code package contains {header.name!r}, which is an unsafe or duplicate path"
+            )
         if len(files) == MAX_PACKAGE_FILES:
-            raise InvalidRequestError(f"the pack has more than {MAX_PACKAGE_FILES:,} files")
+            raise InvalidRequestError(f"the code package has more than {MAX_PACKAGE_FILES:,} files")
         files[header.name] = PackageFile(
             header.name, _normalize_mode(header.mode), memoryview(content)[offset : offset + header.size]
         )
@@ -230,9 +232,9 @@ def _validate_directories(names: Collection[str]) -> None:
     for name in names:
         directories.update(name[:n] for n, char in enumerate(name) if char == "/")
         if len(directories) > MAX_PACKAGE_FILES:
-            raise InvalidRequestError(f"the pack has more than {MAX_PACKAGE_FILES:,} folders")
+            raise InvalidRequestError(f"the code package has more than {MAX_PACKAGE_FILES:,} directories")
     if conflicts := directories.intersection(names):
-        raise InvalidRequestError(f"the pack has {min(conflicts)!r} as a file and as a folder")
+        raise InvalidRequestError(f"the code package contains {min(conflicts)!r} as both a file and a directory")
 
 
 def _ignore_lines(path: Path) -> list[str]:
@@ -262,7 +264,7 @@ def _list_source_files(directory: Path) -> Iterator[str]:
                     ignored |= {f"{name}/{inner}" for inner in list_git_ignored(path)}
             elif (files := files + 1) > MAX_PACKAGE_FILES:
                 raise InvalidRequestError(
-                    f"a pack has {MAX_PACKAGE_FILES:,} files at most, and {name} is one more; {_IGNORE_HINT}"
+                    f"{name} exceeds the limit of {MAX_PACKAGE_FILES:,} files per code package; {_IGNORE_HINT}"
                 )
             else:
                 yield name
@@ -277,12 +279,13 @@ def _build_tar_entry(directory: Path, name: str, names: Collection[str], availab
     """Return the tar header and padded content of a file. A symlink to another file in `names` becomes a copy."""
     real = Path(os.path.realpath(directory / name))
     if not real.is_relative_to(directory) or not real.is_file() or str(real.relative_to(directory)) not in names:
-        raise InvalidRequestError(f"{name} is neither a file nor a link to a file of the pack; {_IGNORE_HINT}")
+        raise InvalidRequestError(f"{name} is neither a file nor a link to a file in the code package; {_IGNORE_HINT}")
     with open_regular_file(real) as file:
         stats = os.fstat(file.fileno())
         if stats.st_size > available_bytes:
             raise InvalidRequestError(
-                f"with {name}, the pack has more than {MAX_PACKAGE_BYTES >> 20} MiB; stage data, and {_IGNORE_HINT}"
+                f"{name} makes the code package larger than {MAX_PACKAGE_BYTES >> 20} MiB; "
+                f"use a stage task for data, and {_IGNORE_HINT}"
             )
         content = file.read(stats.st_size)
     header = tarfile.TarInfo(name)
@@ -290,8 +293,8 @@ def _build_tar_entry(directory: Path, name: str, names: Collection[str], availab
     try:
         return header.tobuf(tarfile.USTAR_FORMAT, "utf-8", "strict") + content + bytes(-len(content) % _TAR_BLOCK_BYTES)
     except ValueError:
-        message = "a name is UTF-8 of 100 bytes at most, behind 155 for its folders"
-        raise InvalidRequestError(f"{name!r} cannot be packed: {message}; rename it, or {_IGNORE_HINT}") from None
+        message = "a path must be UTF-8, with at most 100 bytes for the file name and 155 for its directories"
+        raise InvalidRequestError(f"{name!r} cannot be packaged: {message}; rename it, or {_IGNORE_HINT}") from None
 
 
 def _normalize_mode(mode: int) -> int:

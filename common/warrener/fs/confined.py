@@ -69,7 +69,7 @@ class ConfinedDirectory:
         self._files_left -= 1
         if self._files_left < 0 or self._bytes_left <= 0:
             limits = f"{MAX_FILES:,} files and {MAX_TOTAL_BYTES // 1024**2:,} MiB"
-            raise UnreadableFileError(f"'{display_name}' is not read: a workflow may name at most {limits}")
+            raise UnreadableFileError(f"'{display_name}' was not read: a workflow may reference at most {limits}")
         parts = self._resolve_parts(name, display_name)
         try:
             data = self._read_bytes(parts)
@@ -91,17 +91,17 @@ class ConfinedDirectory:
             UnreadableFileError: If the path is invalid or leads outside the directory.
         """
         if "\0" in name or not name.strip("/"):
-            raise UnreadableFileError(f"'{display_name}' is no name of a file")
+            raise UnreadableFileError(f"'{display_name}' is not a valid file name")
         real = Path(os.path.realpath(self.path / name))
         if not real.is_relative_to(self.path):
             raise UnreadableFileError(
-                f"'{display_name}' lies outside of the folder {self.path}, and only files in it are read"
+                f"'{display_name}' is outside the directory {self.path}; only files inside it can be read"
             )
         return real.relative_to(self.path).parts
 
     def _read_bytes(self, parts: tuple[str, ...]) -> bytes:
         if not parts:
-            raise IsADirectoryError(21, "it is a folder")
+            raise IsADirectoryError(21, "it is a directory")
         with contextlib.ExitStack() as stack:
             dir_fd = stack.enter_context(open_directory(self.path))
             for part in parts[:-1]:
@@ -113,8 +113,8 @@ def _decode_text(data: bytes, display_name: str) -> str:
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        raise UnreadableFileError(f"'{display_name}' is no text in UTF-8 (byte {error.start})") from error
+        raise UnreadableFileError(f"'{display_name}' is not valid UTF-8 text (byte {error.start})") from error
     if found := _CONTROL_CHAR_PATTERN.search(text):
         line = text.count("\n", 0, found.start()) + 1
-        raise UnreadableFileError(f"'{display_name}' is no plain text: line {line} has a control character")
+        raise UnreadableFileError(f"'{display_name}' is not plain text: line {line} has a control character")
     return text.replace("\r\n", "\n")

@@ -67,11 +67,11 @@ def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile
         for file in (file for match in new for file in _walk_entries(directory, match)):
             files[file.name] = file
             if len(files) > MAX_JOB_FILES:
-                raise _build_file_error(f"{name} has more than {MAX_JOB_FILES:,} files", "pack them into one")
+                raise _build_file_error(f"{name} has more than {MAX_JOB_FILES:,} files", "put them into an archive")
     for file in files.values():
         if file.kind == "link" and not _is_internal_link(file, files):
-            message = f"{file.name} is a link to {file.link}, which is not among the files that the job names"
-            raise _build_file_error(message, "name that as well, or leave a copy of it")
+            message = f"{file.name} is a link to {file.link}, which is not among the job's declared files"
+            raise _build_file_error(message, "declare that file as well, or replace the link with a copy")
     return dict(sorted(files.items()))
 
 
@@ -79,7 +79,7 @@ def collect_inputs(run_dir: Path, names: Sequence[str]) -> Sequence[JobFile]:
     """Return a job's inputs like `collect_files`, but raise `TaskFailedError` if one is missing."""
     for name in names:
         if not expand_glob(run_dir, name):
-            raise TaskFailedError(FailureCause.ERROR, f"its input {name} is not in the run's folder")
+            raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} is not in the run directory")
     return list(collect_files(run_dir, names).values())
 
 
@@ -89,7 +89,7 @@ def validate_remote_files(files: Sequence[JobFile], names: Sequence[str]) -> Seq
     The host is not trusted: it could list any number of files, with any path and at any depth.
     """
     if len(files) > MAX_JOB_FILES:
-        raise OSError(f"its host offers more than {MAX_JOB_FILES:,} files")
+        raise OSError(f"the remote host listed more than {MAX_JOB_FILES:,} files")
     return [file._replace(mode=file.mode & 0o777) for file in filter_by_names(files, names)]
 
 
@@ -105,7 +105,7 @@ def expand_glob(directory: Path, name: str) -> Sequence[str]:
         )
         if len(paths) > MAX_JOB_FILES:
             raise _build_file_error(
-                f"{name} stands for more than {MAX_JOB_FILES:,} names", "put the files into folders"
+                f"{name} matches more than {MAX_JOB_FILES:,} paths", "put the files into directories"
             )
     return [str(prefix) for prefix in paths]
 
@@ -285,9 +285,9 @@ def split_relative_path(name: str) -> Sequence[str]:
     """
     path = PurePosixPath(name)
     if path.is_absolute() or ".." in path.parts or not path.parts or "\0" in name:
-        raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} is no path below the run's folder")
+        raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} is not a path inside the run directory")
     if len(path.parts) > _MAX_PATH_PARTS:
-        raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} has more than {_MAX_PATH_PARTS} folders within one another")
+        raise OSError(f"{name[:_MAX_DISPLAYED_LENGTH]!r} is nested more than {_MAX_PATH_PARTS} directories deep")
     return path.parts
 
 
@@ -334,7 +334,8 @@ def _match_path_part(directory: Path, prefix: PurePosixPath, part: str) -> Seque
                 names = [entry.name for entry in islice(entries, _MAX_GLOB_ENTRIES + 1)]
             if len(names) > _MAX_GLOB_ENTRIES:
                 raise _build_file_error(
-                    f"{prefix / part}: its folder has more than {_MAX_GLOB_ENTRIES:,} names", "name a folder"
+                    f"{prefix / part}: its directory has more than {_MAX_GLOB_ENTRIES:,} entries",
+                    "declare a directory instead of a pattern",
                 )
             return [name for name in sorted(names) if _matches_glob(part, name)]
         os.stat(part, dir_fd=dir_fd, follow_symlinks=False)
@@ -359,7 +360,9 @@ def _walk_entries(directory: Path, name: str) -> Iterator[JobFile]:
     while pending:
         current = pending.pop().name
         if current.count("/") > _MAX_DEPTH:
-            raise _build_file_error(f"{name} has folders within folders, {_MAX_DEPTH} deep", "pack them into a file")
+            raise _build_file_error(
+                f"{name} has directories nested more than {_MAX_DEPTH} levels deep", "put them into an archive"
+            )
         with open_parent(directory, f"{current}/*") as dir_fd, os.scandir(dir_fd) as entries:
             for entry in entries:
                 file = _stat_entry(dir_fd, f"{current}/{entry.name}")
@@ -371,13 +374,13 @@ def _stat_entry(parent_fd: int, name: str) -> JobFile:
     """Return the entry for a path, given a descriptor of its parent directory."""
     stats = os.stat(_get_basename(name), dir_fd=parent_fd, follow_symlinks=False)
     if not _is_utf8(name):
-        raise _build_file_error(f"the name {name!r} is no text in UTF-8", "give the file another one")
+        raise _build_file_error(f"the name {name!r} is not valid UTF-8", "rename the file")
     if stat.S_ISDIR(stats.st_mode):
         return JobFile(name, "folder", _normalize_mode(stats))
     if stat.S_ISLNK(stats.st_mode):
         return JobFile(name, "link", link=os.readlink(_get_basename(name), dir_fd=parent_fd))
     if not stat.S_ISREG(stats.st_mode):
-        raise _build_file_error(f"{name} is a pipe, a socket or a device", "let the job remove it")
+        raise _build_file_error(f"{name} is a pipe, a socket or a device", "make the job remove it")
     return JobFile(name, "file", _normalize_mode(stats), stats.st_size)
 
 
@@ -418,7 +421,9 @@ def _copy_file(source: int, destination: Path, name: str) -> Iterator[None]:
         os.close(target)
     now = os.fstat(source)
     if (now.st_size, now.st_mtime_ns) != (stats.st_size, stats.st_mtime_ns):
-        raise _build_file_error(f"{name} has changed while it was copied", "let the job need the task that writes it")
+        raise _build_file_error(
+            f"{name} has changed while it was copied", "add the task that writes it to the job's `needs`"
+        )
     yield
 
 

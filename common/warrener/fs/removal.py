@@ -163,7 +163,7 @@ def _open_for_removal(parent_fd: int, name: str) -> Iterator[int]:
     handle = os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)
     try:
         if _get_mount_id(handle) != _get_mount_id(parent_fd):
-            raise OSError(f"{name} is another file system's")
+            raise OSError(f"{name} is a mount point")
         if os.fstat(handle).st_mode & _OWNER_RWX != _OWNER_RWX:
             with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
                 # goes through the descriptor, so no symlink is followed
@@ -184,4 +184,4 @@ def _get_mount_id(descriptor: int) -> str:
     for line in lines:
         if line.startswith("mnt_id:"):
             return line
-    raise OSError("the system does not tell which folders are mounts")
+    raise OSError("the system does not report which directories are mount points")

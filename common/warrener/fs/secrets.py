@@ -31,15 +31,15 @@ def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> st
         found = open_regular_file(secrets_dir / name)
     except FileNotFoundError as error:
         raise _build_secret_error(
-            name, f"there is no such file in the folder WARRENER_SECRETS of this {reader}"
+            name, f"there is no such file in this {reader}'s WARRENER_SECRETS directory"
         ) from error
     except OSError as error:
         raise _build_secret_error(
-            name, f"this {reader} cannot read it in its folder of secrets ({error.strerror})"
+            name, f"this {reader} cannot read it from its secrets directory ({error.strerror})"
         ) from error
     with found as file:
         if os.fstat(file.fileno()).st_mode & 0o077:
-            raise _build_secret_error(name, "only its owner may be able to read it: chmod 600")
+            raise _build_secret_error(name, "the file must be accessible only to its owner; run chmod 600 on it")
         value = file.read(_MAX_BYTES + 1).removesuffix(b"\n")
     if not value or len(value) > _MAX_BYTES or b"\0" in value:
         raise _build_secret_error(name, f"it must have 1 to {_MAX_BYTES} bytes and no NUL")

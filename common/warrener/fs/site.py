@@ -66,8 +66,8 @@ class SiteLayout:
         if not os.path.lexists(self.removed_runs_dir / run):
             return ""
         return (
-            "the files that this run had at the site were removed while it was over, and its environments may be gone"
-            " too: if it needs them, submit it anew"
+            "this run's files at the site were cleaned up after the run had finished, "
+            "and its environments may be gone too; if the task needs them, submit a new run"
         )
 
     @property

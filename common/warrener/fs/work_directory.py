@@ -226,7 +226,9 @@ class AttemptWorkDirectory:
             raise build_superseded_error()
         for name in names:
             if not expand_glob(self.files_dir, name):
-                raise TaskFailedError(FailureCause.ERROR, f"it has succeeded, but its output {name} is not there")
+                raise TaskFailedError(
+                    FailureCause.ERROR, f"the command succeeded, but its output {name} does not exist"
+                )
         files = collect_files(self.files_dir, names)
         for file in files.values():
             set_mode(self.files_dir, file)
@@ -381,5 +383,5 @@ def _roll_back_outputs(directory: Path, run_dir: Path, *, include_complete: bool
 def build_superseded_error() -> TaskFailedError:
     """Return the error for an attempt whose directory was taken over by a later attempt."""
     return TaskFailedError(
-        FailureCause.LOST, "another attempt of the task has begun, and this one changes nothing any more"
+        FailureCause.LOST, "a later attempt of the task has started, so this attempt's outputs are discarded"
     )

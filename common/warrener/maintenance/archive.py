@@ -248,7 +248,7 @@ class ArchiveReader:
             elif line:
                 invalid_count += 1
         if invalid_count:
-            self.damages.append(ArchiveDamage(path, f"{invalid_count:,} lines are no rows of a store"))
+            self.damages.append(ArchiveDamage(path, f"{invalid_count:,} lines are not valid database rows"))
 
     def _iter_members(self, path: Path) -> Iterator[str]:
         end = 0
@@ -267,7 +267,7 @@ class ArchiveReader:
 
     def _record_damage(self, path: Path, start: int, end: int) -> None:
         if start < end:
-            self.damages.append(ArchiveDamage(path, f"{end - start:,} bytes from byte {start:,} on are damaged"))
+            self.damages.append(ArchiveDamage(path, f"{end - start:,} bytes starting at byte {start:,} are damaged"))
 
 
 def group_rows_by_run(
@@ -316,7 +316,7 @@ def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
             try:
                 row = json.loads(line)
             except (ValueError, RecursionError) as error:
-                raise InvalidRequestError(f"{name} cannot be read as lines of JSON: {error}") from error
+                raise InvalidRequestError(f"{name} is not valid JSON Lines: {error}") from error
             is_row = isinstance(row, dict) and isinstance(row.get("table"), str)
             if not is_row or any(isinstance(value, list | dict) for value in row.values()):
                 raise InvalidRequestError(f"{name} has lines that `warrener archive export` did not write")
@@ -374,7 +374,7 @@ def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
     parse_policy(row["policy"])
     TaskKind(row["kind"])
     if not isinstance(json.loads(row["section"]), dict):  # The worker validates the spec's fields, as it always does.
-        raise TypeError("its section is not a JSON object")
+        raise TypeError("its task spec is not a JSON object")
     if row.get("output") is not None:
         json.loads(row["output"])
     return row

@@ -55,7 +55,7 @@ async def create_backup(settings: Settings, directory: Path) -> Backup:
         StoreUnavailableError: If the database is unavailable.
     """
     if directory.exists():  # noqa: ASYNC240 - a single stat call
-        raise InvalidRequestError(f"{directory} is there already; give each backup a folder of its own")
+        raise InvalidRequestError(f"{directory} already exists; use a new directory for each backup")
     temp_dir = directory.with_name(f".{directory.name}.{os.getpid()}.unfinished")
     try:
         temp_dir.mkdir(parents=True, mode=0o700)
@@ -96,9 +96,7 @@ def verify_backup(directory: Path) -> Backup:
             )
         for name, expected in manifest["files"].items():
             if not (directory / name).is_file() or _describe_file(directory / name) != expected:
-                raise InvalidRequestError(
-                    f"the backup {directory} is damaged: {name} is missing, or is not as it was written"
-                )
+                raise InvalidRequestError(f"the backup {directory} is damaged: {name} is missing or has been modified")
         for path in _list_keys(directory / "keys"):  # A restore would install every one of these files.
             if (name := str(path.relative_to(directory))) not in manifest["files"]:
                 raise InvalidRequestError(
@@ -106,7 +104,7 @@ def verify_backup(directory: Path) -> Backup:
                 )
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidRequestError(
-            f"{directory} is no backup of Warrener: {_MANIFEST_FILE} is missing or damaged"
+            f"{directory} is not a Warrener backup: {_MANIFEST_FILE} is missing or damaged"
         ) from error
     return Backup(directory, manifest)
 
@@ -121,7 +119,7 @@ async def restore_backup(settings: Settings, backup: Backup) -> int:
         _restore_keys(backup.directory / "keys", settings.keys_dir)
         copy_archive(backup.directory / "archive", settings.archive_dir)
     except OSError as error:
-        raise InvalidRequestError(f"the backup cannot be brought back: {error.filename}: {error.strerror}") from error
+        raise InvalidRequestError(f"the backup cannot be restored: {error.filename}: {error.strerror}") from error
     return await restore_store(settings.store_url, backup.directory)
 
 

@@ -65,7 +65,10 @@ def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
         (os.mkfifo, "x is neither"),
         (Path.mkdir, "has no files"),
         (lambda path: path.with_name("x" * 101).touch(), "rename it"),
-        (lambda path: path.touch() or os.truncate(path, MAX_PACKAGE_BYTES), "with x, the pack has more than 64 MiB"),
+        (
+            lambda path: path.touch() or os.truncate(path, MAX_PACKAGE_BYTES),
+            "x makes the code package larger than 64 MiB",
+        ),
     ],
 )
 def test_error_names_file_that_cannot_be_packaged(tmp_path: Path, make: Any, description: str) -> None:
@@ -85,7 +88,7 @@ def test_malicious_archives_are_rejected() -> None:
         b"".join(head(f"{n}{'/a' * 45}") for n in range(200)),
         b"\x1f\x8b" * 256,
     ):
-        with pytest.raises(InvalidRequestError, match="the pack"):
+        with pytest.raises(InvalidRequestError, match="the code package"):
             list_package_files(content + bytes(1024))
     assert list_package_files(head("x", mode=0o6777) + bytes(1024))[0].mode == 0o755
 
@@ -125,7 +128,7 @@ def test_files_ignored_by_nested_repository_are_excluded(tmp_path: Path, outer: 
 @pytest.mark.parametrize("packed", [".", "lib", "lib/jobs"])
 def test_packaging_fails_if_git_cannot_list_ignored_files(tmp_path: Path, packed: str) -> None:
     filled(tmp_path, "lib/jobs/prod.pem", "lib/.git")
-    with pytest.raises(InvalidRequestError, match="git cannot tell"):
+    with pytest.raises(InvalidRequestError, match="git cannot list the ignored files"):
         build_package(tmp_path / packed)
 
 

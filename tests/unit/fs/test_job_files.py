@@ -77,19 +77,20 @@ def test_file_that_changes_during_copy_is_rejected(tmp_path: Path) -> None:
     copying = job_files.copy_files(tmp_path, job_files.collect_files(tmp_path, ["log"]).values(), tmp_path / "copy")
     next(copying)
     (tmp_path / "log").write_text("one, two")
-    with pytest.raises(TaskFailedError, match="log has changed while it was copied; let the job need the task"):
+    with pytest.raises(TaskFailedError, match="log has changed while it was copied; add the task that writes it"):
         deque(copying, maxlen=0)
 
 
 @pytest.mark.parametrize(("leave", "description"), [
     (os.mkfifo, "done/x is a pipe, a socket or a device"),
     (socket_at, "done/x is a pipe, a socket or a device"),
-    (lambda path: path.symlink_to("/etc/passwd"), "done/x is a link to /etc/passwd, which is not among the files"),
+    (lambda path: path.symlink_to("/etc/passwd"), "done/x is a link to /etc/passwd, "
+"which is not among the job's declared files"),
     (lambda path: path.symlink_to("../secret"), "done/x is a link to ../secret, which is not among"),
     (lambda path: path.symlink_to("../done/fine"), "done/x is a link to ../done/fine"),
     (lambda path: path.symlink_to("gone"), "done/x is a link to gone, which"),
-    (lambda path: Path(os.fsdecode(bytes(path) + b"\xff")).touch(), "is no text in UTF-8"),
-    (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; pack them"),
+    (lambda path: Path(os.fsdecode(bytes(path) + b"\xff")).touch(), "is not valid UTF-8"),
+    (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; put them into an archive"),
 ])  # fmt: skip
 def test_non_portable_files_are_rejected_by_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], description: str
@@ -107,7 +108,7 @@ def test_non_portable_files_are_rejected_by_name(
 
 def test_too_deeply_nested_directories_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "/".join(["done"] * 110)).mkdir(parents=True)
-    with pytest.raises(TaskFailedError, match="folders within folders"):
+    with pytest.raises(TaskFailedError, match="directories nested more than"):
         job_files.collect_files(tmp_path, ["done"])
 
 
@@ -117,7 +118,7 @@ def test_glob_does_not_follow_symlinks_or_leave_directory(tmp_path: Path) -> Non
     (tmp_path / "secret/key").touch()
     (tmp_path / "run/way").symlink_to("../secret")
     assert job_files.expand_glob(tmp_path / "run", "way/key") == job_files.expand_glob(tmp_path / "run", "way/*") == []
-    with pytest.raises(OSError, match="no path below"):
+    with pytest.raises(OSError, match="not a path inside"):
         job_files.expand_glob(tmp_path / "run", "../secret/key")
 
 
@@ -193,7 +194,7 @@ def test_glob_scans_bounded_number_of_entries(tmp_path: Path, monkeypatch: pytes
     for name in "abcd":
         (tmp_path / name).touch()
     assert job_files.expand_glob(tmp_path, "a") == ["a"]
-    with pytest.raises(TaskFailedError, match="more than 3 names"):
+    with pytest.raises(TaskFailedError, match="more than 3 entries"):
         job_files.expand_glob(tmp_path, "a*")
 
 

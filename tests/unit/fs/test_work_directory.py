@@ -128,12 +128,12 @@ def test_next_attempt_rolls_back_partial_commit_and_fences_first_attempt(tmp_pat
 
 def test_lost_attempt_cannot_start_after_its_successor(testbed: WorkDirTestbed) -> None:
     testbed.own(3).prepare(testbed.run)
-    with pytest.raises(TaskFailedError, match="another attempt of the task has begun"):
+    with pytest.raises(TaskFailedError, match="a later attempt of the task has started"):
         testbed.own(2).prepare(testbed.run)
 
 
 def test_no_output_is_committed_if_one_is_missing(testbed: WorkDirTestbed) -> None:
-    with pytest.raises(TaskFailedError, match="its output forgotten is not there"):
+    with pytest.raises(TaskFailedError, match="its output forgotten does not exist"):
         testbed.own(1).commit_outputs([*OUTPUTS, "forgotten"], testbed.run)
     assert testbed.files == OLD
 
@@ -200,7 +200,7 @@ def test_rollback_keeps_what_another_task_has_written_since(testbed: WorkDirTest
 
 def test_stale_attempt_does_not_roll_back_its_finished_successor(testbed: WorkDirTestbed) -> None:
     replaces_inputs(testbed)
-    with pytest.raises(TaskFailedError, match="another attempt of the task has begun"):
+    with pytest.raises(TaskFailedError, match="a later attempt of the task has started"):
         testbed.own(0).prepare(testbed.run)
     assert testbed.files == NEW
 

@@ -88,7 +88,7 @@ def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
         == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
     )
     assert names(site.replaced_dir) == {RUNNING, UNKNOWN}
-    assert "submit it anew" in site.get_removal_hint(FAILED)
+    assert "submit a new run" in site.get_removal_hint(FAILED)
     assert site.get_removal_hint(SUCCEEDED) == ""
 
 

@@ -78,7 +78,7 @@ def test_files_outside_workflow_directory_are_not_read(tmp_path: Path, name: str
     (tmp_path / "inside").mkdir()
     (tmp_path / "inside/link").symlink_to(tmp_path / "secret")
     for text in (MAP % f"lines: {name}", OUTER.replace("parts/inner.yaml", name)):
-        with pytest.raises(InvalidWorkflowError, match="lies outside of the folder"):
+        with pytest.raises(InvalidWorkflowError, match="is outside the directory"):
             load_workflow(written(tmp_path, "inside/w.yaml", text))
 
 
