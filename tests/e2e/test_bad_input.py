@@ -139,7 +139,7 @@ def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTe
     assert "line 40" in reported
     assert "�red" in reported
     assert "\x1b" not in reported
-    assert reported.count("it ran longer than its timeout of 1 s and was ended") == 2
+    assert reported.count("it ran longer than its timeout of 1 s and was stopped") == 2
     assert "(WARRENER_OUTPUT) is not JSON" in reported
     assert "is larger than 65536 bytes" in reported
     assert "tasks.output.output has no 'y'; it has x" in reported
@@ -173,7 +173,7 @@ def test_failing_staging_environment_and_call_tasks_report_reason(terminal: Mist
     for args in ("missing", "folder", "corrupt", "outside", "private", "nopython", "badlock", "arguments", "function"):
         assert any(line.startswith(args) and "failed" in line for line in reported.splitlines()), reported
     assert "there is no Python 3.19" in reported
-    assert "lies outside the folders that staging may read" in reported
+    assert "is outside the directories that staging may read" in reported
 
 
 # ── services and their settings ─────────────────────────────────────────────────────────────────────────────────

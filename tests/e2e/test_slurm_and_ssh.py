@@ -135,7 +135,7 @@ def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal
         experiment.result(timeout=90)
         assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
         assert "succeeded" in terminal.check_output("status", run, "--watch")
-        assert "its output nothing is not there" in terminal.check_output("status", f"{run}/forgets")
+        assert "its output nothing does not exist" in terminal.check_output("status", f"{run}/forgets")
     assert files_of_run(terminal.directory / "state/site/runs" / run) == LEFT
 
 

@@ -207,7 +207,7 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, again, j
     await begins(target, started)
     (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
-    await wait_until(lambda: "is another job's" in read_text_or_empty(batches(tmp_path)[0] / "log"))
+    await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "log"))
     for _ in range(3):
         seen = await target.poll([started], 2 * FAST_TIMEOUTS.report_wait_s)
         assert is_running(seen[REF])
@@ -226,7 +226,7 @@ async def test_attempt_requeued_by_slurm_is_lost(slurm, again, job) -> None:
         if row.phase == "running"
     ]
     slurm.run("scontrol", "requeuehold", row.id)
-    assert "put back into the queue" in str(await wait_for_end(target, started))
+    assert "and requeued" in str(await wait_for_end(target, started))
 
 
 async def test_batch_is_removed_when_worker_restarts_between_cleanups(again, job, tmp_path) -> None:
@@ -341,7 +341,7 @@ async def test_attempt_reported_lost_before_start_never_starts(slurm, again, job
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
-    await wait_until(lambda: "is another job's" in read_text_or_empty(batches(tmp_path)[0] / "log"))
+    await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "log"))
     assert not (tmp_path / "run" / "count").exists()
 
 
@@ -400,7 +400,7 @@ async def test_preempted_attempt_is_lost(job, tmp_path) -> None:
         started = await start(target, job("sleep", "300"))
         await begins(target, started)
         slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
-        assert "was ended by the site on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
+        assert "was terminated by the cluster on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
 
 
 async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, again, job) -> None:
@@ -411,7 +411,7 @@ async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, agai
         end = await wait_for_end(target, started)
         assert isinstance(end, JobFinished)
         assert end.stop_reason == "refused"
-        assert "it asks for more time than it may have there (PartitionTimeLimit)" in str(end.error)
+        assert "it requests more time than allowed (PartitionTimeLimit)" in str(end.error)
         assert "lower its `timeout`" in str(end.error)
         await target.clean_up(started)
         assert not [
@@ -451,7 +451,7 @@ async def test_lost_scancel_is_retried(slurm, again, job) -> None:
     target = again(options=["--hold"], runner=runner)
     started = await start(target, job("true"))
     await target.kill(started, "cancelled")
-    assert await wait_for_end(target, started) == JobLost("it was ended before it began")
+    assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
     assert not lost
     assert not [
         row
@@ -467,7 +467,7 @@ async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, again, job
     started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(20)))
     await asyncio.gather(*(target.kill(one, "cancelled") for one in started))
     for one in started:
-        assert await wait_for_end(target, one) == JobLost("it was ended before it began")
+        assert await wait_for_end(target, one) == JobLost("the job was stopped before it started")
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
 
 
@@ -477,7 +477,7 @@ async def test_unsubmitted_attempt_can_be_killed(again, job) -> None:
     later = again()
     (found,) = await later.list_jobs()
     await later.kill(found, "cancelled")
-    assert await wait_for_end(later, found) == JobLost("it was ended before it began")
+    assert await wait_for_end(later, found) == JobLost("the job was stopped before it started")
     await later.clean_up(found)
 
 
@@ -517,7 +517,7 @@ async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
     reported = await wait_for_end(first, started)
-    assert "was cancelled there" in reported.error
+    assert "was cancelled in the batch system" in reported.error
     assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == reported
 
 
@@ -539,7 +539,7 @@ async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm
     await first.kill(started, "cancelled")
     await wait_for_end(first, started)
     assert await wait_for_end(again(runner=StaleControllerRunner(slurm.env)), started) == JobLost(
-        "it was ended before it began"
+        "the job was stopped before it started"
     )
 
 
@@ -550,7 +550,7 @@ async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, a
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.kill(started, "cancelled")
     assert await wait_for_end(again(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
-        "it was ended before it began"
+        "the job was stopped before it started"
     )
     assert not slurm.run("squeue", "-h", "-t", "running")
 
@@ -565,7 +565,7 @@ async def test_replaced_worker_records_no_final_state(slurm, again, job, tmp_pat
     await new.acquire(2)
     slurm.run("scancel", "--user=root")
     await wait_for_end(first, started)
-    assert "was cancelled there" in (await wait_for_end(again(failover_dir=new), started)).error
+    assert "was cancelled in the batch system" in (await wait_for_end(again(failover_dir=new), started)).error
 
 
 async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, again, job, tmp_path) -> None:
@@ -573,7 +573,7 @@ async def test_attempt_with_unexplained_termination_is_reported_lost(slurm, agai
     started = await start(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until((tmp_path / "run" / "count").exists)
     slurm.run("scancel", "--user=root")
-    assert (await wait_for_end(target, started)).reason.endswith("the batch system does not say by whom (RUNNING)")
+    assert (await wait_for_end(target, started)).reason.endswith("the cause was not reported (RUNNING)")
 
 
 # ── unusual arguments, paths and output ──────────────────────────────────────────────────────────────────────────

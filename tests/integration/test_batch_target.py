@@ -138,7 +138,7 @@ async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path
     (stored,) = target._store.iter_batches()
     await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     assert (await wait_for_end(target, started)).exit_code == 0
-    await wait_until(lambda: "is another job's" in (batch / "log").read_text())
+    await wait_until(lambda: "is already claimed by another job" in (batch / "log").read_text())
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
@@ -159,7 +159,7 @@ async def test_attempt_is_postponed_while_slurm_accepts_no_jobs(slurm, target, j
     try:
         answer = await target.start(REF, job("true"), note="note")
         assert isinstance(answer, JobPostponed)
-        assert "Slurm takes no job now" in answer.reason
+        assert "Slurm is not accepting jobs right now" in answer.reason
         assert await target.list_jobs() == []
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "State=UP")
@@ -168,7 +168,7 @@ async def test_attempt_is_postponed_while_slurm_accepts_no_jobs(slurm, target, j
 
 async def test_permanent_rejection_fails_with_slurm_error_message(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
-    with pytest.raises(TaskFailedError, match=r"Slurm refuses it: .*partition") as failed:
+    with pytest.raises(TaskFailedError, match=r"Slurm rejected the job: .*partition") as failed:
         await start(target, job("true"))
     assert failed.value.cause is FailureCause.REFUSED
     assert await target.list_jobs() == []
@@ -177,19 +177,21 @@ async def test_permanent_rejection_fails_with_slurm_error_message(slurm, tmp_pat
 async def test_pending_attempt_reports_reason_and_can_be_cancelled(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     started = await start(target, job("true"))
-    await wait_for(target, started, "is held there (JobHeldUser)")
+    await wait_for(target, started, "is held in Slurm (JobHeldUser)")
     await target.kill(started, "cancelled")
-    assert await wait_for_end(target, started) == JobLost("it was ended before it began")
+    assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
 
 
 async def test_external_cancellation_is_reported(slurm, tmp_path, job) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     started = await start(target, job("true"))
-    await wait_for(target, started, "is held there")
+    await wait_for(target, started, "is held in Slurm")
     slurm.run("scancel", "--user=root")
     # Without accounting, Slurm immediately forgets an array member that is cancelled before it starts, although it may
     # remember the last member.
-    assert re.search("was cancelled there|knows nothing of its end", str(await wait_for_end(target, started)))
+    assert re.search(
+        "was cancelled in the batch system|no record of how it ended", str(await wait_for_end(target, started))
+    )
 
 
 async def test_attempt_on_failed_node_is_lost(slurm, target, job) -> None:
@@ -234,7 +236,7 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     def reported() -> str:
         return assignment.progress.message if assignment.progress is not None else "nothing"
 
-    await wait_until(reported, lambda args: "is held there (JobHeldUser)" in args)
+    await wait_until(reported, lambda args: "is held in Slurm (JobHeldUser)" in args)
     (row,) = [
         row
         for row in await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
@@ -253,7 +255,7 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
     }  # fmt: skip
     target = make_remote_target(sshd.client, sshd.port, text)
     started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
-    await wait_for(target, started, "is held there")
+    await wait_for(target, started, "is held in Slurm")
     sshd.drop_connections()
     sshd.start()
     rows = await LocalCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
@@ -291,7 +293,7 @@ async def test_host_without_batch_system_rejects_parallel_job(name: str, tmp_pat
     worker = JobExecutorHarness(tmp_path)
     refusal = await worker.expect_failure(worker.make_assignment(resources={name: 2}))
     assert refusal.cause == FailureCause.REFUSED
-    assert f"it asks for 2 {name}" in str(refusal)
+    assert f"the job requests 2 {name}" in str(refusal)
 
 
 def test_gpu_type_and_task_count_are_passed_to_slurm(job: Callable[..., Job]) -> None:

@@ -184,7 +184,7 @@ async def test_job_waits_for_run_site_until_timeout(sites: TwoSites) -> None:
     cross_site_job = sites.make_cross_site_job(west, "touch out", outputs=["out"], attempt=2)
     performing = asyncio.create_task(west.executor.execute(cross_site_job))
     await wait_until(
-        lambda: cross_site_job.progress and cross_site_job.progress.message.startswith("waits for site east")
+        lambda: cross_site_job.progress and cross_site_job.progress.message.startswith("waiting for site east")
     )
     unavailable.rename(root)
     await performing
@@ -195,7 +195,7 @@ async def test_missing_or_wrong_site_address_is_rejected_before_job_starts(sites
     sites.id = "0000x"
     for more, description in (
         ({"other_sites": ""}, "WARRENER_OTHER_SITES=east=ssh://"),
-        ({}, "the run has another folder"),
+        ({}, "points to a different directory"),
     ):
         west = await sites.west(**more)
         failed = await west.expect_failure(sites.make_cross_site_job(west, "true", outputs=["out"]))
@@ -282,12 +282,12 @@ async def test_unresponsive_site_makes_attempt_lost(sites: TwoSites, monkeypatch
     sites.then, west = silence, await sites.west()
     failed = await west.expect_failure(sites.make_cross_site_job(west, "touch out", outputs=["out"], timeout_s=0))
     sites.way.heal()
-    assert (failed.cause, "has not answered" in str(failed)) == (FailureCause.LOST, True)
+    assert (failed.cause, "did not respond" in str(failed)) == (FailureCause.LOST, True)
 
 
 async def test_huge_sparse_output_is_not_read(sites: TwoSites) -> None:
     west, size = await sites.west(), shutil.disk_usage(sites.run).total + 1
-    assert "holes" in str(
+    assert "sparse files" in str(
         await west.expect_failure(sites.make_cross_site_job(west, f"truncate -s {size} out", outputs=["out"]))
     )
 
@@ -328,6 +328,6 @@ async def test_cross_site_job_receives_code_package_with_inputs(
     )
     assert (sites.run / "out").read_text() == "words"
     if behind_ssh:
-        assert "name its `inputs`" in str(
+        assert "declare the job's `inputs`" in str(
             await west.expect_failure(west.make_assignment(attempt=2, code=packed.digest))
         )

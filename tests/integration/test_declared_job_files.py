@@ -59,7 +59,7 @@ async def test_failed_attempt_leaves_no_outputs(worker, script, cause):
 
 async def test_missing_input_fails_attempt_before_job_starts(worker):
     assignment = worker.make_assignment("touch ran", inputs=["words", "none"])
-    assert "its input none is not in the run's folder" in str(await worker.expect_failure(assignment))
+    assert "the job's input none is not in the run directory" in str(await worker.expect_failure(assignment))
     await worker.executor.clean_up(assignment.ref)
     assert not worker.site.attempts_dir.exists()
     assert list(worker.site.work_dir.iterdir()) == []

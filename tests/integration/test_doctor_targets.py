@@ -43,9 +43,7 @@ async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
     url = make_ssh_settings(tmp_path).jobs_at
     assert f"well host of the jobs: {url} answers" in await seen(make_ssh_settings(tmp_path))
     assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
-    assert "Python 3.11 or newer does not answer there" in await seen(
-        make_ssh_settings(tmp_path, jobs_python="no-python")
-    )
+    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, jobs_python="no-python"))
     (tmp_path / "file").touch()
     assert "Not a directory" in await seen(make_ssh_settings(tmp_path, jobs_at=f"{url}/../file/x"))
 
@@ -62,9 +60,7 @@ async def test_missing_python_is_reported_even_if_command_exits_immediately(
         return process
 
     monkeypatch.setattr(SshConnectionPool, "start_process", begun_and_over)
-    assert "Python 3.11 or newer does not answer there" in await seen(
-        make_ssh_settings(tmp_path, jobs_python="no-python")
-    )
+    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, jobs_python="no-python"))
 
 
 async def test_slurm_version_and_limits_are_checked(
@@ -119,7 +115,7 @@ async def test_check_leaves_no_job_in_slurm_queue(
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--partition=none"))
-    assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm refuses it", found)
+    assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm rejected the job", found)
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
     assert "warning test job: it has not ended" in found
     await wait_until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))

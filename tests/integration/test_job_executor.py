@@ -416,7 +416,7 @@ class TestAFullDisk:
         worker.executor._full_logs = FullLogStore(small_disk / "printed", lambda: timedelta(minutes=1))
         with capture_logs() as logs:
             assert await worker.executor.execute(worker.make_assignment("seq 1 300000")) == {"exit_code": 0}
-        [reported] = [line for line in logs if line["event"] == "the whole log of a job cannot be kept"]
+        [reported] = [line for line in logs if line["event"] == "cannot save a job's full log"]
         assert "No space left" in reported["error"]
         assert list((small_disk / "printed").iterdir()) == []
 
@@ -463,7 +463,7 @@ async def test_host_without_module_command_names_missing_module(worker):
 async def test_partition_option_is_rejected_without_batch_system(worker):
     failed = await worker.expect_failure(worker.make_assignment("true", options={"partition": "gpu"}))
     assert failed.cause is FailureCause.REFUSED
-    assert str(failed) == "it chooses a partition, and its worker has no batch system; remove `options`"
+    assert str(failed) == "the job sets the option partition, but its worker has no batch system; remove `options`"
 
 
 @pytest.mark.parametrize(

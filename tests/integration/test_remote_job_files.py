@@ -131,7 +131,7 @@ async def test_job_survives_host_outage_while_its_output_is_read(
     performing = asyncio.create_task(worker.executor.execute(job))
     try:
         await wait_until(
-            lambda: performing.done() or (job.progress and "cannot be asked since" in job.progress.message)
+            lambda: performing.done() or (job.progress and "has been unreachable since" in job.progress.message)
         )
         counts_from_s = job.timeout_start_s
     finally:
@@ -174,7 +174,7 @@ async def test_restarted_worker_resumes_partial_upload(
     (worker.run_dir / "data").write_bytes(data)
 
     def die(sentence: str) -> None:
-        if sentence == "its inputs travel: 3 MiB of 4 MiB":
+        if sentence == "uploading inputs: 3 MiB of 4 MiB":
             raise InterruptedError
 
     first = worker.make_assignment(inputs=["data"])
@@ -199,12 +199,12 @@ async def test_job_waits_for_disk_space_and_reports_it(worker: JobExecutorHarnes
     (tight.run_dir / "huge").write_bytes(bytes(5 * MIB))
     job = tight.make_assignment("wc -c < data", inputs=["data"])
     performing = asyncio.create_task(tight.executor.execute(job))
-    await wait_until(lambda: job.progress and "are free there, 4 MiB are to come" in job.progress.message)
+    await wait_until(lambda: job.progress and "free at the target, 4 MiB needed" in job.progress.message)
     (small_disk / "of others").unlink()
     await performing
     assert (tight.output["stdout"], job.progress.message) == (f"{2 * MIB}\n", "")
     never = tight.make_assignment(attempt=2, inputs=["huge"])
-    assert "they need 10 MiB with their copies, and the disk has 8 MiB" in str(await tight.expect_failure(never))
+    assert "their copies need 10 MiB, but the disk's total size is 8 MiB" in str(await tight.expect_failure(never))
     for one in (job, never):
         await tight.executor.clean_up(one.ref)
     assert not list(small_disk.glob("work/*"))

@@ -66,6 +66,6 @@ async def test_accounting_outage_only_omits_reason_for_lost_job(slurm, target, j
         assert (await wait_for_end(target, await start(target, job("exit 3")))).exit_code == 3
         end = await wait_for_end(target, await start(target, job(KILLS_ITS_RUNNER), ref=REF._replace(attempt=2)))
         assert isinstance(end, JobLost)
-        assert "knows nothing of its end" in end.reason
+        assert "no record of how it ended" in end.reason
     finally:
         slurm.accounting.start()

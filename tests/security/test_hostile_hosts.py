@@ -54,14 +54,14 @@ async def fetch(worker: JobExecutorHarness, *files: list[Any]) -> None:
 async def test_host_cannot_change_worker_file_through_symlink(tmp_path: Path) -> None:
     worker, key = JobExecutorHarness(tmp_path), tmp_path / "key"
     key.touch(0o600)
-    with pytest.raises(TaskFailedError, match="its outputs cannot be fetched"):
+    with pytest.raises(TaskFailedError, match="cannot download the job's outputs"):
         await fetch(worker, file("out", "link", link=str(key)), file("out", "folder"))
     assert key.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize("name", ["out/../../../x", "out/a\0b", "out/" + "a/" * 5_000 + "x"])
 async def test_host_cannot_create_file_at_invalid_path(tmp_path: Path, name: str) -> None:
-    with pytest.raises(TaskFailedError, match="its outputs cannot be fetched"):
+    with pytest.raises(TaskFailedError, match="cannot download the job's outputs"):
         await fetch(JobExecutorHarness(tmp_path), file(name))
     assert not [path for path in tmp_path.rglob("*") if path.name in ("a", "x")]
 
@@ -81,5 +81,5 @@ async def test_malformed_poll_response_yields_status_unknown(tmp_path: Path, tex
 
 @pytest.mark.parametrize("text", [None, 7, ["x", "", 0], [1, ""]])
 async def test_malformed_active_worker_record_raises_error(text: Any) -> None:
-    with pytest.raises(OSError, match="nobody understands"):
+    with pytest.raises(OSError, match="malformed response"):
         await target(hear=lambda: text).read_active_record("here")

@@ -33,7 +33,7 @@ async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
     for attempt in (1, 2):
         (made / "out").write_text(f"of attempt {attempt}")
         await errands.record_output_digest(order(MAKER, attempt), ["out"])
-    with pytest.raises(TaskFailedError, match="gone, or changed"):
+    with pytest.raises(TaskFailedError, match="missing or have changed"):
         await errands.run(order(READER, 1, fetch=["out"], run=MAKER, n=0, attempt=1))
     await errands.run(order(READER, 2, fetch=["out"], run=MAKER, n=0, attempt=2))
     assert (read / "out").read_text() == "of attempt 2"

@@ -90,7 +90,7 @@ def write_job_files(directory: Path, files: Mapping[str, str]) -> None:
                 _write_nested_file(top, name, text)
     except OSError as error:
         raise TaskFailedError(
-            FailureCause.ERROR, f"the run's folder {directory} cannot be prepared: {error}"
+            FailureCause.ERROR, f"the run directory {directory} cannot be prepared: {error}"
         ) from error
 
 
@@ -120,7 +120,7 @@ def create_directories(directory: Path, names: Iterable[str]) -> None:
 def _write_nested_file(top: int, name: str, text: str) -> None:
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if name.startswith("/") or ".." in parts or not parts:
-        raise TaskFailedError(FailureCause.REFUSED, f"files: {name[:80]!r} must be a path below the run's folder")
+        raise TaskFailedError(FailureCause.REFUSED, f"files: {name[:80]!r} must be a path inside the run directory")
     mode = 0o777 if text.startswith("#!") else 0o666  # Make scripts executable, so that they can be run by name.
     directory = os.dup(top)
     try:
@@ -130,7 +130,7 @@ def _write_nested_file(top: int, name: str, text: str) -> None:
         write_atomically(directory, parts[-1], text.encode("utf-8", "surrogateescape"), mode=mode)
     except OSError as error:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"files: {name[:80]!r} cannot be written below the run's folder: {error.strerror}"
+            FailureCause.REFUSED, f"files: {name[:80]!r} cannot be written in the run directory: {error.strerror}"
         ) from error
     finally:
         os.close(directory)
@@ -310,7 +310,7 @@ def _compute_process_marker(output: Path) -> int:
 def encode_records(records: Sequence[str]) -> bytes:
     """Encode strings as the NUL-terminated records that the runner reads. Raises `OSError` if one contains NUL."""
     if any("\0" in record for record in records):
-        raise OSError("its command or environment contains the character NUL, which no process can be given")
+        raise OSError("the command or environment contains a NUL character, which cannot be passed to a process")
     return b"".join(os.fsencode(record) + b"\0" for record in records)
 
 
@@ -362,7 +362,7 @@ def _read_lease(directory: Path) -> float:
         until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
         return float(until_s) if boot_id == get_boot_id() else 0.0  # A reboot resets the boot-time clock.
     except ValueError:
-        log.warning("the lease of an attempt cannot be read; the next extension writes it anew", folder=str(directory))
+        log.warning("cannot read an attempt's lease file, the next extension will rewrite it", directory=str(directory))
         return 0.0
 
 
@@ -481,12 +481,12 @@ def resolve_final_state(directory: Path, process: ProcessIdentity) -> JobFinishe
         return ended
     _kill_leftovers(directory, process)
     if process.pid == 0 and _may_have_started(directory):
-        return JobLost("the record of its runner is missing or damaged, so its processes were killed")
+        return JobLost("the record of the job's runner is missing or damaged, so the job's processes were killed")
     if process.pid == 0:
-        return JobLost("it was never started, and will not be")
+        return JobLost("the job was never started, and can no longer start")
     log_tail = read_runner_log_tail(directory)
     reason = f"the disk of {directory} is full" if _is_disk_full(directory) else "killed, or the host restarted"
-    message = f"the runner died before the command ended ({reason}); the command is gone too"
+    message = f"the runner died before the command ended ({reason}); the command is no longer running"
     return JobLost(f"{message}: {log_tail}" if log_tail else message)
 
 
@@ -557,7 +557,7 @@ def write_stop_reason(directory: Path, reason: str) -> None:
     try:
         _write_file(directory, "stop", reason.encode())
     except OSError as error:
-        log.warning("a job is stopped without its reason", folder=str(directory), error=str(error))
+        log.warning("cannot record the reason for stopping a job", directory=str(directory), error=str(error))
 
 
 def remove_attempt_dir(directory: Path) -> None:

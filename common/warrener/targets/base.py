@@ -154,7 +154,9 @@ class TargetUnreachable(JobPostponed):
     __slots__ = ()
 
 
-DISK_FULL = JobPostponed("waits for room: the disk or our quota is full there; see `warrener targets clean`", 30.0)
+DISK_FULL = JobPostponed(
+    "waiting for disk space: the target's disk or quota is full; see `warrener targets clean`", 30.0
+)
 """Returned by batch and SSH targets. The job waits, because any other worker would use the same disk."""
 
 
@@ -202,7 +204,7 @@ class JobLost(NamedTuple):
     """Whether the target, rather than the job, is certain to be at fault, for example after a node failure."""
 
 
-NEVER_STARTED = JobLost("it was ended before it began")
+NEVER_STARTED = JobLost("the job was stopped before it started")
 """The status of a job that was stopped while it was queued, and therefore recorded nothing."""
 
 

@@ -90,7 +90,7 @@ def find_cgroups(name: str) -> CgroupManager | None:
     else:
         return None
     if "memory" not in groups.directories:
-        raise OSError("the kernel does not let it bound memory there")
+        raise OSError("the memory controller is not available in this cgroup")
     _probe_cgroups(groups)
     return groups
 
@@ -113,7 +113,7 @@ def _read_cgroup_mounts() -> dict[str, Path]:
 def _ensure_cgroup(mount: Path, name: str) -> Path:
     """Return the directory of the named cgroup, creating it if necessary. Raises `OSError` on failure."""
     if ".." in name.split("/"):
-        raise OSError("the name of a control group has no '..'")
+        raise OSError("a cgroup name must not contain '..'")
     directory = mount / name.strip("/")
     directory.mkdir(parents=True, exist_ok=True)
     return directory
@@ -151,7 +151,7 @@ def _probe_cgroups(groups: CgroupManager) -> None:
             )
             if result.returncode:
                 reason = result.stderr.decode(errors="replace").strip().rpartition(": ")[2]
-                raise OSError(f"no process of this user may enter {directory.parent}: {reason}")
+                raise OSError(f"this user cannot move processes into {directory.parent}: {reason}")
     finally:
         groups.remove(name)
 

@@ -67,7 +67,7 @@ class FailoverLeaseDirectory:
     def raise_if_fenced(self) -> None:
         """Raise `FencedError` if another process has become active since this one. May also raise `OSError`."""
         if self.token and self._read_latest_token() != self.token:
-            raise FencedError("another worker of this name has taken over its jobs")
+            raise FencedError("another worker with this name has taken over its jobs")
 
     def is_fenced(self) -> bool:
         """Return whether another process has become active.

@@ -43,7 +43,7 @@ def serve(sock: _socket.socket) -> None:
             if os.fork() == 0:
                 become_runner(directory, secrets_fd, reply_fd)
         except OSError as error:
-            os.write(reply_fd, f"no process can be made: {error.strerror}".encode())
+            os.write(reply_fd, f"cannot fork a process: {error.strerror}".encode())
         os.close(secrets_fd)
         os.close(reply_fd)
 

@@ -191,7 +191,7 @@ class LocalTarget:
         except OSError as error:
             raise TaskFailedError(
                 FailureCause.ERROR,
-                f"no runner could be started for attempt {ref}: {error}; look at the worker's host",
+                f"no runner could be started for attempt {ref}: {error}; check the worker's host",
                 blames_host=True,
             ) from error
         return JobHandle(ref, note, job.lease_until_s)
@@ -222,7 +222,7 @@ class LocalTarget:
             pass  # The attempt was cleaned up, or the job removed its directory.
         # The next extension may succeed. Otherwise the job is killed when its current lease expires.
         except OSError as error:
-            log.warning("the lease of a job cannot be written", attempt=str(job.ref), error=str(error))
+            log.warning("cannot write a job's lease file", attempt=str(job.ref), error=str(error))
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
         if await self._is_fenced():
@@ -300,7 +300,7 @@ class LocalTarget:
     def _kill(self, ref: AttemptRef) -> None:
         runner = self._runners.get(ref)
         if runner is not None and is_alive(runner):
-            log.warning("killing the runner of a job that does not end", attempt=str(ref))
+            log.warning("job did not stop in time, killing its runner", attempt=str(ref))
             send_signal(runner, signal.SIGKILL)
 
     async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
@@ -315,7 +315,7 @@ class LocalTarget:
             if await asyncio.to_thread(disk.has_runner, directory):
                 return
         reason = reply.decode(errors="replace") or await asyncio.to_thread(disk.read_runner_log_tail, directory)
-        raise OSError(f"the runner ended at once: {reason or 'the log of this worker may say why'}")
+        raise OSError(f"the runner exited immediately: {reason or 'see the worker log'}")
 
     async def _fork_runner(self, directory: Path, job: Job) -> bytes:
         """Request a runner from the fork server and return its reply, which is empty if it exited without one."""
@@ -332,7 +332,7 @@ class LocalTarget:
         except TimeoutError:
             self._fork_server.kill()
             if (await asyncio.to_thread(disk.get_runner_or_block_start, directory)).pid == 0:
-                raise OSError(f"the runner did nothing for {START_TIMEOUT_S:g} s; it will never start") from None
+                raise OSError(f"the runner did not start within {START_TIMEOUT_S:g} s and was abandoned") from None
             return b""
         finally:
             os.close(read_fd)
@@ -340,11 +340,13 @@ class LocalTarget:
 
 def _reject_cluster_options(job: Job) -> None:
     if job.options:
-        message = f"it chooses a {min(job.options)}, and its worker has no batch system; remove `options`"
+        message = f"the job sets the option {min(job.options)}, but its worker has no batch system; remove `options`"
         raise TaskFailedError(FailureCause.REFUSED, message)
     for name, number in (("nodes", job.resources.nodes), ("tasks", job.resources.tasks)):
         if (number or 1) > 1:
-            message = f"it asks for {number} {name}, and its worker has no batch system; name a `target` that has one"
+            message = (
+                f"the job requests {number} {name}, but its worker has no batch system; choose a `target` that has one"
+            )
             raise TaskFailedError(FailureCause.REFUSED, message)
 
 
@@ -370,12 +372,12 @@ async def _report_unknown_after_delay(error: OSError) -> JobStatusUnknown:
 
 def _build_unknown_state(error: OSError) -> JobStatusUnknown:
     """Return the status of a job whose runner cannot be inspected, for example for lack of file descriptors."""
-    return JobStatusUnknown(f"its runner cannot be looked at: {error}")
+    return JobStatusUnknown(f"cannot inspect the job's runner: {error}")
 
 
 def _get_state(exit_task: _ExitTask | None) -> JobStatus:
     if exit_task is None:
-        return JobActive("waiting", "it was not started yet")
+        return JobActive("waiting", "not started yet")
     if not exit_task.done():
         return JobActive("running")
-    return JobLost("it was forgotten") if exit_task.cancelled() else exit_task.result()
+    return JobLost("the job is no longer tracked") if exit_task.cancelled() else exit_task.result()

@@ -83,14 +83,14 @@ LIMITS = {"data_bytes": resource.RLIMIT_DATA, "file_bytes": resource.RLIMIT_FSIZ
 ERRNO_MESSAGES = {
     2: "there is no such file",
     7: "its arguments and environment are too long",
-    8: "it is not a program: neither a binary of this machine nor a script that begins with #!",
+    8: "it is neither a binary for this machine nor a script that begins with #!",
     13: "permission denied: is it executable?",
     79: (
-        "the file is there, but its interpreter is not: the program of its #! line (does that line end as on Windows?),"
-        " or the loader of a binary"
+        "the file exists, but its interpreter does not: check its #! line (including for Windows line endings), "
+        "or the dynamic loader if it is a binary"
     ),
 }
-EXTERNAL_STOP_MESSAGE = "another program than its worker told the runner to end (SIGTERM); the command was ended"
+EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
 
 
@@ -302,7 +302,7 @@ class JobRunner:
             if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
                 self._run_after(ran=before == 0)
         except Exception as error:  # The exit report must be written in every case. The traceback goes to the log.
-            self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in its folder"
+            self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in the attempt directory"
             raise
         finally:
             self._finish()
@@ -540,7 +540,7 @@ class JobRunner:
                 self._read_signals()
             killed.update(pids)
             if time.monotonic() > deadline:
-                self._error = f"processes {sorted(pids)[:10]} could not be killed; look at them on this host"
+                self._error = f"processes {sorted(pids)[:10]} could not be killed; check them on the job's host"
                 break
         os.setpriority(os.PRIO_PROCESS, 0, priority)
 
@@ -607,9 +607,12 @@ class JobRunner:
             return None
         step, _, number = data.decode().partition(" ")
         if step == "group":
-            return f"the command cannot be held to its resources: {_describe_errno(int(number))}; see `warrener doctor`"
+            return (
+                f"cannot apply the resource limits to the command: {_describe_errno(int(number))}; "
+                "see `warrener doctor`"
+            )
         subject = (
-            f"the folder {_decode_name(self._directory)}"
+            f"the directory {_decode_name(self._directory)}"
             if step == "folder"
             else f"the command {_decode_name(self._argv[0])}"
         )

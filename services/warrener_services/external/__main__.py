@@ -19,7 +19,9 @@ from warrener_services.external.executor import load_external_executors
 async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run the service until it is cancelled."""
     if not (executors := load_external_executors(settings)):
-        raise InvalidSettingsError("WARRENER_FRAMEWORKS is not set: name the file with the frameworks to serve")
+        raise InvalidSettingsError(
+            "WARRENER_FRAMEWORKS is not set: set it to the file that lists the external systems to serve"
+        )
     name = settings.worker or f"frameworks-{settings.host}"[:64].strip("-")
     async with (
         use_or_open_broker(broker, settings.broker, name=name) as connection,

@@ -73,16 +73,16 @@ class ExternalJobExecutor:
         job, cancel_error = LaunchedJob(id=request.at, note=request.job), ""
         if request.what == "end":
             try:
-                with wrap_plugin_errors("end"):
+                with wrap_plugin_errors("cancel"):
                     await self._adapter.cancel(job)
             except TaskFailedError as error:  # Many systems refuse to cancel a job that has already ended.
-                cancel_error = f"it could not be ended: {error}"
-        with wrap_plugin_errors("look"):
+                cancel_error = f"it could not be cancelled: {error}"
+        with wrap_plugin_errors("poll"):
             result = SensorResult.model_validate(await self._adapter.poll(job))
         try:
             validate_output(result.output)
         except ValueError as error:
-            return SensorResult(state="failed", says=f"its output: {error}")
+            return SensorResult(state="failed", says=f"invalid output: {error}")
         return (
             SensorResult(state="running", says=cancel_error) if cancel_error and result.state == "running" else result
         )
@@ -102,12 +102,12 @@ class ExternalJobExecutor:
         return ExternalJobRequest(key, assignment.dispatch.project, args, str(token), callback)
 
     async def _launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
-        with wrap_plugin_errors(f"the launch at {self.name}"):
+        with wrap_plugin_errors(f"launching a job on {self.name}"):
             try:
                 async with asyncio.timeout(LAUNCH_TIMEOUT_S):
                     job = await self._adapter.launch(request)
             except TimeoutError as error:
-                raise TargetDownError(f"{self.name} has not answered the launch in time") from error
+                raise TargetDownError(f"{self.name} did not respond to the launch request in time") from error
             return None if job is None else LaunchedJob.model_validate(job)
 
 
@@ -128,7 +128,7 @@ def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
         problems: list[Problem] = []
         for name, options in validate_to_dict(_ExternalSystemsSpec, file, (), problems).get("frameworks", {}).items():
             try:
-                with wrap_plugin_errors("its options"):
+                with wrap_plugin_errors("invalid options"):
                     found.append(ExternalJobExecutor(name, get_adapter(name)(options, settings), gateway))
             except TaskFailedError as error:
                 problems.append(Problem(("frameworks", name), str(error)))

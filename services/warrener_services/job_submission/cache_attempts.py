@@ -53,7 +53,7 @@ class CacheAttemptRunner:
         if dispatch.run_site is not None and "digest" in request:
             return secrets.token_hex(16)
         if dispatch.run_site is not None:
-            raise TaskFailedError(FailureCause.ERROR, "its run has its folder at another site")
+            raise TaskFailedError(FailureCause.ERROR, "the run directory is at another site")
         if "digest" in request:
             # The digest must describe the inputs that the job will see, so earlier outputs are rolled back first.
             await run_in_thread(
@@ -68,7 +68,7 @@ class CacheAttemptRunner:
             await self._copy_cached_outputs(dispatch, request)
         except (OSError, TaskFailedError) as error:
             raise TaskFailedError(
-                FailureCause.ERROR, f"the outputs of run {request['run']} are gone, or changed"
+                FailureCause.ERROR, f"the cached outputs of run {request['run']} are missing or have changed"
             ) from error
         return None
 

@@ -74,17 +74,17 @@ class CodePackageFetcher:
                 return await self._install_once(digest, address, directory)
             except ConnectionError as error:
                 message = (
-                    f"no gateway answers at {redact_secrets(self._gateway)} ({error}); "
-                    "see WARRENER_GATEWAY of its worker"
+                    f"the gateway at {redact_secrets(self._gateway)} is unavailable ({error}); "
+                    "check the worker's WARRENER_GATEWAY"
                 )
                 if monotonic() >= until_s:
-                    raise TaskFailedError(FailureCause.STAGE, f"its code cannot be fetched: {message}") from error
-                report_wait(f"waits for its code: {message}")
+                    raise TaskFailedError(FailureCause.STAGE, f"cannot download the code package: {message}") from error
+                report_wait(f"waiting for the code package: {message}")
                 await backoff.wait()
                 report_wait("")
             except (OSError, InvalidRequestError) as error:
                 raise TaskFailedError(
-                    FailureCause.STAGE, f"its code {digest[:12]} cannot be brought: {error}"
+                    FailureCause.STAGE, f"cannot install the code package {digest[:12]}: {error}"
                 ) from error
 
     async def _install_once(self, digest: str, address: CodePackageAddress | None, directory: Path) -> Sequence[str]:
@@ -113,7 +113,9 @@ class CodePackageFetcher:
 
     def _verify_and_cache(self, digest: str, content: bytes) -> None:
         if hashlib.sha256(content).hexdigest() != digest:
-            raise InvalidRequestError(f"{redact_secrets(self._gateway)} has sent other bytes than its digest says")
+            raise InvalidRequestError(
+                f"the data from {redact_secrets(self._gateway)} does not match the package's digest"
+            )
         with suppress(OSError):  # If caching fails, the next run downloads the package again.
             self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
             evict_files(self._cache, len(content), _CACHE_BYTES)
@@ -125,7 +127,7 @@ class CodePackageFetcher:
 
         if address is None:
             raise InvalidRequestError(
-                "the gateway does not have it; send it by `warrener rerun RUN --with FILE --folder FOLDER`"
+                "the gateway does not have it; upload it with `warrener rerun RUN --with FILE --folder FOLDER`"
             )
         socket = self._gateway.removeprefix("unix:") if self._gateway.startswith("unix:") else None
         base = "http://warrener" if socket else self._gateway.rstrip("/")
@@ -144,15 +146,15 @@ async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray)
     """Download one chunk over a new connection, because a busy gateway closes lingering unauthenticated ones."""
     async with http.stream("GET", url, headers={"Connection": "close", "Accept-Encoding": "identity"}) as response:
         if response.is_server_error or response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
-            raise ConnectionError("it is busy, or without its database")
+            raise ConnectionError("it is overloaded or cannot reach its database")
         if not response.is_success:
             raise InvalidRequestError(
-                f"the gateway answers {response.status_code}; see WARRENER_GATEWAY of its worker, and retry"
+                f"the gateway answered HTTP {response.status_code}; check the worker's WARRENER_GATEWAY, and retry"
             )
         async for part in response.aiter_raw():
             content += part
             if len(content) > MAX_PACKAGE_BYTES:
-                raise InvalidRequestError("the gateway has sent more bytes than a pack has")
+                raise InvalidRequestError("the gateway sent more than the maximum size of a code package")
 
 
 @asynccontextmanager

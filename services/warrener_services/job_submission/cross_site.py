@@ -126,8 +126,9 @@ class CrossSiteFileStager:
         if (name := dispatch.run_site.name) not in self._sites:
             raise TaskFailedError(
                 FailureCause.REFUSED,
-                f"its run has its folder at site {name}, and this worker does not share it; if that is the right site,"
-                f" give the worker WARRENER_OTHER_SITES={name}=ssh://HOST/FOLDER, with the WARRENER_SITE_ROOT there",
+                f"the run directory is at site {name}, which this worker cannot access; if that is the right "
+                f"site, set WARRENER_OTHER_SITES={name}=ssh://HOST/DIRECTORY on the worker, "
+                "where DIRECTORY is that site's WARRENER_SITE_ROOT",
             )
         await self._registry.add(job := CrossSiteJob(dispatch.ref, dispatch.project, name))
         return job
@@ -142,15 +143,18 @@ class CrossSiteFileStager:
         assert dispatch.run_site is not None
         site, timeout_s = self._sites[dispatch.run_site.name], dispatch.run_site.patience_s
         backoff, started_s = Backoff(max_s=_MAX_BACKOFF_S), time.monotonic()
-        report_wait(f"its files are compared with those at site {site.name}")
+        report_wait(f"comparing files with site {site.name}")
         while True:
             try:
                 if not (await site.get_site_dir_id()).endswith(dispatch.run_site.folder):
-                    message = f"the run has another folder at site {site.name} than WARRENER_OTHER_SITES leads to"
+                    message = (
+                        f"WARRENER_OTHER_SITES points to a different directory at site {site.name} than the "
+                        "one that the run uses"
+                    )
                     raise TaskFailedError(FailureCause.REFUSED, message)
                 return await operation()
             except DiskFullError as error:
-                report_wait(f"waits for room: {error}")
+                report_wait(f"waiting for disk space: {error}")
             except UnavailableError as error:
                 self._cache.release(AttemptWorkDirectory(self._work, dispatch.ref).directory)
                 timed_out = (
@@ -158,9 +162,9 @@ class CrossSiteFileStager:
                 )
                 # Never give up during a commit, or the next attempt could start with this attempt's outputs.
                 if timed_out and dispatch.ref not in self._moving:
-                    message = f"site {site.name} has the files of its run, and was out of reach for {timeout_s:g} s"
+                    message = f"site {site.name}, which has the run's files, was unreachable for {timeout_s:g} s"
                     raise TaskFailedError(FailureCause.LOST, f"{message}: {error}") from error
-                report_wait(f"waits for site {site.name} (see the worker's log): {error}")
+                report_wait(f"waiting for site {site.name} (see the worker's log): {error}")
             await backoff.wait()
 
     async def _download_inputs(
@@ -174,7 +178,7 @@ class CrossSiteFileStager:
         while missing := [
             by_digest[digest] for digest in await self._run_in_pool(self._cache.fill_from_cache, directory, files)
         ]:
-            progress = TransferProgress(f"its inputs travel from site {job.site}", missing, report_wait)
+            progress = TransferProgress(f"downloading inputs from site {job.site}", missing, report_wait)
             await _transfer_concurrently(
                 missing, partial(self._download_file, job, directory, progress), rounds := rounds + 1
             )
@@ -208,7 +212,7 @@ class CrossSiteFileStager:
     ) -> None:
         site, rounds = self._sites[job.site], 0
         while missing := _parse_missing_outputs(await site.run_step("expect", job, files), files):
-            progress = TransferProgress(f"its outputs travel to site {site.name}", missing, report_wait)
+            progress = TransferProgress(f"uploading outputs to site {site.name}", missing, report_wait)
             await _transfer_concurrently(
                 missing, partial(self._upload_file, job, directory, progress, missing), rounds := rounds + 1
             )
@@ -238,7 +242,7 @@ async def _transfer_concurrently(
     """Transfer files concurrently, because each one waits for the other site. The first error is raised."""
     remaining = iter(files)
     if rounds > _MAX_TRANSFER_ROUNDS:
-        raise OSError(f"{next(remaining).name} has arrived damaged, or has changed meanwhile")
+        raise OSError(f"{next(remaining).name} was corrupted or modified during the transfer")
 
     async def transfer_remaining() -> None:
         for file in remaining:
@@ -259,7 +263,9 @@ def _reject_oversized_sparse(directory: Path, names: Sequence[str]) -> None:
         < shutil.disk_usage(directory).total
         < sum(file.size_bytes for file in collect_files(directory, names).values())
     ):
-        raise OSError("with their holes, they are larger than the whole disk; pack them by tar --sparse")
+        raise OSError(
+            "the sparse files would be larger than the whole disk when expanded; archive them with tar --sparse"
+        )
 
 
 def _parse_missing_outputs(response: object, files: Sequence[JobFile]) -> Mapping[JobFile, int]:

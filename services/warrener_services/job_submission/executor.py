@@ -202,7 +202,9 @@ class JobExecutor:
         for handle in existing:
             # The next heartbeat omits the attempt, which proves that it has stopped.
             if isinstance(states[handle.ref], JobLost):
-                log.warning("a job died with the worker, as when a host is restarted", attempt=str(handle.ref))
+                log.warning(
+                    "job died with the previous worker process, possibly in a host restart", attempt=str(handle.ref)
+                )
                 await self._clean_up_job(handle)
                 continue
             try:
@@ -216,7 +218,9 @@ class JobExecutor:
     async def _discard_unreadable(self, handle: JobHandle, error: Exception) -> None:
         """Kill a job whose metadata is damaged. Its result could not be reported, so the task will be requeued."""
         log.warning(
-            "ended a job that an earlier life left: its note cannot be read", attempt=str(handle.ref), error=str(error)
+            "killing a job from an earlier worker instance, its metadata is unreadable",
+            attempt=str(handle.ref),
+            error=str(error),
         )
         await self._kill_and_wait(handle, "not yours")
         await self._clean_up_job(handle)
@@ -265,7 +269,7 @@ class JobExecutor:
             if assignment.ref in self._handles:
                 _raise_if_stopped(assignment)
             while isinstance(result := await self._try_start_throttled(assignment, job), JobPostponed):
-                log.info("a job waits for its target", attempt=str(assignment.ref), reason=result.reason)
+                log.info("job is waiting for its target", attempt=str(assignment.ref), reason=result.reason)
                 report_wait(assignment, result.reason, down=isinstance(result, TargetUnreachable))
                 await asyncio.sleep(result.retry_after_s)
             if assignment.progress is not None and assignment.progress.is_target_down:
@@ -331,7 +335,7 @@ class JobExecutor:
             save = partial(self._full_logs.save, handle.ref, reader, redactor)
             await asyncio.get_running_loop().run_in_executor(self._reader_pool, save)
         except (OSError, UnavailableError) as error:
-            log.warning("the whole log of a job cannot be kept", attempt=str(handle.ref), error=str(error))
+            log.warning("cannot save a job's full log", attempt=str(handle.ref), error=str(error))
 
     async def _kill_and_wait(
         self, handle: JobHandle, reason: Literal["cancelled", "not yours"]
@@ -410,15 +414,20 @@ async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracke
 def _reject_local_environment(spec: JobSpec) -> None:
     """Reject a remote job that needs an environment, because environments exist only on this host."""
     if spec.environment is not None:
-        message = "environments are not built on hosts behind SSH; name a `program` of the target, or one that it has"
+        message = (
+            "environments cannot be built on SSH targets; use a `program` that the target defines, "
+            "or a command that is installed on it"
+        )
         raise TaskFailedError(FailureCause.REFUSED, message)
 
 
 def _require_environment(environment: str) -> None:
     """Reject a job whose environment is missing, because it would run with the host's software instead."""
     if not Path(environment).is_dir():
-        message = "it was removed, or built at another site; `site` says where an env task works"
-        raise TaskFailedError(FailureCause.REFUSED, f"its environment {environment} is not on this host: {message}")
+        message = "it was removed, or built at another site; use `site` to choose where an env task runs"
+        raise TaskFailedError(
+            FailureCause.REFUSED, f"the job's environment {environment} is not on this host: {message}"
+        )
 
 
 def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None:

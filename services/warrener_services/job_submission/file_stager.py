@@ -86,7 +86,10 @@ class JobFileStager:
         if spec.code is None:
             return
         if self.remote_site is not None:
-            message = "code travels to a host behind SSH with the files of a job; name its `inputs` or `outputs`"
+            message = (
+                "code is only sent to an SSH target together with a job's files; "
+                "declare the job's `inputs` or `outputs`"
+            )
             raise TaskFailedError(FailureCause.REFUSED, message)
         await self._code_fetcher.install(
             spec.code, dispatch.code_at, report_wait, self._site.get_run_dir(dispatch.run, dispatch.project)
@@ -107,7 +110,7 @@ class JobFileStager:
             TaskFailedError: If an input is missing or cannot be copied.
         """
         work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
-        with _translate_os_errors("its inputs cannot be brought"):
+        with _translate_os_errors("cannot stage the job's inputs"):
             await run_in_thread(work_dir.prepare, run, dispatch.iteration)
             destination = work_dir.files_dir if dispatch.run_site is not None and self._remote_store is None else run
             code_files = (
@@ -136,7 +139,7 @@ class JobFileStager:
         if self._remote_store is None or await run_in_thread(lambda: work_dir.is_committing):
             return
         directory = self.get_work_dir(dispatch.ref)
-        with _translate_os_errors("its outputs cannot be fetched"):
+        with _translate_os_errors("cannot download the job's outputs"):
             files = await self._remote_store.cache_outputs(directory, names)
             for file in await run_in_thread(validate_remote_files, files, names):
                 if file.kind != "file":
@@ -157,7 +160,7 @@ class JobFileStager:
     async def commit_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Move a job's outputs into the run directory. Raises `TaskFailedError` if one is missing."""
         work_dir, run = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), self._get_run_dir(dispatch)
-        with _translate_os_errors("its outputs cannot be moved into the run's folder"):
+        with _translate_os_errors("cannot move the job's outputs into the run directory"):
             await asyncio.to_thread(
                 work_dir.commit_outputs, names, run, lambda: crash_point("worker.moved-output"),
                 inputs=dispatch.body.get("inputs", ()), iteration=dispatch.iteration,
@@ -167,7 +170,7 @@ class JobFileStager:
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter
     ) -> None:
         """Commit a cross-site job's outputs at the run's site. This may take a long time, and can be cancelled."""
-        with _translate_os_errors("its outputs cannot be taken to the site of its run"):
+        with _translate_os_errors("cannot transfer the job's outputs to the run's site"):
             await self._cross_site.deliver_outputs(
                 dispatch, names, AttemptWorkDirectory(self._site.work_dir, dispatch.ref).files_dir, report_wait
             )
@@ -201,7 +204,7 @@ class JobFileStager:
             try:
                 return await self._upload_inputs(remote_store, dispatch, files, report_wait)
             except DiskFullError as error:
-                report_wait(f"waits for room: {error}; see `warrener targets clean`")
+                report_wait(f"waiting for disk space: {error}; see `warrener targets clean`")
                 await backoff.wait()
 
     async def _upload_inputs(
@@ -217,7 +220,7 @@ class JobFileStager:
             ):
                 return
             await self._upload_files(remote_store, dispatch, missing, report_wait)
-        raise OSError("what has arrived there was changed at once")
+        raise OSError("the uploaded files keep being modified on the remote host")
 
     async def _upload_files(
         self, remote_store: RemoteFileStore, dispatch: Dispatch, missing: Sequence[JobFile], report_wait: WaitReporter
@@ -225,7 +228,7 @@ class JobFileStager:
         run, directory = self._get_run_dir(dispatch), self.get_work_dir(dispatch.ref)
         root = self._site.runs_dir if dispatch.run_site is None else self._site.work_dir
         distinct = {file.sha256: file for file in missing}.values()
-        progress = TransferProgress("its inputs travel", distinct, report_wait)
+        progress = TransferProgress("uploading inputs", distinct, report_wait)
         for file in distinct:
             async with acquire_in_thread(
                 partial(open_source, confine_to_run_dir(root, run / file.name)), os.close

@@ -26,10 +26,11 @@ from warrener.workflow.spec.kinds import JobSpec
 from warrener_services.job_submission.redaction import SecretRedactor
 
 _LOST_MESSAGES: Final = {
-    "lease": "its lease ran out: the worker had no answer from a scheduler; it was ended",
-    "orphaned": "no worker has looked after it for longer than WARRENER_ORPHAN_AFTER; it was ended",
+    "lease": "the job was stopped because its lease expired: the worker got no response from a scheduler",
+    "orphaned": "the job was stopped because no worker supervised it for longer than WARRENER_ORPHAN_AFTER",
     # An earlier worker process stopped the job, but exited before it could clean up.
-    "not yours": "it was ended: its lease was running out, or the attempt is another's",
+    "not yours": "the job was stopped because its lease was about to expire, "
+    "or the attempt no longer belongs to this worker",
 }
 
 
@@ -58,7 +59,7 @@ def get_job_output(
     if status.stop_reason in _LOST_MESSAGES:
         _raise_failure(FailureCause.LOST, _LOST_MESSAGES[status.stop_reason], status, stderr_tail)
     if status.stop_reason is not None:
-        _raise_failure(FailureCause.CANCELLED, f"it was stopped: {status.stop_reason}", status, stderr_tail)
+        _raise_failure(FailureCause.CANCELLED, f"the job was stopped: {status.stop_reason}", status, stderr_tail)
     if status.error is not None:
         _raise_failure(part or FailureCause.ERROR, status.error, status, stderr_tail)
     if status.exit_code != 0 and status.out_of_memory:
@@ -73,7 +74,7 @@ def _check_target_failure(status: JobFinished | JobLost) -> None:
     if isinstance(status, JobLost) and status.is_target_fault:
         raise TaskFailedError(FailureCause.LOST, status.reason)
     if isinstance(status, JobFinished) and status.stop_reason == "refused":
-        raise TaskFailedError(FailureCause.REFUSED, status.error or "its place will never run it")
+        raise TaskFailedError(FailureCause.REFUSED, status.error or "the target will never run the job")
 
 
 def _raise_failure(cause: FailureCause, summary: str, status: JobFinished, stderr_tail: str) -> NoReturn:
@@ -83,17 +84,17 @@ def _raise_failure(cause: FailureCause, summary: str, status: JobFinished, stder
 
 def _describe_timeout(timeout_s: float | None) -> str:
     if timeout_s is None:
-        return "it ran longer than its place allows a job that names no time; ask for more by `resources: {time: …}`"
-    return f"it ran longer than its timeout of {timeout_s:g} s and was ended"
+        return "it ran longer than the target's default time limit; request more time with `resources: {time: …}`"
+    return f"it ran longer than its timeout of {timeout_s:g} s and was stopped"
 
 
 def _describe_oom(resources: JobResources) -> str:
-    killed = "the kernel killed a process of it"
+    killed = "the kernel killed one of the job's processes"
     if resources.memory_bytes is None:
-        return f"the memory of its host was full, and {killed}; say in `resources` how much memory it needs"
+        return f"the host ran out of memory, and {killed}; declare the memory that the job needs in `resources`"
     return (
-        f"its memory of {format_binary_size(resources.memory_bytes)} was full, and {killed}; "
-        "`resources` can ask for more"
+        f"the memory limit of {format_binary_size(resources.memory_bytes)} was exceeded, and {killed}; "
+        "request more memory in `resources`"
     )
 
 
@@ -124,7 +125,7 @@ def _read_output(reader: JobOutputReader, status: JobFinished) -> Json:
     except json.JSONDecodeError as error:
         raise _build_output_error(f"is not JSON: {error.msg}, line {error.lineno}, column {error.colno}") from error
     except (ValueError, RecursionError) as error:
-        raise _build_output_error(f"is not JSON that can be kept: {error}") from error
+        raise _build_output_error(f"is not JSON that can be stored: {error}") from error
     return output
 
 
@@ -134,7 +135,7 @@ def _reject_json_constant(name: str) -> NoReturn:
 
 def _build_output_error(reason: str) -> TaskFailedError:
     return TaskFailedError(
-        FailureCause.ERROR, f"the command ended well, but its output (WARRENER_OUTPUT) {reason}", exit_code=0
+        FailureCause.ERROR, f"the command succeeded, but its output (WARRENER_OUTPUT) {reason}", exit_code=0
     )
 
 
@@ -166,7 +167,7 @@ def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingStep:
         return DecidingStep(status, None if "main" in steps else FailureCause.BEFORE, exit_summary)
     if failed and after.exit_code == 0:
         exit_summary = f"{', '.join(map(_format_step_exit, status.parts[:-1]))}, masked by after"
-    timeout_message = f"`after` ran longer than its timeout of {after_spec.timeout.total_seconds():g} s and was ended"
+    timeout_message = f"`after` ran longer than its timeout of {after_spec.timeout.total_seconds():g} s and was stopped"
     error = timeout_message if after.error == "timeout" else after.error
     counts_as_main = after.exit_code == 0 or (after_spec.decides and error is None)
     return DecidingStep(

@@ -96,7 +96,9 @@ class JobProgressTracker:
                 found = await asyncio.get_running_loop().run_in_executor(self._reader_pool, read)
             except UnavailableError:
                 since = since or datetime.now(UTC)
-                self.set_wait_reason(f"its host cannot be asked since {since:%H:%M} UTC; the job goes on there")
+                self.set_wait_reason(
+                    f"the job's host has been unreachable since {since:%H:%M} UTC; the job keeps running there"
+                )
                 await asyncio.sleep(_POLL_INTERVAL_S)
             else:
                 self.set_wait_reason(None)

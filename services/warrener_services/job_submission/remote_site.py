@@ -66,7 +66,7 @@ class RemoteSiteClient:
         found = await self._call("get_site_dir_id")
         if not found or not isinstance(found, str):
             raise UnavailableError(
-                "WARRENER_OTHER_SITES leads to a folder that is no WARRENER_SITE_ROOT, or is not mounted"
+                "WARRENER_OTHER_SITES points to a directory that is not a WARRENER_SITE_ROOT, or is not mounted"
             )
         return found
 
@@ -85,13 +85,13 @@ class RemoteSiteClient:
             response = call_task.result()
         except TimeoutError:
             channel.close()
-            raise UnavailableError(f"it has not answered for {2 * PROBE_INTERVAL_S:g} s") from None
+            raise UnavailableError(f"the site did not respond within {2 * PROBE_INTERVAL_S:g} s") from None
         except TaskFailedError as error:  # Another site is not trusted to assign arbitrary failure causes.
             raise TaskFailedError(
                 error.cause if error.cause in _TRUSTED_CAUSES else FailureCause.ERROR, str(error)[:_MAX_ERROR_CHARS]
             ) from None
         except (FencedError, RuntimeError, LookupError, ValueError, TypeError) as error:
-            raise ProtocolError(f"site {self.name} answers: {str(error)[:_MAX_ERROR_CHARS]}") from None
+            raise ProtocolError(f"site {self.name} returned an error: {str(error)[:_MAX_ERROR_CHARS]}") from None
         finally:
             call_task.cancel()
         if response != "":  # An empty ID means that the host is responding but the site's disk is missing.

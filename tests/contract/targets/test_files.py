@@ -40,6 +40,6 @@ async def test_file_is_uploaded_once_and_downloaded_unchanged(remote_store: Remo
 
 async def test_upload_fails_if_file_changed_after_hashing(remote_store: RemoteFileStore, tmp_path: Path) -> None:
     directory = tmp_path / "first/files"
-    with pytest.raises(OSError, match="has changed meanwhile"):
+    with pytest.raises(OSError, match="modified during the transfer"):
         await put(remote_store, directory, DATA.upper())
     assert set(await remote_store.fill_from_cache(directory, [FILE])) == {FILE.sha256}

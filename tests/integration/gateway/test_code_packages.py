@@ -101,7 +101,7 @@ async def test_worker_verifies_cached_package_and_rejects_symlinks_in_run_direct
         )
     (run / "lib").symlink_to(tmp_path)
     half = address.model_copy(update={"pieces": 1})
-    for given, description in ((None, "does not have it"), (half, "other bytes"), (address, "lib")):
+    for given, description in ((None, "does not have it"), (half, "does not match"), (address, "lib")):
         with pytest.raises(TaskFailedError, match=description):
             await CodePackageFetcher(tmp_path, settings.gateway_url).install(packed.digest, given, print, run)
     assert not (tmp_path / "data").exists()

@@ -52,7 +52,7 @@ class TestStarter:
         os.kill(starter_of(target, first), signal.SIGSTOP)
         with monkeypatch.context() as patch:
             patch.setattr(local, "START_TIMEOUT_S", 0.3)
-            with pytest.raises(TaskFailedError, match=r"did nothing for 0\.3 s"):
+            with pytest.raises(TaskFailedError, match=r"did not start within 0\.3 s"):
                 await start(target, job("true"), ref=NEXT)
         assert "never started" in (await wait_for_end(target, await start(target, job("true"), ref=NEXT))).reason
         third = await start(target, job("true"), ref=AttemptRef(REF.run, 7, 1))
@@ -66,7 +66,7 @@ class TestStarter:
     async def test_immediate_runner_crash_is_reported_with_reason(self, target, job, tmp_path, monkeypatch):
         (tmp_path / "breaks.py").write_text(BREAKS)
         monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "breaks.py")
-        with pytest.raises(TaskFailedError, match=r"(?s)ended at once: .*no such luck"):
+        with pytest.raises(TaskFailedError, match=r"(?s)exited immediately: .*no such luck"):
             await start(target, job("true"))
 
 

@@ -41,7 +41,7 @@ class TestEnds:
         (tmp_path / "from-windows").write_bytes(b"#!/bin/sh\r\necho hello\r\n")
         (tmp_path / "from-windows").chmod(0o700)
         ended = await wait_for_end(target, await start(target, job("./from-windows")))
-        assert "the file is there, but its interpreter is not" in ended.error
+        assert "the file exists, but its interpreter does not" in ended.error
 
     async def test_missing_working_directory_is_reported(self, target, tmp_path, monkeypatch):
         work = Job(argv=["true"], directory=tmp_path / "away", env=ENV)

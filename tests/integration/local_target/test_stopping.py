@@ -176,5 +176,5 @@ class TestNothingIsLeft:
         await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
         os.kill(get_runner_pid(target, started), signal.SIGTERM)
         ended = await wait_for_end(target, started)
-        assert "another program than its worker" in ended.error
+        assert "a process other than its worker" in ended.error
         assert ended.stop_reason is None

@@ -109,8 +109,8 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
     ("name", "options", "description"),
     [
         ("commander", {}, "no adapter of commander is installed"),
-        ("command", {**NAP, "lok": ""}, "its options: lok"),
-        ("http", {"launch": "http://a", "look": "http://a"}, "its options: look and end are addresses of one job"),
+        ("command", {**NAP, "lok": ""}, "invalid options: lok"),
+        ("http", {"launch": "http://a", "look": "http://a"}, "invalid options: look and end are addresses of one job"),
     ],
 )
 def test_invalid_config_is_rejected_with_location(tmp_path: Path, name: str, options: Any, description: str) -> None:

@@ -9,7 +9,7 @@ from warrener.targets.base import JobFinished, JobStepResult
 from warrener.workflow.spec.kinds import JobSpec
 from warrener_services.job_submission.outcome import DecidingStep, select_deciding_step
 
-LATE = "`after` ran longer than its timeout of 300 s and was ended"
+LATE = "`after` ran longer than its timeout of 300 s and was stopped"
 
 
 def decided(*parts, always=False, decides=False):

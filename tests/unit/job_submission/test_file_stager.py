@@ -105,5 +105,5 @@ async def test_request_for_unknown_digest_uploads_nothing(site: SiteLayout) -> N
 
 
 async def test_error_names_missing_input(site: SiteLayout) -> None:
-    with pytest.raises(TaskFailedError, match="its input words is not in the run's folder"):
+    with pytest.raises(TaskFailedError, match="the job's input words is not in the run directory"):
         await JobFileStager(None, site).stage_inputs(ORDER, ["words"])  # type: ignore[arg-type]

@@ -44,7 +44,7 @@ def test_output_defaults_to_exit_code(tmp_path):
 
 
 def test_job_without_timeout_can_exceed_time_limit_of_target(tmp_path):
-    with pytest.raises(TaskFailedError, match="longer than its place allows") as failed:
+    with pytest.raises(TaskFailedError, match="longer than the target's default time limit") as failed:
         get_job_output(JobFinished(-9, 0.0, "timeout"), LocalOutputReader(tmp_path), "", NOTHING_SECRET, timeout_s=None)
     assert failed.value.cause == FailureCause.TIMEOUT
 
@@ -61,9 +61,13 @@ def test_output_is_read_from_output_file(tmp_path):
         (JobFinished(-11, 1.0), FailureCause.EXIT, "killed by SIGSEGV"),
         (JobFinished(-40, 1.0), FailureCause.EXIT, "killed by signal 40"),
         (JobFinished(137, 1.0), FailureCause.EXIT, "exit code 137"),
-        (JobFinished(137, 1.0, out_of_memory=True), FailureCause.OOM, "the memory of its host was full"),
+        (JobFinished(137, 1.0, out_of_memory=True), FailureCause.OOM, "the host ran out of memory"),
         (JobFinished(0, 1.0, stop_reason="timeout"), FailureCause.TIMEOUT, "timeout of 5 s"),
-        (JobFinished(-15, 1.0, stop_reason="lease"), FailureCause.LOST, "its lease ran out"),
+        (
+            JobFinished(-15, 1.0, stop_reason="lease"),
+            FailureCause.LOST,
+            "the job was stopped because its lease expired",
+        ),
         (JobFinished(-15, 1.0, stop_reason="cancelled"), FailureCause.CANCELLED, "stopped: cancelled"),
         (JobFinished(127, 0.0, error="the command x cannot be started"), FailureCause.ERROR, "the command x cannot"),
         (JobLost("the runner died"), FailureCause.ERROR, "the runner died"),
@@ -82,9 +86,9 @@ def test_failure_message_has_cause_and_last_log_lines(tmp_path, ended, cause, ar
     [
         (b'{"a": 1,\n "b" 2}', "line 2, column 6"),
         (b"\xff\xfe\xff", "is not JSON"),
-        (b'"\\ud800"', "is not JSON that can be kept"),
+        (b'"\\ud800"', "is not JSON that can be stored"),
         (b"[NaN]", "NaN is not a JSON number"),
-        (b"[" * 20_000, "is not JSON that can be kept"),
+        (b"[" * 20_000, "is not JSON that can be stored"),
         (b'"' + b"x" * MAX_OUTPUT_BYTES + b'"', "is larger than 65536 bytes"),
         (b"", "line 1, column 1"),
     ],

@@ -137,8 +137,8 @@ class RateLimitedRunner:
         def read(result: CommandResult) -> T:
             if self._is_rate_limited(result):
                 log.warning(
-                    "a batch system wants fewer requests: it gets half as many for ten minutes",
-                    command=command.argv[0], said=(result.stderr or result.stdout).strip()[:300],
+                    "rate limited by the batch system, halving the request rate for ten minutes",
+                    command=command.argv[0], output=(result.stderr or result.stdout).strip()[:300],
                 )  # fmt: skip
                 for limiter in self._rates.values():
                     limiter.halve()

@@ -82,7 +82,7 @@ def main(batch: str, index: str, job: str) -> None:
     directory, has_secrets = description["members"][int(index)]
     os.chdir(directory)
     if not claim_attempt(f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()):
-        sys.exit(f"job {job}: {directory} is another job's")
+        sys.exit(f"job {job}: {directory} is already claimed by another job")
     if has_secrets:
         with open("asks", "x"):
             pass
@@ -94,7 +94,7 @@ def main(batch: str, index: str, job: str) -> None:
     if has_secrets:
         secrets = wait_for_secrets()
         if secrets is None:
-            sys.exit(f"job {job}: no worker has brought the secrets within {SECRETS_TIMEOUT_S:.0f} s")
+            sys.exit(f"job {job}: no worker delivered the secrets within {SECRETS_TIMEOUT_S:.0f} s")
         data += secrets
     set_stdin(data)
     # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.

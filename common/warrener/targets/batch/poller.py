@@ -51,19 +51,25 @@ def infer_final_state(
     `log_tail` is the end of the batch's log, which is added to the error message.
     """
     if not rows:
-        return JobLost(f"its job is gone, and the batch system knows nothing of its end{_format_log_suffix(log_tail)}")
+        return JobLost(
+            f"the job has disappeared, and the batch system has no record of how it ended{_format_log_suffix(log_tail)}"
+        )
     row = rows[-1]
     if row.termination_cause in _KILLED_STATES:
         return _KILLED_STATES[row.termination_cause]
     if row.termination_cause == "a person" and row.node and not has_started:
         # Slurm itself cancels a job that a node cannot start.
-        return JobLost(f"job {row.id} did not begin on node {row.node}", is_target_fault=True)
+        return JobLost(f"job {row.id} failed to start on node {row.node}", is_target_fault=True)
     if row.termination_cause == "a person":
-        return JobFinished(-signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled there {row.reason}".strip())
+        return JobFinished(
+            -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
+        )
     if row.phase != "ended":
-        then = "the batch system does not say by whom" if row.phase == "running" else "put back into the queue"
-        return JobLost(f"job {row.id} was interrupted there, and {then} ({row.reason or row.native_state})", True)
-    how = "was ended by the site" if row.termination_cause else "ended without a report"
+        then = "the cause was not reported" if row.phase == "running" else "requeued"
+        return JobLost(
+            f"job {row.id} was interrupted in the batch system, and {then} ({row.reason or row.native_state})", True
+        )
+    how = "was terminated by the cluster" if row.termination_cause else "ended without reporting a result"
     where = f" on node {row.node}" if row.node else ""
     return JobLost(
         f"job {row.id} {how}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
@@ -101,7 +107,7 @@ def _format_log_suffix(log_tail: str) -> str:
     return f": {log_tail}" if log_tail else ""
 
 
-_NOT_SUBMITTED: Final = JobActive("waiting", "it is not submitted yet")
+_NOT_SUBMITTED: Final = JobActive("waiting", "not submitted yet")
 _EVALUATION_BATCH_SIZE: Final = 50
 """The number of attempts whose verdicts are saved with one thread call and one fencing check."""
 
@@ -190,7 +196,7 @@ class BatchJobPoller:
         try:
             fresh = await asyncio.to_thread(self._events.poll)
         except OSError as error:
-            return JobStatusUnknown(f"the folder of the attempts cannot be read: {error}")
+            return JobStatusUnknown(f"cannot read the attempts directory: {error}")
         for name in fresh:
             if name in self._by_name:
                 self.mark_dirty(self._by_name[name])
@@ -390,7 +396,7 @@ class BatchJobPoller:
         present = (
             JobActive("running")
             if status_files.has_started
-            else JobActive("waiting", self._queue.error or "it was submitted")
+            else JobActive("waiting", self._queue.error or "submitted to the batch system")
         )
         polled_s = self._queue.polled_s
         if attempt.is_starting or polled_s == float("-inf"):
@@ -432,7 +438,7 @@ def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> Job
     try:
         return end if try_block_start(attempt.directory) else JobActive("running")
     except OSError as error:
-        return JobStatusUnknown(f"its end cannot be written down: {error}")
+        return JobStatusUnknown(f"cannot record the job's final state: {error}")
 
 
 def _save_verdicts(

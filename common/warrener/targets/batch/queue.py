@@ -135,7 +135,7 @@ class BatchQueueCache:
         self.poll_count += 1
         if isinstance(rows, JobStatusUnknown):
             self.error = rows.reason
-            log.warning("a batch system does not answer; its jobs go on", reason=rows.reason)
+            log.warning("cannot query the batch system, its jobs keep running", reason=rows.reason)
             return
         batches: defaultdict[str, defaultdict[int, list[BatchJobStatus]]] = defaultdict(lambda: defaultdict(list))
         for row in rows:

@@ -61,17 +61,17 @@ TERMINATION_CAUSE_BY_STATE: Final[dict[str, TerminationCause]] = {
 
 _UNSCHEDULABLE_REASONS: Final = (
     ("partitiontimelimit maxwalldurationperjob",
-     "it asks for more time than it may have there", "lower its `timeout`, or take another partition or QOS"),
+     "it requests more time than allowed", "lower its `timeout`, or use another partition or QOS"),
     ("partitionnodelimit maxnode*perjob",
-     "it asks for more nodes than it may have there", "lower `nodes` of its `resources`, or take another partition"),
-    ("maxcpu*perjob", "it asks for more CPUs than it may have there", "lower `cpus` of its `resources`"),
-    ("maxmem*perjob", "it asks for more memory than it may have there", "lower `memory` of its `resources`"),
-    ("maxgres*perjob", "it asks for more GPUs than it may have there", "lower `gpus` of its `resources`"),
+     "it requests more nodes than allowed", "lower `nodes` in its `resources`, or use another partition"),
+    ("maxcpu*perjob", "it requests more CPUs than allowed", "lower `cpus` in its `resources`"),
+    ("maxmem*perjob", "it requests more memory than allowed", "lower `memory` in its `resources`"),
+    ("maxgres*perjob", "it requests more GPUs than allowed", "lower `gpus` in its `resources`"),
     ("partitionconfig badconstraints",
-     "no node of its partition has what it asks for", "lower its `resources`, or take another partition"),
+     "no node in its partition has the requested resources", "lower its `resources`, or use another partition"),
     ("invalidaccount invalidqos",
-     "its account or QOS is not valid there", "take another `--account` or `--qos`"),
-    ("dependencyneversatisfied", "it depends on a job that has failed", "take the dependency away"),
+     "its account or QOS is not valid", "use another `--account` or `--qos`"),
+    ("dependencyneversatisfied", "it depends on a job that has failed", "remove the dependency"),
 )  # fmt: skip
 """Pending reasons that waiting cannot resolve: substring patterns, a description of the problem, and the fix."""
 
@@ -198,13 +198,12 @@ class SlurmBatchSystem:
     def describe_pending(self, row: BatchJobStatus) -> str:
         if row.phase == "held":
             return (
-                f"job {row.id} is held there ({row.reason or row.native_state}); somebody has to release it: "
-                "scontrol release"
+                f"job {row.id} is held in Slurm ({row.reason or row.native_state}); release it with `scontrol release`"
             )
         if row.phase == "never":
             problem, change = explain_unschedulable(row.reason) or ("", "")
-            return f"job {row.id} will never start there: {problem} ({row.reason}). To mend it, {change}"
-        return f"job {row.id} waits there ({row.reason or row.native_state})"
+            return f"job {row.id} will never start in Slurm: {problem} ({row.reason}). To fix this, {change}"
+        return f"job {row.id} is pending in Slurm ({row.reason or row.native_state})"
 
 
 def _format_ranges(indexes: Sequence[int]) -> str:
@@ -228,21 +227,21 @@ def _compute_time_limit_s(job: Job, timeout_s: float) -> float:
 def _parse_submit_result(result: CommandResult) -> SubmitResult:
     message = _summarize_error(result.stderr or result.stdout)
     if result.code is None:
-        return SubmitUnconfirmed("sbatch did not answer in time")
+        return SubmitUnconfirmed("sbatch timed out")
     if result.code == 0:
         last = result.stdout.strip().rpartition("\n")[2]  # A site's wrapper may print its own messages first.
         found = _JOB_ID_PATTERN.fullmatch(last.strip())
-        return SubmitAccepted(found[1]) if found else SubmitUnconfirmed(f"sbatch named no job: {message}")
+        return SubmitAccepted(found[1]) if found else SubmitUnconfirmed(f"sbatch printed no job ID: {message}")
     if result.code == NOT_STARTED_EXIT_CODE:
         return SubmitDeferred(message)
     if result.code < 0 or CONNECTION_FAILURE_PATTERN.search(message):
-        return SubmitUnconfirmed(f"sbatch may have submitted it or not: {message}")
+        return SubmitUnconfirmed(f"sbatch may or may not have submitted the job: {message}")
     if SUBMIT_LIMIT_PATTERN.search(message):
-        return SubmitTooLarge(f"Slurm takes no more jobs now: {message}")
+        return SubmitTooLarge(f"Slurm's submission limit is reached: {message}")
     return (
-        SubmitDeferred(f"Slurm takes no job now: {message}")
+        SubmitDeferred(f"Slurm is not accepting jobs right now: {message}")
         if TEMPORARY_FAILURE_PATTERN.search(message)
-        else SubmitRejected(f"Slurm refuses it: {message}")
+        else SubmitRejected(f"Slurm rejected the job: {message}")
     )
 
 
@@ -257,10 +256,10 @@ def _parse_cancel_result(result: CommandResult) -> bool:
 
 def _parse_status_result(result: CommandResult) -> JobStatusResult:
     if result.code != 0:
-        return JobStatusUnknown(f"Slurm does not answer: {_summarize_error(result.stderr) or 'in time'}")
+        return JobStatusUnknown(f"Slurm is not responding: {_summarize_error(result.stderr) or 'timed out'}")
     if _STATUS_HEADER not in result.stdout.lower():
         return JobStatusUnknown(
-            f"this is no answer of Slurm: {_summarize_error(result.stdout + result.stderr) or 'nothing'}"
+            f"unexpected output from Slurm: {_summarize_error(result.stdout + result.stderr) or '(empty)'}"
         )
     intern_text = cache(str)  # Share equal strings, because the members of an array have mostly identical fields.
     return [row for line in result.stdout.splitlines() if (row := _parse_status_line(line, intern_text)) is not None]

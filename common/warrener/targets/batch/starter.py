@@ -109,7 +109,9 @@ class BatchAttemptStarter:
             )
         except OSError as error:
             raise TaskFailedError(
-                FailureCause.ERROR, f"attempt {ref} cannot be written down for its node: {error}", blames_host=True
+                FailureCause.ERROR,
+                f"cannot write the files of attempt {ref} for the compute node: {error}",
+                blames_host=True,
             ) from error
         if isinstance(result, StoredBatch):
             self._register_batch(result, [directory.name])

@@ -130,7 +130,7 @@ class BatchStore:
             with open_directory(self._directory) as top, os.fdopen(open_for_append(_JOB_IDS, dir_fd=top), "wb") as file:
                 file.write(f"{name} {number}\n".encode())
         except OSError as error:
-            log.warning("the number of a batch cannot be kept", batch=name, error=str(error))
+            log.warning("cannot save the job ID of a batch", batch=name, error=str(error))
 
     def list_recent_ids(self) -> Sequence[tuple[str, str]]:
         """Return the names and ids of recently submitted batches, oldest first, and drop older ones from the file."""

@@ -227,11 +227,11 @@ class BatchSubmitter:
     ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
         """Submit a batch, searching for it and resubmitting it until the outcome is certain."""
         name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
-        result: SubmitResult = SubmitUnconfirmed("its worker has ended")
+        result: SubmitResult = SubmitUnconfirmed("the worker exited during the submission")
         if not unconfirmed:
             result = await self._runner.run(command)
         while isinstance(result, SubmitUnconfirmed):
-            log.warning("a batch may have been submitted or not; looking for it", batch=name, reason=result.reason)
+            log.warning("batch submission is unconfirmed, searching for the batch", batch=name, reason=result.reason)
             found = await self._find_submitted(name)
             result = await self._runner.run(command) if found is None else found
         if not isinstance(result, SubmitAccepted):

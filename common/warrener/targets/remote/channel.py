@@ -53,7 +53,7 @@ def translate_protocol_errors() -> Iterator[None]:
     try:
         yield
     except (ValueError, TypeError, KeyError, OverflowError) as error:
-        raise ProtocolError("the other host answers what nobody understands") from error
+        raise ProtocolError("the remote host sent a malformed response") from error
 
 
 class RpcChannel:
@@ -82,12 +82,16 @@ class RpcChannel:
         except Exception as error:
             self.close()
             setting = options.get("python_setting", "WARRENER_JOBS_PYTHON")
-            raise UnavailableError(f"Python 3.11 or newer does not answer there; {setting} names it") from error
+            raise UnavailableError(
+                f"cannot start Python 3.11 or newer on the remote host; set {setting} to its path"
+            ) from error
         if status != "ready":
             self.close()
             old, reason = status.removeprefix("old "), status.removeprefix("broken ")
             raise UnavailableError(
-                f"Python 3.11 or newer is needed there, and it is {old}" if old != status else reason[:500]
+                f"Python 3.11 or newer is required on the remote host, but it has {old}"
+                if old != status
+                else reason[:500]
             )
         self._read_task = asyncio.create_task(self._read_responses())
 
@@ -101,14 +105,14 @@ class RpcChannel:
             ChannelClosedError: If the channel closes before the response arrives.
         """
         if self.is_closed:
-            raise ChannelClosedError("the channel is cut")
+            raise ChannelClosedError("the connection to the remote host is closed")
         request_id = next(self._request_ids)
         future = self._pending[request_id] = asyncio.get_running_loop().create_future()
         try:
             self._writer.write(codec.encode_frame({"id": request_id, "do": method, "with": params}))
             response = await future
         except OSError as error:
-            raise ChannelClosedError("the channel is cut") from error
+            raise ChannelClosedError("the connection to the remote host is closed") from error
         except asyncio.CancelledError:
             # An abandoned poll would consume the updates that the next poll waits for. Other calls run to completion.
             if method == "poll":
@@ -125,7 +129,7 @@ class RpcChannel:
         if "no_room" in response:
             raise DiskFullError(str(response["no_room"])[:500])
         if "broke" in response:
-            raise (OSError if response.get("os_error") else RuntimeError)(f"on the other host: {response['broke']}")
+            raise (OSError if response.get("os_error") else RuntimeError)(f"on the remote host: {response['broke']}")
         return response["is"]
 
     def close(self) -> None:
@@ -150,7 +154,7 @@ class RpcChannel:
                     break
                 self._resolve_response(json.loads(await self._reader.readexactly(length)))
         except Exception as error:  # noqa: BLE001 - every transport has its own exception types
-            log.info("the channel to another host was cut", reason=describe_error(error))
+            log.info("connection to a remote host lost", reason=describe_error(error))
         finally:
             self.is_closed = True
             self._fail_pending()
@@ -163,4 +167,4 @@ class RpcChannel:
     def _fail_pending(self) -> None:
         for future in self._pending.values():
             if not future.done():
-                future.set_exception(ChannelClosedError("the channel was cut"))
+                future.set_exception(ChannelClosedError("the connection to the remote host was lost"))

@@ -163,14 +163,15 @@ class JobFileCache:
         disk, incoming_text = shutil.disk_usage(self._cache.parent), format_binary_size(incoming_bytes)
         if 0 < disk.total < incoming_bytes:  # Some file systems report a size of 0.
             raise OSError(
-                f"they need {incoming_text} with their copies, and the disk has {format_binary_size(disk.total)}"
+                f"the files and their copies need {incoming_text}, "
+                f"but the disk's total size is {format_binary_size(disk.total)}"
             )
         with self._reserve_lock:
             free_bytes = disk.free - (0 if attempt in self._reserved else sum(self._reserved.copy().values()))
             if disk.total and incoming_bytes and free_bytes < incoming_bytes:
                 if free_bytes + get_reclaimable_bytes(self._cache) < incoming_bytes:
                     raise DiskFullError(
-                        f"{format_binary_size(max(0, free_bytes))} are free there, {incoming_text} are to come"
+                        f"{format_binary_size(max(0, free_bytes))} free at the target, {incoming_text} needed"
                     )
                 evict_files(self._cache, 0, 0)
             self._reserved[attempt] = incoming_bytes
@@ -207,7 +208,7 @@ class JobFileCache:
             with suppress(OSError):
                 evict_files(self._cache, 0, 0)
             self.remove(directory.parent)
-            raise DiskFullError("the disk or our quota is full there") from error
+            raise DiskFullError("the disk or quota is full on the remote host") from error
 
 
 def read_file_chunk(directory: Path, name: str, at: int, max_bytes: int) -> bytes:

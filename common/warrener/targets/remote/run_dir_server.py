@@ -87,7 +87,10 @@ class RunDirectoryHandler:
         if not file.exists():
             return ""
         if file.stat().st_uid != os.getuid():
-            message = f"WARRENER_OTHER_SITES logs in at site {self._site.name} as another user than that of its workers"
+            message = (
+                f"WARRENER_OTHER_SITES logs in to site {self._site.name} as a different user than the site's "
+                "workers run as"
+            )
             raise TaskFailedError(FailureCause.REFUSED, message)
         return read_regular_file(file, 100).decode(errors="replace").strip()
 
@@ -120,13 +123,12 @@ class _AttemptFileOperations:
             )
         if 0 < disk.total < incoming_bytes:
             raise OSError(
-                f"they need {format_binary_size(incoming_bytes)}, and the disk has {format_binary_size(disk.total)}"
+                f"the files need {format_binary_size(incoming_bytes)}, "
+                f"but the disk's total size is {format_binary_size(disk.total)}"
             )
         if disk.total and disk.free < incoming_bytes:
             free = format_binary_size(disk.free)
-            raise DiskFullError(
-                f"{free} are free at site {self._site.name}, {format_binary_size(incoming_bytes)} are to come"
-            )
+            raise DiskFullError(f"{free} free at site {self._site.name}, {format_binary_size(incoming_bytes)} needed")
         return {file.name: at for file, at in missing.items()}
 
     def write(self, raw_file: list[Any], at: int, data: str) -> None:

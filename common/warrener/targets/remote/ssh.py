@@ -39,7 +39,7 @@ def build_ssh_connector(
             process = await hosts.start_process(host, f"exec {shlex.quote(python)} {_COMMAND}")
         except (asyncssh.Error, TimeoutError) as error:
             raise UnavailableError(
-                f"{host[0]} runs no command for us: {explain_connection_error(describe_error(error))}"
+                f"cannot run a command on {host[0]}: {explain_connection_error(describe_error(error))}"
             ) from error
         # If the host has no Python, the command may already have exited. The handshake reports that.
         with suppress(BrokenPipeError):

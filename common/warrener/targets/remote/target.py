@@ -137,7 +137,7 @@ class RemoteTarget:
                 found += [JobHandle(codec.decode_ref(ref), str(note)) for ref, note in page]
                 size += sum(_JOB_OVERHEAD_CHARS + len(note) for _, note in page)
             if size > _MAX_LISTING_CHARS:
-                raise OSError("the host of the jobs tells of more jobs than a worker can have")
+                raise OSError("the remote host listed more jobs than a worker can have")
         return found
 
     async def clean_up(self, job: JobHandle) -> None:
@@ -171,7 +171,7 @@ class RemoteTarget:
                     on_progress(at + len(chunk))
                 if await change("finish"):
                     return
-        raise OSError(f"{file.name} has arrived damaged, or has changed meanwhile")
+        raise OSError(f"{file.name} was corrupted or modified during the transfer")
 
     async def download(self, directory: PurePath, file: JobFile) -> AsyncIterator[bytes]:
         at = 0
@@ -208,7 +208,7 @@ class RemoteTarget:
                 return await self._call_once(method, **payload)
             except UnavailableError as error:
                 if str(error) not in logged_errors:
-                    log.warning("the host of the jobs cannot be asked; trying on", asked=method, reason=str(error))
+                    log.warning("remote host unavailable, retrying", method=method, reason=str(error))
                 logged_errors.add(str(error))
                 await backoff.wait()
 
@@ -265,4 +265,4 @@ class RemoteOutputReader:
             return future.result(_READ_TIMEOUT_S)
         except TimeoutError:
             future.cancel()
-            raise UnavailableError(f"it has not answered for {_READ_TIMEOUT_S:g} s") from None
+            raise UnavailableError(f"the remote host did not respond within {_READ_TIMEOUT_S:g} s") from None

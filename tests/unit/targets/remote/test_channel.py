@@ -17,7 +17,7 @@ from warrener.targets.remote.channel import RpcChannel
 
 
 @pytest.mark.parametrize(
-    ("before", "description"), [("", "Not a directory"), ("import sys; sys.version_info = (3, 9)", "and it is 3.9")]
+    ("before", "description"), [("", "Not a directory"), ("import sys; sys.version_info = (3, 9)", "but it has 3.9")]
 )
 async def test_remote_reads_whole_handshake_before_reporting_error(
     before: str, description: str, tmp_path: Path
