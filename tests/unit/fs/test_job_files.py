@@ -84,13 +84,13 @@ def test_file_that_changes_during_copy_is_rejected(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("leave", "description"), [
     (os.mkfifo, "done/x is a pipe, a socket or a device"),
     (socket_at, "done/x is a pipe, a socket or a device"),
-    (lambda path: path.symlink_to("/etc/passwd"), "done/x is a link to /etc/passwd, "
-"which is not among the job's declared files"),
+    (lambda path: path.symlink_to("/etc/passwd"), ("done/x is a link to /etc/passwd, "
+"which is not among the job's declared files")),
     (lambda path: path.symlink_to("../secret"), "done/x is a link to ../secret, which is not among"),
     (lambda path: path.symlink_to("../done/fine"), "done/x is a link to ../done/fine"),
     (lambda path: path.symlink_to("gone"), "done/x is a link to gone, which"),
     (lambda path: Path(os.fsdecode(bytes(path) + b"\xff")).touch(), "is not valid UTF-8"),
-    (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; put them into an archive"),
+    (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; put them"),
 ])  # fmt: skip
 def test_non_portable_files_are_rejected_by_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], description: str

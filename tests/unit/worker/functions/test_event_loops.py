@@ -186,6 +186,8 @@ async def test_failure_message_mentions_that_function_blocked_its_loop(
     advice = "await its slow operations, or make it a plain `def`"
     assert text == [
         f"ValueError: no; app.blocks blocks its event loop; {advice}",
-        "ValueError: no; app.blocks has blocked its event loop before, "
-        f"so each call runs on a dedicated loop; {advice}",
+        (
+            "ValueError: no; app.blocks has blocked its event loop before, "
+            f"so each call runs on a dedicated loop; {advice}"
+        ),
     ]
