@@ -43,7 +43,7 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         assert "enough" in terminal.check_output("schedules", "show", "beat")
         assert "did you mean 'beat'" in terminal.run("schedules", "resume", "beet").stderr
         run = terminal.submit("beat.yaml", "-p", "at=never", "--in", "1h", "--expires", "5m").split()[0]
-        assert "waits for its time" in terminal.check_output("why", run)
+        assert "is scheduled to start at" in terminal.check_output("why", run)
         terminal.check_output("undeploy", "beat")
         assert "triggered by" in terminal.check_output("schedules", "history", "beat")
         fires = json.loads(terminal.check_output("schedules", "history", "beat", "-n", "1000", "--json"))["fires"]

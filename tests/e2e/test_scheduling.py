@@ -45,12 +45,14 @@ def write(directory: Path, fields: str) -> str:
 def test_jobs_get_separate_gpus_and_waiting_job_shows_latest_start(terminal: Terminal, directory: Path) -> None:
     seen, go = directory / "seen", directory / "go"
     (directory / "train.yaml").write_text(TRAIN.replace("SEEN", str(seen)).replace("GO", str(go)))
-    assert "It takes at least 10 min" in terminal.check_output("plan", "train.yaml")
+    assert "The run will take at least 10 min" in terminal.check_output("plan", "train.yaml")
     assert "train" not in terminal.check_output("runs")
     run = terminal.submit("train.yaml").split()[0]
     wait_until_sync(lambda: seen.exists() and sorted(seen.read_text().split()) == ["4", "7"])
-    wait_until_sync(lambda: "is reserved for it, and it starts by" in terminal.check_output("why", run, "--json"))
-    assert "1 matches and has no room for 1 GPU; first free by" in terminal.check_output("why", run, "--json")
+    wait_until_sync(lambda: "is reserved for it, and it will start by" in terminal.check_output("why", run, "--json"))
+    assert "1 matches and has no capacity for 1 GPU; capacity is expected by" in terminal.check_output(
+        "why", run, "--json"
+    )
     go.touch()
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
@@ -67,7 +69,7 @@ def test_unsatisfiable_requirement_is_reported_at_submission(terminal: Terminal,
     assert (
         "rack is defined" in terminal.run("submit", write(directory, "spread: {by: rack, max: 1}"), "--strict").stderr
     )
-    assert "no known worker could ever do it" in terminal.check_output("why", taken.stdout.split()[0], "--json")
+    assert "no known worker can run it" in terminal.check_output("why", taken.stdout.split()[0], "--json")
 
 
 def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, directory: Path) -> None:
@@ -80,7 +82,7 @@ def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, director
     assert "class batch is paused" in terminal.check_output("scheduling")
     run = terminal.submit("one.yaml", "--project", "nisar").split()[0]
     wait_until_sync(
-        lambda: "`warrener resume class=batch` lets it go on" in terminal.check_output("why", run, "--json")
+        lambda: "resume it with `warrener resume class=batch`" in terminal.check_output("why", run, "--json")
     )
     terminal.check_output("resume", "class=batch")
     assert "succeeded" in terminal.check_output("status", run, "--watch")
@@ -90,10 +92,10 @@ def test_operator_can_hold_limit_previously_allocated_to_scheduler(terminal: Ter
     terminal.check_output("limits", "set", "tape", "1", "--rate", "5/1s")
     terminal.check_output("submit", write(directory, "limits: tape"), "--watch")
     hold = terminal.check_output("limits", "hold", "tape", "--for", "2h").strip()
-    assert "the limit tape has no room now" in terminal.check_output("plan", "one.yaml")
-    assert "cannot be held" in terminal.run("limits", "hold", "tape", "--for", "1h").stderr
+    assert "the limit tape currently has too little capacity" in terminal.check_output("plan", "one.yaml")
+    assert "cannot hold" in terminal.run("limits", "hold", "tape", "--for", "1h").stderr
     run = terminal.submit("one.yaml").split()[0]
-    wait_until_sync(lambda: "1 of 1 of its limit tape are taken" in terminal.check_output("why", run, "--json"))
+    wait_until_sync(lambda: "its limit tape has 1 of 1 units in use" in terminal.check_output("why", run, "--json"))
     terminal.check_output("limits", "release", "tape", hold)
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
@@ -102,21 +104,21 @@ def test_why_explains_limit_weight_rate_limit_and_cancel_reason(terminal: Termin
     terminal.check_output("limits", "set", "disk", "2")
     terminal.check_output("limits", "hold", "disk", "--for", "2h")
     heavy = terminal.submit(write(directory, "limits: {name: disk, weight: 2}")).split()[0]
-    wait_until_sync(lambda: "are taken, and it needs 2" in terminal.check_output("why", heavy, "--json"))
+    wait_until_sync(lambda: "units in use, and it needs 2" in terminal.check_output("why", heavy, "--json"))
     assert "too little for 1 of the ready tasks" in terminal.check_output("limits", "set", "disk", "1")
     terminal.check_output("cancel", heavy, "--reason", "no room")
-    wait_until_sync(lambda: "The reason: no room." in terminal.check_output("why", heavy, "--json"))
+    wait_until_sync(lambda: "Reason: no room." in terminal.check_output("why", heavy, "--json"))
     terminal.check_output("limits", "set", "api", "--rate", "1/1h")
     rated = terminal.submit(write(directory, "limits: api, for_each: [1, 2]")).split()[0]
     wait_until_sync(
-        lambda: "but its limit api lets tasks start at a rate of 1/1h" in terminal.check_output("why", rated, "--json")
+        lambda: "but its limit api restricts task starts to 1/1h" in terminal.check_output("why", rated, "--json")
     )
 
 
 def test_plan_and_why_explain_task_blocked_by_strict_reserve(terminal: Terminal, directory: Path) -> None:
     (directory / "strict.yaml").write_text("classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
     terminal.check_output("scheduling", "apply", "strict.yaml")
-    description = "strict reserves leave 3 of the 4 slots of job, too few for a weight of 4"
+    description = "strict reserves leave only 3 of the 4 slots of task queue job, and the task needs 4"
     assert description in terminal.check_output("plan", write(directory, "weight: 4"))
     run = terminal.submit("one.yaml").split()[0]
     wait_until_sync(lambda: description in terminal.check_output("why", run, "--json"))

@@ -109,7 +109,12 @@ def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
     """Return an error message if the definition refers to a code package that has not been uploaded."""
     if definition.pack is None or tx.packages.get_complete(definition.pack) is not None:
         return []
-    return [f"code: the gateway has no pack {definition.pack[:12]}; send it with --folder, or by Client.prepare"]
+    return [
+        (
+            f"code: code package {definition.pack[:12]} has not been uploaded to the gateway; "
+            "upload it with --folder or Client.prepare"
+        )
+    ]
 
 
 def check_notify_address(tx: Transaction, owner: str) -> list[str]:
@@ -117,7 +122,10 @@ def check_notify_address(tx: Transaction, owner: str) -> list[str]:
     if any(mailbox.address for mailbox in tx.email_addresses.get_by_owners([owner]).values()):
         return []
     return [
-        f"notify: {owner} has no confirmed address yet; an admin runs `warrener notify set ADDRESS --owner {owner}`"
+        (
+            f"notify: {owner} has no confirmed email address yet; "
+            f"ask an administrator to run `warrener notify set ADDRESS --owner {owner}`"
+        )
     ]
 
 
@@ -131,9 +139,11 @@ def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedSubmiss
     for task in submission.constrained_tasks:
         candidate, places = build_planned_candidate(task, run), by_queue[parse_task_queue(task.task_queue)]
         if (matches := budget.has_match(candidate, places)) is None:
-            return [*messages, f"tasks.{task.name}: its requirements are too many to be checked against all workers"]
+            return [*messages, f"tasks.{task.name}: the task has too many requirements to check against all workers"]
         if not matches and (places or submission.strict):
-            messages.append(f"tasks.{task.name}: no known worker could do it; {explain_no_match(candidate, places)}")
+            messages.append(
+                f"tasks.{task.name}: no known worker can run this task; {explain_no_match(candidate, places)}"
+            )
     return messages
 
 
@@ -157,7 +167,7 @@ def _check_run_quotas(
     if message := gateway.open_runs.try_admit(tx, submission.rows[0].owner, len(new), maximum, gateway.clock.now()):
         if maximum is not None and len(new) > maximum:
             raise InvalidWorkflowError(
-                [f"{len(new):,} runs at once are more than the quota of their owner: {maximum:,}"]
+                [f"the submission has {len(new):,} runs, which exceeds the owner's quota of {maximum:,}"]
             )
         raise OverloadedError(message, retry_after_s=_QUOTA_RETRY_AFTER_S)
 
@@ -215,9 +225,7 @@ async def _validate_in_subprocess(
             process.kill()
             await process.wait()
     if process.returncode:
-        raise InvalidWorkflowError(
-            ["workflow: reading it took more memory than there is; split it into several workflows"]
-        )
+        raise InvalidWorkflowError(["workflow: validation ran out of memory; split the workflow into smaller ones"])
     # Unpickling is safe, because the gateway's own subprocess wrote the data.
     submission: ValidatedSubmission | SerializedError = await asyncio.to_thread(pickle.loads, output)
     if isinstance(submission, ValidatedSubmission):

@@ -72,16 +72,17 @@ from warrener_services.gateway.routes.task_lists import ListTasksRequest
 log = structlog.get_logger(__name__)
 
 _DESCRIPTION = """\
-Submit workflows, look at their runs, and steer them.
+Submit workflows, and inspect and control their runs.
 
-Accepted means committed: the answer 202 comes after the transaction, and repeating a submission with the same owner
-and key gives the same run. An answer 429 means that nothing was done: repeat it after `Retry-After`. On TCP
-every request carries `Authorization: Bearer <token>`; only `GET /health` and routes with a proof of their own
-do not.
+A submission gets status 202 only after its runs are committed. Repeating a submission with the same owner and key
+returns the same run. Status 429 means that the request was not processed; retry it after `Retry-After`. Over TCP,
+every request must have the header `Authorization: Bearer <token>`, except for `GET /health` and the routes that verify
+their own signature or token.
 
-An intervention, and the retry of one run, is answered once the run's scheduler has carried it out: 202, or 409 with
-the reason for a refusal. After five seconds, and at once without a scheduler, the answer is 202 with `pending`: the
-intent is stored, so do not repeat it. Its `ticket` will stand among the `interventions` of the run.
+A command for a single run, such as a retry or a rerun, returns once the run's scheduler has processed it: with status
+202, or with 409 and the reason if it was rejected. If that takes more than five seconds, or if no scheduler is running,
+the response has status 202 and the field `pending`. The command is stored in that case, so do not repeat it. Its
+`ticket` will appear in the run's `interventions`.
 """
 _RETRY_AFTER_S = "2"
 
@@ -93,19 +94,23 @@ class ErrorResponse(BaseModel):
 
 
 _ERROR_RESPONSES: dict[int | str, dict[str, Any]] = {
-    400: {"model": ErrorResponse, "description": "The body is no JSON, or the request is no HTTP."},
-    401: {"model": ErrorResponse, "description": "On TCP: the token is missing or wrong."},
-    404: {"model": ErrorResponse, "description": "There is no such thing."},
-    408: {"model": ErrorResponse, "description": "The body did not arrive in time; nothing was done."},
-    409: {"model": ErrorResponse, "description": "Its state does not allow this."},
+    400: {"model": ErrorResponse, "description": "The body is not valid JSON, or the request is not valid HTTP."},
+    401: {"model": ErrorResponse, "description": "The bearer token is missing or invalid (TCP connections only)."},
+    404: {"model": ErrorResponse, "description": "The resource does not exist."},
+    408: {"model": ErrorResponse, "description": "The body did not arrive in time. The request was not processed."},
+    409: {"model": ErrorResponse, "description": "The resource's current state does not allow this request."},
     413: {"model": ErrorResponse, "description": "The body is too large."},
-    415: {"model": ErrorResponse, "description": "The body is not sent as `application/json`."},
+    415: {"model": ErrorResponse, "description": "The content type is not `application/json`."},
     429: {
         "model": ErrorResponse,
-        "description": "More than is taken now; nothing was done. Repeat after `Retry-After`.",
+        "description": "A rate limit or capacity limit was reached. The request was not processed; "
+        "retry after `Retry-After`.",
     },
-    422: {"model": ErrorResponse, "description": "The input is wrong; every problem is named."},
-    503: {"model": ErrorResponse, "description": "The store or the broker is away; repeat after `Retry-After`."},
+    422: {"model": ErrorResponse, "description": "The input is invalid. The response lists every problem."},
+    503: {
+        "model": ErrorResponse,
+        "description": "The database or the broker is unavailable. Retry after `Retry-After`.",
+    },
 }
 
 
@@ -121,7 +126,11 @@ class _GatewayApp(FastAPI):
     def openapi(self) -> dict[str, Any]:
         if self.openapi_schema is None:
             described = super().openapi()
-            token = {"type": "http", "scheme": "bearer", "description": "WARRENER_TOKEN; not on a Unix socket."}
+            token = {
+                "type": "http",
+                "scheme": "bearer",
+                "description": "The value of WARRENER_TOKEN. It is not required on a Unix socket.",
+            }
             described.setdefault("components", {})["securitySchemes"] = {"token": token}
             described["security"] = [{"token": []}]
             described["paths"]["/health"]["get"]["security"] = []
@@ -222,8 +231,8 @@ def build_error_response(error: Exception, path: str) -> JSONResponse:
         case UnavailableError():
             return _build_problem_response(503, [str(error)], {"Retry-After": _RETRY_AFTER_S})
         case _:
-            log.error("a request broke the gateway", path=path, exc_info=error)
-            return _build_problem_response(500, ["the gateway failed at this; its log says why"])
+            log.error("unhandled error in request", path=path, exc_info=error)
+            return _build_problem_response(500, ["internal gateway error; see the gateway's log for details"])
 
 
 async def _handle_known_error(request: Request, error: Exception) -> JSONResponse:
@@ -255,9 +264,9 @@ async def _handle_http_error(request: Request, error: Exception) -> JSONResponse
     assert isinstance(error, HTTPException)
     match error.status_code:
         case HTTPStatus.NOT_FOUND:
-            message = "there is nothing at this path; GET /openapi.json describes what there is"
+            message = "there is no endpoint at this path; GET /openapi.json lists the endpoints"
         case HTTPStatus.BAD_REQUEST:
-            message = "the body is no JSON: it is not written in UTF-8, or it is nested too deeply"
+            message = "the body is not valid JSON: it is not encoded in UTF-8, or it is nested too deeply"
         case HTTPStatus.METHOD_NOT_ALLOWED:
             allowed = ", ".join(_list_allowed_methods(request))
             return _build_problem_response(

@@ -43,7 +43,14 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
         ConflictError: If the backfill needs confirmation, or conflicts with the deployment or other backfills.
     """
     if request.again and request.failed:
-        raise InvalidWorkflowError(["`again` runs all logical times, and `failed` only the failed ones; choose one"])
+        raise InvalidWorkflowError(
+            [
+                (
+                    "`again` and `failed` cannot be combined: `again` runs all logical times, "
+                    "and `failed` only the failed ones"
+                )
+            ]
+        )
     deployed, now = (await gateway.read(lambda tx: get_scheduled_deployment(tx, name))).deployed, gateway.clock.now()
     schedule = await asyncio.to_thread(load_schedule, deployed.rule or "")
     span = _parse_range(schedule, request, now)
@@ -75,14 +82,15 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
     )
     to_run = times if request.again else await _filter_times_to_run(gateway, row, times)
     if request.newest_first and len(to_run) > request.parallel and (reason := find_self_dependency(definition)):
-        raise InvalidWorkflowError([f"with the newest first, {reason}"])
+        raise InvalidWorkflowError([f"cannot run the newest logical times first: {reason}"])
     if request.dry_run:
         first = sorted(to_run, reverse=request.newest_first)[:MAX_PAGE_SIZE]
         plan = {"id": "", "state": "planned", "existing": len(times) - len(to_run), "times": first}
         return build_backfill_view(row, {}).model_copy(update=plan)
     if len(to_run) > MAX_UNCONFIRMED_RUNS and not request.confirmed:
         raise ConflictError(
-            f"this backfill would start {len(to_run):,} runs; more than {MAX_UNCONFIRMED_RUNS:,} need `confirmed`"
+            f"this backfill would start {len(to_run):,} runs; "
+            f"set `confirmed` to start more than {MAX_UNCONFIRMED_RUNS:,}"
         )
     return await gateway.write(lambda tx: _insert_backfill(tx, row))
 
@@ -104,7 +112,9 @@ def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDe
     if row.wish == desired_state == "cancelled":
         return
     if row.finished_at is not None or row.wish == "cancelled":
-        raise ConflictError(f"the backfill {row.id} is over; a new one runs the logical times that have no run")
+        raise ConflictError(
+            f"backfill {row.id} has already ended; create a new backfill for the logical times that have no run"
+        )
     tx.schedules.set_backfill_state(backfill, desired_state)
     request_schedule_refresh(tx, get_deployment(tx, row.deployed.schedule))
 
@@ -139,11 +149,11 @@ def _list_logical_times(
     times = sorted({*scheduled_times, *recorded})[: _MAX_LOGICAL_TIMES + 1]
     span = f"from {format_timestamp(begins_at)} to {format_timestamp(ends_at)}"
     if not times:
-        raise InvalidWorkflowError([f"the schedule has no logical time {span} that has passed"])
+        raise InvalidWorkflowError([f"the schedule has no past logical times {span}"])
     if len(times) > _MAX_LOGICAL_TIMES:
         message = f"the schedule has more than {_MAX_LOGICAL_TIMES:,} logical times {span}"
         raise InvalidWorkflowError(
-            [f"{message}; let this backfill end at {format_timestamp(times[-1])}, and another begin there"]
+            [f"{message}; end this backfill at {format_timestamp(times[-1])}, and start another one from there"]
         )
     return times
 
@@ -168,11 +178,12 @@ def _insert_backfill(tx: Transaction, row: BackfillRow) -> BackfillView:
     tx.schedules.lock(name)
     if (existing := tx.schedules.get_backfill(row.id)) is not None:
         if (existing.deployed.schedule, existing.begins_at) != (name, row.begins_at):
-            raise ConflictError(f"another backfill has the id {row.id}; choose a new one")
+            raise ConflictError(f"another backfill already has the ID {row.id}; choose a different ID")
         return get_backfill_status(tx, row.id)
     if sum(item.wish != "cancelled" for item in tx.schedules.list_open_backfills([name])) >= _MAX_OPEN_BACKFILLS:
         raise ConflictError(
-            f"{row.deployed.workflow} has {_MAX_OPEN_BACKFILLS} unfinished backfills; wait for one, or cancel it"
+            f"{row.deployed.workflow} already has {_MAX_OPEN_BACKFILLS} unfinished backfills; "
+            "wait for one to finish, or cancel one"
         )
     request_schedule_refresh(tx, get_scheduled_deployment(tx, name))
     tx.schedules.add_backfill(row)

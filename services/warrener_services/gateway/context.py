@@ -152,7 +152,7 @@ class GatewayContext:
     def get_shard_count(self) -> int:
         """Return the number of shards. Raise `StoreUnavailableError` if the database has not been reached yet."""
         if self.shards is None:
-            raise StoreUnavailableError("the gateway has not reached its database yet; repeat in a moment")
+            raise StoreUnavailableError("the gateway has not connected to its database yet; retry in a moment")
         return self.shards
 
     async def reload_config(self) -> None:
@@ -173,7 +173,11 @@ class GatewayContext:
                 self._scheduling = await self.read(lambda tx: load_active_policy(tx, self._scheduling))
                 self._known_targets = await self.read(lambda tx: load_active_targets(tx, known))
             except (UnavailableError, ValueError) as error:
-                log.warning("runs are accepted by an earlier file", version=known.version, reason=str(error))
+                log.warning(
+                    "cannot load targets file or scheduling policy, using previous version",
+                    version=known.version,
+                    reason=str(error),
+                )
             return self._known_targets
 
         return AdminFiles((await self._targets_cache(load)).config, self._scheduling.policy)
@@ -236,5 +240,5 @@ class GatewayContext:
                 async with asyncio.timeout(_WAKE_TIMEOUT_S):
                     await self.broker.publish(message)
             except (BrokerUnavailableError, TimeoutError) as error:
-                log.debug("could not wake the schedulers; they look by themselves", reason=str(error))
+                log.debug("cannot wake schedulers, relying on their polling", reason=str(error))
             await asyncio.sleep(_WAKE_INTERVAL_S)

@@ -89,7 +89,10 @@ def get_deployment(tx: Transaction, name: str) -> ScheduleRow:
     others = [
         other.deployed.workflow for other in tx.schedules.list_by_project(project, "", _MAX_SUGGESTION_CANDIDATES)
     ]
-    hint = suggest_name(workflow, others) or "; `warrener deploy FILE` deploys one, and `warrener schedules` lists them"
+    hint = (
+        suggest_name(workflow, others)
+        or "; use `warrener deploy FILE` to deploy one, or `warrener schedules` to list them"
+    )
     raise NotFoundError(f"no workflow '{format_name(workflow)}' is deployed in the project {project}{hint}")
 
 
@@ -103,7 +106,8 @@ def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
     row = get_deployment(tx, name)
     if row.deployed.rule is None:
         raise ConflictError(
-            f"{row.deployed.workflow} has no schedule; deploy it with one. For its on:, see `warrener triggers`"
+            f"{row.deployed.workflow} has no schedule; add one and deploy it again. For its `on:` triggers, "
+            "see `warrener triggers`"
         )
     return row
 
@@ -286,9 +290,8 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
 _MAX_DEFINITION_CHARS = 256 * 1024
 """The size is limited because a scheduler parses the definition within a tick."""
 _TOO_LARGE = (
-    f"workflow: it is too large to be deployed: {_MAX_DEFINITION_CHARS:,} characters of JSON are taken, "
-    "with a few thousand"
-    " templates; `for_each` makes many tasks of a short text"
+    f"workflow: too large to deploy (limit: {_MAX_DEFINITION_CHARS:,} characters of JSON and a few "
+    "thousand templates); use `for_each` to generate many tasks from a short definition"
 )
 _MAX_LISTED_CHANGES = 200
 _get_content = attrgetter("digest", "owner", "rule")
@@ -310,7 +313,7 @@ async def deploy_workflow(
     if old is not None and _get_content(old.deployed) == _get_content(version):
         return DeployResponse(**dict(build_schedule_view(old, now, 3)))
     conflict = ConflictError(
-        f"somebody else has deployed {definition.name} meanwhile; look at it, and deploy yours again"
+        f"someone else has deployed {definition.name} in the meantime; review that version, then deploy again"
     )
     if request.after not in (None, version.version - 1):
         raise conflict
@@ -399,7 +402,7 @@ async def _validate_next_run(
     schedule = await asyncio.to_thread(load_schedule, version.rule)
     warnings = await asyncio.to_thread(lambda: [*iter_schedule_warnings(definition.definition, schedule)])
     if (first := schedule.timetable.seek(version.at)) is None:
-        return [*warnings, "its schedule has no fire after now; `warrener backfill` runs those of the past"]
+        return [*warnings, "the schedule has no future occurrences; use `warrener backfill` to run past ones"]
     return [*warnings, *await validate_scheduled_run(gateway, caller, version, definition.definition, first)]
 
 
@@ -410,4 +413,4 @@ def _describe_changes(
         return [f"+ workflow: {definition.name}"]
     lines = diff_configs({**before, "owner": old.deployed.owner}, {**definition.definition, "owner": version.owner})
     more = [f"… and {len(lines) - _MAX_LISTED_CHANGES:,} more"] * (len(lines) > _MAX_LISTED_CHANGES)
-    return [*lines[:_MAX_LISTED_CHANGES], *more] or ["~ the order of its fields"]
+    return [*lines[:_MAX_LISTED_CHANGES], *more] or ["~ only the order of fields changed"]

@@ -19,7 +19,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_task
 
 REPLY_TIMEOUT_S = 10.0
-_STORED_LOG_HINT = "the store has the first and the newest part of the log of {} (without --whole)"
+_STORED_LOG_HINT = "omit --whole to see the start and the end of the log of {}"
 
 
 async def fetch_full_log_page(
@@ -36,12 +36,12 @@ async def fetch_full_log_page(
     page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
     if page is None:
         raise ConflictError(
-            f"the whole log of {name} is at site {site or '?'}, and no worker of jobs answers there; `warrener workers`"
-            f" shows them. Meanwhile {_STORED_LOG_HINT.format(name)}"
+            f"the full log of {name} is at site {site or '?'}, but no job worker there is responding; "
+            f"see `warrener workers`. In the meantime, {_STORED_LOG_HINT.format(name)}"
         )
     if not page.kept:
         raise NotFoundError(
-            f"the site keeps no more of attempt {ref.attempt} of {name} than the store has: leave out --whole"
+            f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --whole"
         )
     chunks = [FullLogChunkView(stream=chunk.stream, text=chunk.text) for chunk in page.pieces]
     return FullLogPageView(attempt=ref.attempt, pieces=chunks, next=page.next)
@@ -51,7 +51,9 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
     """Return the attempt's reference, the worker that ran it, and its site."""
     row, task = find_task(tx, run, name)
     if task.kind != TaskKind.JOB:
-        raise NotFoundError(f"{name} is no job, and logs of jobs alone are kept whole: {_STORED_LOG_HINT.format('it')}")
+        raise NotFoundError(
+            f"{name} is not a job, and full logs are kept only for jobs; {_STORED_LOG_HINT.format('this task')}"
+        )
     number = attempt or max(task.attempt, 1)
     earlier = {item.attempt: item.worker for item in tx.tasks.list_attempts(TaskRef(task.run, task.n))}
     worker = task.worker if number == task.attempt else earlier.get(number)

@@ -52,7 +52,7 @@ def _format_problem(error: Mapping[str, Any], source: str, known: Sequence[str])
     location = format_path(steps)
     match error["type"]:
         case "json_invalid":
-            return f"the body is no JSON: {error.get('ctx', {}).get('error', error['msg'])}"
+            return f"the body is not valid JSON: {error.get('ctx', {}).get('error', error['msg'])}"
         case "extra_forbidden":
             return f"{location}: there is no such field{suggest_name(steps[-1], known)}"
         case "missing":

@@ -89,7 +89,10 @@ def get_output_size_error(output: Json) -> str | None:
     """Return an error message if an output exceeds the size limit for task outputs, and otherwise `None`."""
     if (length := len(dump_json_unicode(output).encode(errors="replace"))) <= MAX_OUTPUT_BYTES:
         return None
-    return f"it has {length:,} bytes as JSON, and {MAX_OUTPUT_BYTES:,} at most are kept: give the path of a file"
+    return (
+        f"the value has {length:,} bytes as JSON (limit: {MAX_OUTPUT_BYTES:,}); "
+        "write it to a file and pass the path instead"
+    )
 
 
 def list_completed_tasks(plan: RunPlan, states: Mapping[str, TaskState], started: Collection[str]) -> set[str]:
@@ -133,10 +136,10 @@ def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added
     if not isinstance(tasks, dict) or not all(
         isinstance(entry, dict) and "digest" in entry for entry in tasks.values()
     ):
-        raise InvalidWorkflowError(["rescue: this is no rescue file; `warrener rescue RUN` writes one"])
+        raise InvalidWorkflowError(["rescue: not a valid rescue file; create one with `warrener rescue RUN`"])
     if workflow_name != plan.name:
         raise InvalidWorkflowError(
-            [f"rescue: it is one of the workflow {format_name(workflow_name)}, not of {plan.name}"]
+            [f"rescue: the file belongs to workflow {format_name(workflow_name)}, not to {plan.name}"]
         )
     single = {task.name for task in plan.tasks if not (task.is_unresolved and "for_each" in task.section)}
     problems = [

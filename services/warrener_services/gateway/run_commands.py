@@ -29,7 +29,10 @@ _FIRST_POLL_S, _MAX_POLL_S = 0.02, 0.25
 """The initial and maximum polling intervals. A rejected command causes no event that could wake the gateway."""
 
 register_crash_points(
-    {"gateway.intended": "an intent is committed, with its definition; neither scheduler nor caller was told"}
+    {
+        "gateway.intended": "a run command and its definition are committed; "
+        "neither the scheduler nor the caller has been notified"
+    }
 )
 
 
@@ -100,11 +103,11 @@ async def wait_for_outcomes(
         # The command is already stored. A client that was told to retry would store a duplicate.
         with suppress(UnavailableError):
             outcomes |= await gateway.read(partial(_read_outcomes, remaining, ticket))
-    cause = "its scheduler needs more time" if has_scheduler else "the run has no scheduler now"
+    cause = "the scheduler is still busy" if has_scheduler else "no scheduler is currently responsible for the run"
     for run in {*runs} - outcomes.keys():
         pending = (
-            f"The request is stored, but not carried out yet: {cause}. It may still be refused;"
-            f" `warrener status {run}` will show what came of it."
+            f"The command was stored but has not been processed yet: {cause}. It may still be rejected; "
+            f"check the result with `warrener status {run}`."
         )
         outcomes[run] = BulkCommandResult(run=run, pending=pending)
     return outcomes
@@ -117,13 +120,13 @@ def _read_outcomes(runs: set[RunId], ticket: str, tx: Transaction) -> dict[RunId
     for run in tx.runs.load([row.run for row in commands if row.deferred]).values():
         if run.blocked:
             pending = (
-                f"Run {run.id} is queued, and restarts as soon as its concurrency bounds have room;"
-                f" `warrener why {run.id}` says what it waits for."
+                f"Run {run.id} is queued, and will restart as soon as its concurrency limits allow; "
+                f"`warrener why {run.id}` shows what it is waiting for."
             )
             outcomes[run.id] = BulkCommandResult(run=run.id, pending=pending)
     for row in audit_entries:
         if row.problem:
-            outcomes[row.run] = BulkCommandResult(run=row.run, problem=f"run {row.run} stays as it is: {row.problem}")
+            outcomes[row.run] = BulkCommandResult(run=row.run, problem=f"run {row.run} was not changed: {row.problem}")
     return outcomes
 
 

@@ -48,9 +48,9 @@ async def serve(
         tasks.create_task(gateway.submission_writer.run())
         tasks.create_task(gateway.open(shards=shards))
         tasks.create_task(gateway.publish_wakeups())
-        tasks.create_task(run_with_restarts("hearing workers", lambda: _consume_worker_updates(gateway)))
-        tasks.create_task(run_with_restarts("hearing events", lambda: _consume_run_events(gateway)))
-        tasks.create_task(run_with_restarts("taking and pushing events", lambda: supervise_event_streams(gateway)))
+        tasks.create_task(run_with_restarts("worker update consumer", lambda: _consume_worker_updates(gateway)))
+        tasks.create_task(run_with_restarts("run event consumer", lambda: _consume_run_events(gateway)))
+        tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: supervise_event_streams(gateway)))
         await _serve_until_cancelled(gateway, server, sock)
 
 
@@ -62,7 +62,7 @@ async def _serve_until_cancelled(gateway: GatewayContext, server: _Server, sock:
         server.should_exit = gateway.streams.closed = True
         gateway.run_watchers.close()
         await serving
-    raise RuntimeError("the server of the gateway ended by itself")
+    raise RuntimeError("the gateway's HTTP server stopped unexpectedly")
 
 
 class _Server(uvicorn.Server):

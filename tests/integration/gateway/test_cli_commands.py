@@ -125,7 +125,7 @@ async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: Typed, stor
     assert all(part in displayed for part in ("three strikes", "warrener.control wake", "header   x: y"))
     assert parsed(await run_cli("parked", "show", number, "--json"))["body"] == "{}"
     assert "was dropped" in (await run_cli("parked", "drop", number)).stdout
-    assert "no parked message" in str((await run_cli("parked", "replay", number)).exception)
+    assert "no dead letter" in str((await run_cli("parked", "replay", number)).exception)
 
 
 async def test_settings_command_shows_values_sources_and_presets(

@@ -79,12 +79,12 @@ async def test_invalid_packages_are_rejected_and_do_not_block_valid_upload(
 ) -> None:
     packed, forged = build_package(directory), build_package(directory / "lib")
     vars(forged)["digest"] = packed.digest
-    for wrong, description in ((forged, "another SHA-256"), (CodePackage(b"no archive"), "damaged")):
+    for wrong, description in ((forged, "does not match the code package"), (CodePackage(b"no archive"), "damaged")):
         with pytest.raises(InvalidRequestError, match=description):
             await client.upload_package(wrong)
     assert (await raw.post(f"/packs/{packed.digest}/pieces", json={"content": "?"})).status_code == 422
     for make_request in (client.submit, client.deploy):
-        with pytest.raises(InvalidRequestError, match="has no pack"):
+        with pytest.raises(InvalidRequestError, match="has not been uploaded"):
             await make_request(WORKFLOW | {"code": packed.code})
     await client.submit(await client.prepare(WORKFLOW, code=directory))
 

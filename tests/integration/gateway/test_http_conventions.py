@@ -36,7 +36,7 @@ async def test_head_is_get_without_body(raw: httpx.AsyncClient, path: str) -> No
 async def test_malformed_page_cursor_is_rejected(raw: httpx.AsyncClient, cursor: str) -> None:
     response = await raw.get("/runs", params={"before": cursor})
     assert response.status_code == 422
-    assert "expected the full id of a run" in response.json()["problems"][0]
+    assert "expected a full run ID" in response.json()["problems"][0]
 
 
 @pytest.mark.parametrize("params", ["x", ["ab"], 0])

@@ -48,7 +48,7 @@ async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings
     ("listen", "token", "sentence"),
     [
         ("http://127.0.0.1:8000", "", "needs a token"),
-        ("http://0.0.0.0:8000", TOKEN, "reachable from outside"),
+        ("http://0.0.0.0:8000", TOKEN, "reachable from other hosts"),
         ("https://127.0.0.1:8000", TOKEN, "speaks no TLS"),
         ("http://127.0.0.1", TOKEN, "no address to listen on"),
         ("tcp:80", TOKEN, "no address to listen on"),

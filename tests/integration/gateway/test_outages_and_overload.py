@@ -33,7 +33,7 @@ async def test_gateway_returns_503_without_database(tmp_path: Path) -> None:
     async with run_gateway(settings, healthy=False), make_http_client(settings) as raw:
         answer = await raw.post("/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (503, "2")
-        assert "not reached its database yet" in answer.json()["problems"][0]
+        assert "not connected to its database yet" in answer.json()["problems"][0]
         assert (await raw.get("/health")).status_code == 503
         assert (await raw.get("/workers")).status_code == 503  # A script that waits for workers must not submit yet.
 
@@ -58,7 +58,7 @@ async def test_submissions_beyond_backlog_are_rejected_with_retry_after(tmp_path
             await client.submit(WORKFLOW, key=f"k{number}", owner="ada")
         answer = await raw.post("/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (429, "5")
-        assert "3 accepted runs wait for a scheduler" in answer.json()["problems"][0]
+        assert "3 accepted runs are waiting for a scheduler" in answer.json()["problems"][0]
         async with AsyncClient(settings.listen_url, overload_timeout_s=1) as hasty:
             with pytest.raises(OverloadedError, match="WARRENER_BACKLOG"):
                 await hasty.submit(WORKFLOW, owner="ada")

@@ -36,7 +36,7 @@ async def test_run_is_found_by_id_prefix(client: AsyncClient) -> None:
 
 async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
     one, two = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
-    with pytest.raises(ConflictError, match=f"several runs begin with {one.id[:4]}: .*{two.id}"):
+    with pytest.raises(ConflictError, match=f"several run IDs start with {one.id[:4]}: .*{two.id}"):
         await client.get_status(one.id[:4])
 
 
@@ -45,9 +45,9 @@ async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
     [
         ("zzzz", NotFoundError, "there is no run zzzz"),
         ("abc", ConflictError, "too short"),
-        ("UPPER!", NotFoundError, "no id of a run"),
-        ("%", NotFoundError, "no id of a run"),
-        ("x" * 100, NotFoundError, "no id of a run"),
+        ("UPPER!", NotFoundError, "not a valid run ID"),
+        ("%", NotFoundError, "not a valid run ID"),
+        ("x" * 100, NotFoundError, "not a valid run ID"),
     ],
 )
 async def test_unknown_or_invalid_run_id_is_reported(
@@ -134,7 +134,7 @@ async def test_shutdown_ends_long_polls(settings: Settings) -> None:
 
 async def test_why_explains_what_run_waits_for(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    assert "no scheduler has taken it up" in (await client.explain_run(submitted.id)).why
+    assert "no scheduler has picked it up" in (await client.explain_run(submitted.id)).why
     with pytest.raises(NotFoundError, match="no tasks yet"):
         await client.explain_task(submitted.id, "plot")
 
@@ -188,7 +188,7 @@ async def test_only_live_settings_can_be_configured(client: AsyncClient) -> None
     assert await client.list_config() == []
     for name, value, part in (
         ("log", "loud", "expected 'debug', 'info', 'warning' or 'error'"),
-        ("lease", "60s", "read once, when a program starts: set WARRENER_LEASE"),
+        ("lease", "60s", "read only when a service starts: set WARRENER_LEASE"),
         ("burrow", "deep", "there is no setting"),
     ):
         with pytest.raises(InvalidRequestError, match=part):

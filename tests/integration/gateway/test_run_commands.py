@@ -88,7 +88,7 @@ async def test_null_bytes_from_client_do_not_reach_database(
     [
         ("succeeded", "cancel", "has already succeeded"),
         ("cancelled", "cancel", "has already been cancelled"),
-        ("succeeded", "retry", "submit it again under another key"),
+        ("succeeded", "retry", "submit it with a different key"),
         ("running", "retry", "only a failed or cancelled run"),
     ],
 )
@@ -121,7 +121,7 @@ async def test_dead_letter_can_be_replayed_once(client: AsyncClient, settings: S
     assert (delivery.kind, delivery.body, delivery.headers) == ("wake/1", message.body, {"signature": "s"})
     assert delivery.message_id != "m1"
     assert await client.list_dead_letters() == []
-    with pytest.raises(NotFoundError, match="no parked message"):
+    with pytest.raises(NotFoundError, match="no dead letter"):
         await client.replay_dead_letter(dead_letters.id)
     await broker.close()
 
@@ -136,7 +136,7 @@ async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
     message = DeadLetterRow(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=[message])))
     (dead_letters,) = await client.list_dead_letters()
-    with pytest.raises(ConflictError, match="not published again"):
+    with pytest.raises(ConflictError, match="cannot be replayed"):
         await client.replay_dead_letter(dead_letters.id)
     assert await client.list_dead_letters() == [dead_letters]
 
@@ -153,7 +153,7 @@ async def test_unroutable_dead_letter_is_kept_after_failed_replay(client: AsyncC
 
 async def test_run_command_is_validated_and_stored_with_actor_and_reason(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
-    with pytest.raises(ConflictError, match="is accepted; wait until it runs"):
+    with pytest.raises(ConflictError, match="is accepted; wait until it is running"):
         await client.rerun(run)
     with pytest.raises(ConflictError, match="is not paused"):
         await client.resume(run)
@@ -170,7 +170,7 @@ async def test_revisions_in_quick_succession_build_on_each_other(client: AsyncCl
     workflow = {"workflow": "w", "params": {"a": 1, "b": 1}, "tasks": {"first": task}}
     run = (await client.submit(workflow)).id
     await set_run_state(store, run, "running")
-    with pytest.raises(ConflictError, match="say what changes"):
+    with pytest.raises(ConflictError, match="nothing to change"):
         await client.change(run)
     await client.change(run, params={"a": 2})
     await client.change(run, params={"b": 3})
@@ -212,7 +212,7 @@ async def test_run_with_oversized_definition_cannot_be_changed(client: AsyncClie
     args = {f"w{n}": "x" * 100_000 for n in range(11)}
     run = (await client.submit({**WORKFLOW, "params": {**WORKFLOW["params"], **args}})).id  # type: ignore[dict-item]
     await set_run_state(store, run, "running")
-    with pytest.raises(ConflictError, match="a run can be changed with up to 1,000,000"):
+    with pytest.raises(ConflictError, match=r"too large to change: .*limit: 1,000,000"):
         await client.change(run, priority=3)
 
 
@@ -225,5 +225,5 @@ async def test_skip_output_has_same_size_limit_as_worker_output(client: AsyncCli
 
 async def test_rejected_approval_cannot_have_answer(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
-    with pytest.raises(ConflictError, match="a task that is rejected has none"):
+    with pytest.raises(ConflictError, match="not allowed when rejecting a task"):
         await client.approve(run, "plot", {"limit": 3}, rejected=True)

@@ -55,8 +55,8 @@ async def test_reused_key_reports_how_existing_run_differs(client: AsyncClient) 
     other = await client.submit({**WORKFLOW, "workflow": "others"}, {"day": "sunday"}, key="k", owner="ada")
     assert {run.id for run in (same, other_day, other)} == {first.id}
     assert (first.note, same.note) == ("", "")
-    assert "other parameters" in other_day.note
-    assert "another workflow" in other.note
+    assert "different parameters" in other_day.note
+    assert "a different workflow" in other.note
 
 
 async def test_concurrent_submissions_share_commits(raw: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,9 +142,9 @@ async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.Asy
 @pytest.mark.parametrize(
     ("body", "status", "sentence"),
     [
-        (b"{", 400, "the body is no JSON"),
+        (b"{", 400, "the body is not valid JSON"),
         (b"", 400, "the body is missing"),
-        (b'{"workflow": "\xff"}', 400, "the body is no JSON"),
+        (b'{"workflow": "\xff"}', 400, "the body is not valid JSON"),
         (b"[]", 422, "expected a JSON object"),
         (b'{"workflow": {}, "parms": {}}', 422, "parms: there is no such field; did you mean 'params'?"),
         (b'{"key": "k"}', 422, "workflow: this field is missing"),

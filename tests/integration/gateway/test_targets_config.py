@@ -25,7 +25,7 @@ async def test_targets_file_is_versioned(client: AsyncClient) -> None:
     applied = await client.apply_targets(FILE, after=0)
     assert (applied.version, applied.file) == (1, FILE)
     assert await client.apply_targets(FILE, after=0) == applied, "a repetition changes nothing"
-    with pytest.raises(ConflictError, match="somebody else has applied another"):
+    with pytest.raises(ConflictError, match="someone else has applied another"):
         await client.apply_targets({}, after=0)
     assert (await client.apply_targets({}, after=1)).version == 2
     assert (await client.get_targets()).file == {}

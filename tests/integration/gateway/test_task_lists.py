@@ -46,7 +46,7 @@ async def test_change_cursor_is_valid_until_map_gets_new_items(client: AsyncClie
     assert (await client.list_tasks(run, since=updates.changed)).tasks == []
     assert (await client.list_groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
     await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[MapRow(run, 0, 1, first=5, size=1)])))
-    with pytest.raises(ConflictError, match="read its tasks anew"):
+    with pytest.raises(ConflictError, match="list the tasks again"):
         await client.list_tasks(run, since=updates.changed)
 
 

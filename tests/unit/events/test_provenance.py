@@ -121,7 +121,7 @@ def test_export_of_large_run_states_what_is_omitted(events_harness: EventsHarnes
     for what in [*RECORD_LIMITS]:
         with patch.dict(RECORD_LIMITS, {what: int(what != "derivations")}):
             crate = entities(events_harness, run)
-        assert f"leaves out {what} beyond" in crate["./"]["creativeWorkStatus"]
+        assert f"omits {what} beyond" in crate["./"]["creativeWorkStatus"]
         assert str(crate).count("@id") < whole
 
 

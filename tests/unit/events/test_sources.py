@@ -64,7 +64,7 @@ def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarne
         events_harness.advance_and_settle()
     assert events_harness.client.list_consumers("source")[0].counts == {"taken": 1, "double": 1, "dead": 1}
     assert [run.params for run in events_harness.list_runs_of("w")] == ['{"n":1}']
-    with pytest.raises(InvalidRequestError, match="wait or are dead"):
+    with pytest.raises(InvalidRequestError, match="pending or dead-lettered"):
         events_harness.client.remove_source("s")
     events_harness.client.control_consumer("source", "s", "discard")
     events_harness.client.remove_source("s")
@@ -129,5 +129,5 @@ def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(event
         assert events_harness.client.poll_events("all", after=one["offset"]).events == events[n:]
     events_harness.advance_and_settle(hours=2)
     assert events_harness.client.poll_events("all", after=events[-1]["offset"]).events == []
-    with pytest.raises(InvalidRequestError, match="are gone"):
+    with pytest.raises(InvalidRequestError, match="have expired"):
         events_harness.client.poll_events("all", after=events[0]["offset"])

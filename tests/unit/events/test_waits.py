@@ -139,7 +139,7 @@ def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harne
     events_harness.finish_attempts(output={"deferred": True})
     assert (events_harness.client.complete(token).fate, events_harness.list_stale_reasons(run)) == (
         "late",
-        ["its answer came too late"],
+        ["the callback arrived too late"],
     )
     events_harness.client.complete(events_harness.last_dispatch().body["args"]["token"], error="spilt")
     events_harness.settle()
@@ -269,4 +269,4 @@ def test_wait_is_archived_and_restored_with_its_run(events_harness: EventsHarnes
     assert events_harness.transact(lambda tx: tx.events.waits.count(9)) == 0
     lines = json.loads(json.dumps([{"table": row.table, **row.fields} for row in rows]))
     events_harness.transact(lambda tx: tx.retention.restore_run(run, lines, events_harness.now))
-    assert "It has awaited a." in events_harness.explain(run)
+    assert "It waited for a." in events_harness.explain(run)

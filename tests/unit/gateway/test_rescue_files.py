@@ -86,7 +86,7 @@ def test_digest_of_per_item_successor_is_independent_of_task_position() -> None:
 def test_output_over_worker_size_limit_is_rejected() -> None:
     known = compute_task_digests(plan(TASKS))
     given: dict[str, Json] = {"a": {"digest": known["a"], "output": "x" * 70_000}}
-    with pytest.raises(InvalidWorkflowError, match="output: it has 70,002 bytes as JSON, and 65,536 at most"):
+    with pytest.raises(InvalidWorkflowError, match=r"output: the value has 70,002 bytes as JSON \(limit: 65,536\)"):
         get_reusable_outputs(plan(TASKS), {"workflow": "w", "tasks": given})
 
 

@@ -58,7 +58,7 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
     )
     assert {type(one) for one in reported} == {ConflictError}
     problems = [one.problem for one in status(harness, run).interventions]
-    assert [*map(str, reported)] == [f"run {run} stays as it is: {problem}" for problem in problems]
+    assert [*map(str, reported)] == [f"run {run} was not changed: {problem}" for problem in problems]
 
 
 async def test_identical_concurrent_commands_get_separate_results(
@@ -90,7 +90,7 @@ async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
         "rerun": lambda: rerun(run, RerunRequest(), TOKEN_HOLDER, gateway),
         "skip": lambda: skip(run, SkipTaskRequest(task="a", succeeded=True), gateway),
     }[what]()
-    assert "stored, but not carried out yet: its scheduler needs more time" in answer.pending
+    assert "stored but has not been processed yet: the scheduler is still busy" in answer.pending
     assert (answer.state, answer.is_finished, status(harness, run).is_finished) == ("failed", False, False)
     harness.advance(seconds=1)
     assert (status(harness, run).state, status(harness, run).goes_on) == ("running", False)
@@ -103,7 +103,7 @@ async def test_command_returns_pending_immediately_if_run_has_no_scheduler(
     harness.transact(lambda tx: tx.shards.release(harness.epochs))
     async with asyncio.timeout(0):
         answer = await pause(run, RunCommandRequest(), gateway)
-    assert "the run has no scheduler now" in answer.pending
+    assert "no scheduler is currently responsible for the run" in answer.pending
 
 
 async def test_stored_command_is_reported_as_pending_if_store_becomes_unavailable(

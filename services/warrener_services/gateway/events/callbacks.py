@@ -54,7 +54,7 @@ def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
             return row, token == passed["tokens"][-1] and passed[
                 "tries"
             ] == row.tries and row.state not in FINAL_TASK_STATES
-    raise NotFoundError("no task has this token; give it whole, as `warrener defer` has printed it")
+    raise NotFoundError("no task has this callback token; pass the complete token that `warrener defer` printed")
 
 
 def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackResponse:
@@ -68,6 +68,8 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
     if is_current and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
         return CallbackResponse(fate="taken")
     journal.changes.stale_reports.append(
-        StaleReportRow(row.run, row.n, row.attempt, "callback", "its answer came too late", body[:16_384], journal.now)
+        StaleReportRow(
+            row.run, row.n, row.attempt, "callback", "the callback arrived too late", body[:16_384], journal.now
+        )
     )
     return CallbackResponse(fate="late")

@@ -47,9 +47,9 @@ def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
         return row
     consumer_type = name.partition(":")[0]
     hint = (
-        "`warrener sources apply FILE` makes one"
+        "`warrener sources apply FILE` creates one"
         if consumer_type == "source"
-        else "a deployed workflow with on: has one"
+        else "deploying a workflow with `on:` creates one"
     )
     raise NotFoundError(
         f"there is no {consumer_type} {get_display_name(name)}; {hint}, and `warrener {consumer_type}s` lists them"
@@ -116,13 +116,15 @@ def control_consumer(journal: EventJournal, name: str, action: ConsumerAction, r
         else rows.deliveries.find(_MAX_DEAD_LETTERS, after=0, backwards=False, **filters)
     )
     if others := {*request.offsets} - {item.offset for item in dead}:
-        raise NotFoundError(f"{min(others)} is no dead letter of {get_display_name(name)}; nothing was done")
+        raise NotFoundError(
+            f"event {min(others)} is not a dead letter of {get_display_name(name)}; nothing was changed"
+        )
     outcome = DeliveryOutcome.REPLAYED if action == "replay" else DeliveryOutcome.DROPPED
     rows.deliveries.put(
         *(item._replace(outcome=outcome, detail=f"{action}ed by {request.by}: {item.detail}") for item in dead)
     )
     if dead and not rows.deliveries.count(1, after=0, **filters):
-        journal.add_alert(build_dead_letter_alert(row, "has no dead letters any more.", resolved=True))
+        journal.add_alert(build_dead_letter_alert(row, "no longer has any dead letters.", resolved=True))
     return len(dead)
 
 
@@ -135,14 +137,14 @@ def apply_sources(
         for item in journal.rows.consumers.find(MAX_SOURCES, sort="source")
     }
     if len({*old, *rules}) > MAX_SOURCES:
-        raise ConflictError(f"a deployment has at most {MAX_SOURCES} sources; remove some")
+        raise ConflictError(f"an installation can have at most {MAX_SOURCES} sources; remove some first")
     lines, warnings = list[str](), []
     for name, rule in rules.items():
         lines += diff_configs({name: old[name]}, {name: rule}) if name in old else [f"+ {name}"]
         if rule != old.get(name) and not request.dry_run:
             link_source(journal, name, rule, request.by)
         warnings += [
-            f"{name}: {message}; until that is mended, events become dead letters"
+            f"{name}: {message}; until this is fixed, its events become dead letters"
             for message in _check_source_workflow(journal.tx, rule)
         ]
     return ApplySourcesResponse(changes=lines, warnings=warnings)
@@ -173,6 +175,7 @@ def remove_source(journal: EventJournal, source: str) -> None:
         view.counts.get(item, 0) for item in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
     ):
         raise ConflictError(
-            f"{source} has {remaining:,} events that wait or are dead; let it work them off, or discard the dead ones"
+            f"{source} still has {remaining:,} pending or dead-lettered events; wait until they are processed, "
+            "or discard the dead letters"
         )
     link_source(journal, source, {}, "")

@@ -41,8 +41,9 @@ _MAX_HEADERS, _MAX_HEADER_CHARS = 30, 200
 _SENSITIVE_HEADER_PARTS = ("auth", "cookie", "token", "secret", "signature", "key")
 _BURST_S, _RETRY_AFTER_S = 1.0, 0.2
 _BAD_SIGNATURE_MESSAGE = (
-    "there is no such source with a secret, or the signature does not fit: send X-Warrener-Signature: sha256=HMAC;"
-    " for a secret whsec_…, send Webhook-Id, Webhook-Signature and the present Webhook-Timestamp"
+    "the signature is invalid, or there is no such source with a secret. Send "
+    "X-Warrener-Signature: sha256=HMAC, or for a whsec_… secret send Webhook-Id, "
+    "Webhook-Signature and a current Webhook-Timestamp"
 )
 
 
@@ -68,12 +69,13 @@ async def store_events(
     rule = json.loads((await gateway.read(lambda tx: get_consumer(tx.events, name))).rule)
     if enforce_size and (size := max(len(item.body) for item in events)) > rule["max_bytes"]:
         raise InvalidRequestError(
-            f"an event has {size:,} bytes, and max_bytes of {source} is {rule['max_bytes']:,}; nothing was stored"
+            f"an event has {size:,} bytes, which exceeds max_bytes of source {source} ({rule['max_bytes']:,}); "
+            "nothing was stored"
         )
     limiter = gateway.streams.source_limits[source]
     if (ahead_s := limiter.available_at_s - clock() - _BURST_S) > 0 or limiter.waiting >= _MAX_WAITING_REQUESTS:
         raise OverloadedError(
-            f"the events of {source} come faster than it takes them; nothing was stored",
+            f"source {source} is receiving events faster than it can accept them; nothing was stored",
             retry_after_s=max(ahead_s, _RETRY_AFTER_S),
         )
     limiter.waiting += 1
@@ -90,8 +92,8 @@ def _append_events(name: str, events: Sequence[RawEvent], backlog: int, journal:
     after, first = get_consumer(journal.rows, name).offset, journal.offset
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         message = (
-            f"{get_display_name(name)} is {backlog:,} events behind, its backlog; nothing was stored. "
-            "See `warrener sources`"
+            f"source {get_display_name(name)} has reached its backlog limit of {backlog:,} unprocessed "
+            "events; nothing was stored. See `warrener sources`"
         )
         raise OverloadedError(message, retry_after_s=_RETRY_AFTER_S)
     keys = [_build_event_key(name, item.id) if item.id else "" for item in events]
@@ -145,8 +147,8 @@ async def _verify_webhook(gateway: GatewayContext, source: str, body: bytes, hea
     try:
         key = await load_webhook_signer(gateway, secret)
     except InvalidRequestError as error:
-        log.warning("a webhook cannot be checked", source=source, reason=str(error))
-        raise UnavailableError("the gateway cannot check signatures now; its log says why") from None
+        log.warning("cannot verify webhook signature", source=source, reason=str(error))
+        raise UnavailableError("the gateway cannot verify signatures at the moment; see its log for details") from None
     if (event_id := key.verify(body, headers, gateway.clock.now())) is None:
         raise ForgedMessageError(_BAD_SIGNATURE_MESSAGE)
     return event_id

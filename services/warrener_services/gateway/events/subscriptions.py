@@ -55,7 +55,7 @@ def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
     """Return a subscription's row. Raise `NotFoundError` if it does not exist."""
     if (row := rows.subscriptions.get_one(name)) is None:
         raise NotFoundError(
-            f"there is no subscription {get_display_name(name)}; `warrener subscriptions add` makes one"
+            f"there is no subscription {get_display_name(name)}; `warrener subscriptions add` creates one"
         )
     return row
 
@@ -69,7 +69,9 @@ def subscribe(journal: EventJournal, project: str, name: str, request: Subscript
     rows, rule = journal.rows.subscriptions, request.model_dump_json(exclude_defaults=True)
     old = rows.get_one(name)
     if old is None and rows.count(MAX_SUBSCRIPTIONS) == MAX_SUBSCRIPTIONS:
-        raise ConflictError(f"a deployment has at most {MAX_SUBSCRIPTIONS} subscriptions; many watchers can share one")
+        raise ConflictError(
+            f"an installation can have at most {MAX_SUBSCRIPTIONS} subscriptions; several clients can share one"
+        )
     row = old._replace(rule=rule) if old else SubscriptionRow(name, project, rule, journal.offset, journal.offset)
     rows.put(row)
     return row
@@ -85,12 +87,13 @@ def read_event_page(rows: EventQueries, name: str, after: int | None) -> EventPa
     row = get_subscription(rows, name)
     if after is not None and not row.dropped <= after <= rows.get_last_offset():
         reason = (
-            "events behind it are gone, as they are kept for a day"
+            "some later events have expired (events are kept for one day)"
             if after < row.dropped
-            else "it is not given out yet"
+            else "that offset does not exist yet"
         )
         raise ConflictError(
-            f"{get_display_name(name)} cannot go on after {after}: {reason}; leave it out to begin with the oldest"
+            f"cannot resume subscription {get_display_name(name)} after offset {after}: {reason}; "
+            "omit the offset to start from the oldest event"
         )
     after, events, size = row.dropped if after is None else after, list[Json](), 0
     for entry in rows.list_entries(name, after, _PAGE_ENTRIES)[0]:
@@ -112,7 +115,8 @@ async def poll_event_page(gateway: GatewayContext, name: str, after: int | None,
     streams, clock = gateway.streams, asyncio.get_running_loop().time
     if streams.listeners >= _MAX_LISTENERS:
         raise OverloadedError(
-            f"{_MAX_LISTENERS} watchers wait at this gateway; use AMQP, or another gateway", retry_after_s=5
+            f"{_MAX_LISTENERS} clients are already waiting for events on this gateway; use AMQP or another gateway",
+            retry_after_s=5,
         )
     deadline_s, streams.listeners = clock() + wait_s, streams.listeners + 1
     try:
@@ -176,7 +180,9 @@ async def push_page(gateway: GatewayContext, http: RestrictedHttpClient, name: s
             await _send_page(gateway, http, row, page.model_dump_json().encode())
     except (TaskFailedError, InvalidRequestError, UnavailableError, TimeoutError) as error:
         await gateway.write_journal(
-            partial(_record_push_result, name, row.offset, to_single_line(str(error), 300) or "it does not answer")
+            partial(
+                _record_push_result, name, row.offset, to_single_line(str(error), 300) or "the receiver did not respond"
+            )
         )
         return float(min(1 << min(row.faults, 10), _MAX_BACKOFF_S))
     await gateway.write_journal(partial(_record_push_result, name, page.offset, ""))
@@ -195,7 +201,7 @@ async def _send_page(gateway: GatewayContext, http: RestrictedHttpClient, row: S
     key = await load_webhook_signer(gateway, rule["secret"])
     headers = {"Content-Type": "application/json", **key.build_headers(body, gateway.clock.now())}
     if not (response := await http.request("POST", rule["webhook"], body=body, headers=headers)).is_success:
-        raise InvalidRequestError(f"its webhook has answered HTTP {response.status}")
+        raise InvalidRequestError(f"the webhook returned HTTP {response.status}")
 
 
 def _acquire_lease(name: str, holder: str, journal: EventJournal) -> SubscriptionRow | None:
@@ -205,7 +211,9 @@ def _acquire_lease(name: str, holder: str, journal: EventJournal) -> Subscriptio
     if row.offset < row.dropped:
         journal.add_alert(
             _build_alert(
-                row, f"has lost its events up to {row.dropped}: nobody took them within a day", _DATA_LOSS_SUFFIX
+                row,
+                f"lost its events up to offset {row.dropped}, because they were not delivered within one day",
+                _DATA_LOSS_SUFFIX,
             )
         )
     row = row._replace(holder=holder, due_at=journal.now + _LEASE, offset=max(row.offset, row.dropped))
@@ -220,9 +228,9 @@ def _record_push_result(name: str, offset: int, error: str, journal: EventJourna
         row._replace(offset=max(row.offset, offset), faults=faults, says=error, due_at=row.due_at if error else None)
     )
     if faults == _ALERT_AFTER_FAULTS:
-        journal.add_alert(_build_alert(row, f"cannot be pushed, and its events wait for a day: {error}"))
+        journal.add_alert(_build_alert(row, f"cannot deliver its events, which are kept for one day: {error}"))
     elif not faults:
-        _resolve_alerts(journal, row, "is pushed again")
+        _resolve_alerts(journal, row, "is delivering events again")
 
 
 def unsubscribe(name: str, journal: EventJournal) -> None:

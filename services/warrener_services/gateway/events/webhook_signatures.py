@@ -90,4 +90,4 @@ async def load_webhook_signer(gateway: GatewayContext, secret: str) -> BodyHmacS
     with suppress(ValueError):
         if len(key := b64decode(f"{value.removeprefix(_PREFIX)}==")) >= _MIN_KEY_BYTES:
             return StandardWebhookSigner(key)
-    raise InvalidRequestError(f"{secret}: expected at least {_MIN_KEY_BYTES} bytes in base64 behind {_PREFIX}")
+    raise InvalidRequestError(f"{secret}: expected at least {_MIN_KEY_BYTES} base64-encoded bytes after {_PREFIX}")

@@ -65,8 +65,8 @@ class RunContext:
         await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (AWAITS_WAIT, CACHE_WAIT))
         if not task.attempt or (task.state is TaskState.DEFERRED and task.cause != DEFERRED_WAIT):
             return ""
-        return (f" It has awaited {await_wait.says}." if await_wait else "") + (
-            f" It is {cache_wait.says}." if cache_wait and cache_wait.says != task.message else ""
+        return (f" It waited for {await_wait.says}." if await_wait else "") + (
+            f" Cache lookup: {cache_wait.says}." if cache_wait and cache_wait.says != task.message else ""
         )
 
 
@@ -114,14 +114,14 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
 ) -> str:  # fmt: skip
     """Explain a waiting task by the first condition that blocks it."""
     if run.is_reopening:
-        return f"Its run is about to go on; see `warrener why {run.id}`."
+        return f"Its run is about to resume; see `warrener why {run.id}`."
     if task.unmet:
         explanation = _explain_finally(task, run) or _explain_dependencies(task, upstream)
     else:
         explanation = (
             _explain_pause(run, now) or _explain_delay(task, attempts, now) or _explain_throttle(task, run, context)
         )
-    return explanation or "Everything that it needs has ended; its scheduler makes it ready as soon as it looks."
+    return explanation or "All of its dependencies have finished; the scheduler is about to mark it ready."
 
 
 def _explain_finally(task: TaskRow, run: RunRow) -> str:
@@ -129,10 +129,10 @@ def _explain_finally(task: TaskRow, run: RunRow) -> str:
         return ""
     remaining = run.unfinished - run.closing
     others = (
-        "waits for the end of the run's work: "
-        f"{remaining:,} {'task is' if remaining == 1 else 'tasks are'} not finished"
+        "is waiting for the rest of the run: "
+        f"{remaining:,} {'task has' if remaining == 1 else 'tasks have'} not finished"
     )
-    return f"It belongs to `finally`, and {others}."
+    return f"It is a `finally` task and {others}."
 
 
 def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
@@ -141,45 +141,55 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
     missing = [row for row in unfinished if row.n != followed]
     if not missing:
         return (
-            f"It follows {_format_task_states(unfinished)} item by item, and waits for the first item."
+            f"It processes the items of {_format_task_states(unfinished)} as they finish, "
+            "and is waiting for the first one."
             if unfinished
             else ""
         )
     policy = parse_policy(task.policy)
     if policy.cleans:
-        return f"It cleans up after another task, and waits for {_format_task_states(missing)} to end."
+        return f"It is a cleanup task and is waiting for {_format_task_states(missing)} to finish."
     if policy.join is JoinMode.ANY and len(missing) > 1:
-        return f"It waits for one of {_format_task_states(missing)} to end as it needs (`join: any`)."
-    return f"It waits for {_format_task_states(missing)} to end."
+        return (
+            f"It is waiting for any one of {_format_task_states(missing)} to finish with the required outcome "
+            "(`join: any`)."
+        )
+    return f"It is waiting for {_format_task_states(missing)} to finish."
 
 
 def _explain_pause(run: RunRow, now: datetime) -> str:
     if run.paused_at is None:
         return ""
-    return f"Its run is paused since {format_since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
+    return (
+        f"Its run has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`."
+    )
 
 
 def _explain_delay(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime) -> str:
     if task.due_at is None:
         return ""
-    policy, until = parse_policy(task.policy), f"It waits until {format_time(task.due_at, now)}"
+    policy, until = parse_policy(task.policy), f"It is waiting until {format_time(task.due_at, now)}"
     if attempts and attempts[-1].ended in (Transition.REPEAT, Transition.REQUEUE):
         return f"{until} {_explain_repeat(task, attempts[-1])}."
     if task.tries:
-        return f"{until} for try {task.tries + 1} of {policy.retry.count + 1}{_explain_last_failure(task, attempts)}."
+        return (
+            f"{until} to start try {task.tries + 1} of {policy.retry.count + 1}{_explain_last_failure(task, attempts)}."
+        )
     if policy.delay_s and task.ready_at is not None and not task.attempt:
-        return f"{until}, the end of its delay of {format_duration(timedelta(seconds=policy.delay_s))}."
+        return f"{until}, when its delay of {format_duration(timedelta(seconds=policy.delay_s))} ends."
     return f"{until}." if task.due_at > now else ""
 
 
 def _explain_repeat(task: TaskRow, last: AttemptRow) -> str:
     policy = parse_policy(task.policy)
     if policy.continue_exit and last.exit_code == policy.continue_exit:
-        return "to go on from the state that it has saved"
+        return "to resume from its checkpoint"
     if not policy.repeats or last.cause is not None:
-        return f"for another attempt, which costs no retry: {format_one_line(last.message or '')}"
+        return f"to start another attempt, which does not count as a retry: {format_one_line(last.message or '')}"
     unresolved_spec = json.loads(task.section)
-    return f"for iteration {unresolved_spec['item']['iteration']:,} of at most {unresolved_spec['repeat']['max']:,}"
+    return (
+        f"to start iteration {unresolved_spec['item']['iteration']:,} of at most {unresolved_spec['repeat']['max']:,}"
+    )
 
 
 def _explain_last_failure(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
@@ -188,17 +198,17 @@ def _explain_last_failure(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
     code = failed.exit_code if failed else task.exit_code
     message = (failed.message if failed else task.message) or ""
     if code is not None and code != 0:
-        return f", because the last one ended with exit code {code}"
+        return f", because the previous try exited with code {code}"
     if message:
-        return f", because the last one failed: {format_one_line(message)}"
-    return f", because the last one failed ({cause})" if cause else ""
+        return f", because the previous try failed: {format_one_line(message)}"
+    return f", because the previous try failed ({cause})" if cause else ""
 
 
 def _explain_throttle(task: TaskRow, run: RunRow, context: RunContext) -> str:
     if task.due_at is not None or not has_flag(task.policy, "groups"):
         return ""
-    full = _describe_full_group(task, run, context) or "its run or its group bounds how many tasks go on at once"
-    return f"It waits for room: {full}."
+    full = _describe_full_group(task, run, context) or "its run or its group limits the number of parallel tasks"
+    return f"It is blocked by a concurrency limit: {full}."
 
 
 def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str:
@@ -217,7 +227,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str
     )
     if group.endswith(MAP_GROUP_SUFFIX):
         bound = f"its `for_each` has `max_parallel: {maximum}`"
-    return f"{bound}, taken by {_format_task_states(context.full_groups[group])}"
+    return f"{bound}, in use by {_format_task_states(context.full_groups[group])}"
 
 
 # Deferred tasks
@@ -228,7 +238,7 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
     wait = context.get_wait(task, DEFERRED_WAIT if task.cause == FailureCause.CANCELLED else task.cause)
     if wait is None or not wait.is_open or not wait.says:
         return (
-            "The dispatcher is about to look at its wait; if that lasts, see `warrener doctor`."
+            "The event processor is about to check what it is waiting for; if this persists, run `warrener doctor`."
             if task.cause in WAIT_TYPES
             else None
         )
@@ -238,36 +248,40 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
         default=None,
     )
     until = "" if timeout_s is None else f"; it times out at {format_time(wait.at + timedelta(seconds=timeout_s), now)}"
-    return f"It waits since {format_since(wait.at, now)}, without a slot, for {wait.says}{until}."
+    return f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.says}{until}."
 
 
 def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
     """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
     policy, message = parse_policy(task.policy), task.message or ""
     if task.cause == FailureCause.CANCELLED and _get_for_each(task):
-        return "It is wanted gone and waits for its items to stop."
+        return "It is being cancelled and is waiting for its items to stop."
     if task.kind == TaskKind.WORKFLOW and message.startswith("run "):
         child = message.removeprefix("run ")
-        return f"Run {child} works for it; see `warrener why {child}`."
+        return f"It is waiting for its child run {child}; see `warrener why {child}`."
     command = f"warrener approve {task.run}/{task.name}"
     if task.kind == TaskKind.APPROVE:
         answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.section))
-        return f"It waits until a person answers it: `{command}{answer_flags}`{_explain_approval_timeout(task, now)}."
+        return (
+            "It is waiting for someone to provide input: "
+            f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}."
+        )
     if policy.approve is not None and message:
-        return f"It waits until a person approves it: `{command}`{_explain_approval_timeout(task, now)}."
+        return f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
     return _explain_map(task, run, context, now)
 
 
 def _explain_map(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
     items = context.maps.get(task.ref)
     if items is None:
-        return "Its items work for it; it ends with the last of them."
+        return "It is waiting for its items, and finishes when the last one does."
     if not items.size:
         reader = f"See `warrener why '{task.run}/{task.name}[]'`."
         return (
-            f"It waits until a worker of staging has read the file of its items. {_explain_pause(run, now) or reader}"
+            "It is waiting for a data staging worker to read the file that lists its items. "
+            f"{_explain_pause(run, now) or reader}"
         )
-    counts = f"Its items work for it: {items.made:,} of {items.size:,} are made, and {items.ended:,} ended."
+    counts = f"It is waiting for its items: {items.made:,} of {items.size:,} created, {items.ended:,} finished."
     return f"{counts} {_explain_pause(run, now) or _explain_next_item(task, run, items, context)}"
 
 
@@ -275,21 +289,21 @@ def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
     approve = parse_policy(task.policy).approve
     if approve is None or task.due_at is None:
         return ""
-    then = "counts as approved" if approve.default == "approve" else "fails"
-    return f"; without an answer it {then} at {format_time(task.due_at, now)}"
+    then = "is approved automatically" if approve.default == "approve" else "fails"
+    return f"; if nobody responds, it {then} at {format_time(task.due_at, now)}"
 
 
 def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunContext) -> str:
     fields = _get_for_each(task)
     if items.made >= items.size:
-        return "It ends with the last of them."
+        return "It finishes when the last one does."
     if "of" in fields:
-        return f"The next one is made with the next item of {fields['task']}."
+        return f"The next item is created along with the next item of {fields['task']}."
     if (maximum := fields.get("max_parallel")) and items.made - items.ended >= maximum:
-        return f"The next one waits for room: its `for_each` has `max_parallel: {maximum}`."
+        return f"The next item is blocked by a concurrency limit: its `for_each` has `max_parallel: {maximum}`."
     if full := _describe_full_group(task, run, context):
-        return f"The next one waits for room: {full}."
-    return "The next ones are made as workers take the earlier ones."
+        return f"The next item is blocked by a concurrency limit: {full}."
+    return "More items are created as workers start the earlier ones."
 
 
 def _get_for_each(task: TaskRow) -> Mapping[str, Json]:

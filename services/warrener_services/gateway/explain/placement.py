@@ -113,7 +113,8 @@ class PlacementExplainer:
             return None
         by = f"by {pause.by} since {format_since(pause.at, self.now)}" + (f": {pause.reason}" if pause.reason else "")
         return (
-            f"its {pause.what} {pause.name} is paused {by}; `warrener resume {pause.what}={pause.name}` lets it go on"
+            f"its {pause.what} {pause.name} has been paused {by}; "
+            f"resume it with `warrener resume {pause.what}={pause.name}`"
         )
 
     def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:
@@ -134,10 +135,10 @@ class PlacementExplainer:
         if is_plain and not reservations:
             return None
         if message := explain_no_match(candidate, places):
-            return f"no known worker could ever do it; {message}. It starts once such a worker comes"
+            return f"no known worker can run it; {message}. It will start when a matching worker joins"
         if message := self.describe_reserve_conflict(task.lane, task.weight, policy.task_class):
             return message
-        rounds = [f"the last placement was by {method}" for method in sorted(self._get_placement_methods(task.lane))]
+        rounds = [f"latest placement method: {method}" for method in sorted(self._get_placement_methods(task.lane))]
         return "; ".join([self.describe_candidates(task.lane, candidate), *reservations, *rounds[:1]])
 
     def describe_reserve_conflict(self, task_queue: TaskQueue, task_slots: int, task_class: str) -> str | None:
@@ -148,10 +149,10 @@ class PlacementExplainer:
         slots = sum(place.capacity.slots for place in up)
         open_slots = self.policy.count_usable_slots(task_queue, task_class, slots, len({place.site for place in up}))
         message = (
-            f"strict reserves leave {open_slots} of the {slots} slots of {task_queue}, "
-            f"too few for a weight of {task_slots}"
+            f"strict reserves leave only {open_slots} of the {slots} slots of task queue {task_queue}, "
+            f"and the task needs {task_slots}"
         )
-        return f"{message}: add slots, or reserve fewer" if open_slots < task_slots <= slots else None
+        return f"{message}: add slots or reduce the reserves" if open_slots < task_slots <= slots else None
 
     def describe_queue_position(self, task: TaskRow, run: RunRow) -> str:
         """Return additional sentences about the ready tasks ahead of a task, and about its fair-share usage."""
@@ -164,7 +165,7 @@ class PlacementExplainer:
             count = (
                 "1 ready task is ahead of it:"
                 if len(ahead) == 1
-                else f"{len(ahead)} ready tasks are ahead of it, first"
+                else f"{len(ahead)} ready tasks are ahead of it, starting with"
             )
             message = f" {count} {ahead[0][1]} of run {ahead[0][0]}."
         return message + (f" {share}." if (share := self.describe_fair_share(task.lane, run)) else "")
@@ -188,7 +189,10 @@ class PlacementExplainer:
         share = self._shares.get((task_queue, getattr(run, self.policy.shares.by))) if self.policy.shares else None
         if share is None or share.due == 1:
             return ""
-        return f"Of {task_queue}, {share.key} used {share.used:.0%} of late, and has a share of {share.due:.0%}"
+        return (
+            f"Fair share: {share.key} recently used {share.used:.0%} of task queue {task_queue}, "
+            f"and is entitled to {share.due:.0%}"
+        )
 
     def _get_placement_methods(self, task_queue: TaskQueue) -> set[str]:
         """Return the placement methods that the schedulers used for a task queue in their latest rounds."""
@@ -221,15 +225,15 @@ class PlacementExplainer:
         free, suffix = [place for place in up if place.free.count_fitting(candidate.need)], ""
         if matching and not up:
             unavailable = [f"{place.worker}, which is {self.by_name[place.worker].state}" for place in matching]
-            parts.append(f"only {format_list(unavailable)}, could do it")
+            parts.append(f"only {format_list(unavailable)}, can run it")
         elif up:
             full = "is full" if len(up) == 1 else "are full"
             if lacks := next(
                 filter(None, (candidate.need.describe_excess(place.free) for place in up if place.free.slots > 0)), None
             ):
-                full = f"{'has' if len(up) == 1 else 'have'} no room for {lacks[0]}"
-            state = f"{len(free):,} {'has' if len(free) == 1 else 'have'} room" if free else full
-            parts += [f"{len(matching) - len(up):,} away or drained"] * (len(up) < len(matching))
+                full = f"{'has' if len(up) == 1 else 'have'} no capacity for {lacks[0]}"
+            state = f"{len(free):,} {'has' if len(free) == 1 else 'have'} free capacity" if free else full
+            parts += [f"{len(matching) - len(up):,} unavailable or drained"] * (len(up) < len(matching))
             parts.append(f"{len(up):,} match{'es' * (len(up) == 1)} and {state}")
             suffix = (
                 self._describe_preferred_worker(task_queue, candidate, free)
@@ -244,9 +248,13 @@ class PlacementExplainer:
         }
         worker = choose_reserved_worker(vacancies)
         if vacancies[worker].in_s > MAX_DURATION_S:
-            return "; first free: unknown, as the tasks there have no timeout, and no history or are overdue"
+            return (
+                "; the wait cannot be estimated, "
+                "because the running tasks have no timeout and either have no history or are overdue"
+            )
         return (
-            f"; first free by {format_time(self.now + timedelta(seconds=vacancies[worker].in_s), self.now)} on {worker}"
+            "; capacity is expected by "
+            f"{format_time(self.now + timedelta(seconds=vacancies[worker].in_s), self.now)} on {worker}"
         )
 
     def _describe_preferred_worker(
@@ -260,7 +268,12 @@ class PlacementExplainer:
             min(sum(itemize_cost_ms(candidate, place).values()) for place in free) - sum(cost_terms.values())
         ) / 1000
         wait_s = min(more_s, self.policy.locality_wait.total_seconds())
-        return f"; that costs {more_s:g} s more than {worker}, for which it waits up to {wait_s:g} s" if wait_s else ""
+        return (
+            f"; it is waiting up to {wait_s:g} s for its preferred worker {worker}, "
+            f"whose placement cost is {more_s:g} s lower"
+            if wait_s
+            else ""
+        )
 
     def _list_reservations(self, task: TaskRow, places: Sequence[PlacementNode]) -> Iterator[str]:
         """Yield the reservations and constraints that keep free capacity from the task, or hold capacity for it."""
@@ -275,21 +288,21 @@ class PlacementExplainer:
                 else f"by {format_time(at + timedelta(seconds=item.within_s), self.now)}"
             )
             if (item.run, item.n) == task.ref:
-                yield f"room on {worker} is reserved for it, and it starts {by}"
+                yield f"capacity on {worker} is reserved for it, and it will start {by}"
                 return
             holder = next((row.name for row in self.tx.tasks.load([TaskRef(item.run, item.n)]).values()), "a task")
-            yield f"room on {worker} is reserved for {holder} of run {item.run}, which starts {by}"
+            yield f"capacity on {worker} is reserved for {holder} of run {item.run}, which will start {by}"
         for name, reserve in self.policy.reserves.get(task.lane, {}).items():
             if name != policy.task_class and not reserve.lend:
-                yield f"the class {name} has reserved {reserve.slots[task.lane]} of the slots of each site"
+                yield f"class {name} has reserved {reserve.slots[task.lane]} of the slots at each site"
         notes = {place.worker: self.by_name[place.worker].note for place in places}
         if closing := [f"{name} has {note}" for name, note in notes.items() if note.startswith(PLANNED_DRAIN_NOTE)]:
-            yield f"{format_list(closing)}, and nothing begins that would still run then"
+            yield f"{format_list(closing)}, so tasks that would still be running by then do not start there"
         if policy.spread is not None and policy.spread.max:
-            yield f"`spread` lets {policy.spread.max} of its run's tasks go on for each {policy.spread.by}"
+            yield f"`spread` limits its run's active tasks to {policy.spread.max} per {policy.spread.by}"
         if policy.together is not None and policy.together.must:
             yield (
-                f"`together` keeps it to the {policy.together.by} of "
+                f"`together` requires the same {policy.together.by} as "
                 f"{format_list(policy.together.tasks or ['its run'])}"
             )
 

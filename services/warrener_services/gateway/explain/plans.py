@@ -29,9 +29,9 @@ from warrener_services.gateway.queries.limits import list_limit_views
 _MAX_LISTED_TASKS = 200
 _MAX_ATTEMPTS = 10**9
 _EXTERNAL_WAIT_TEXT = {
-    "awaits": "begins only when its `awaits` are met",
-    "cache": "takes next to no time if the cache has its result",
-    "defer": "may wait for an answer from outside",
+    "awaits": "starts only when its `awaits` conditions are met",
+    "cache": "finishes almost immediately if its result is cached",
+    "defer": "may wait for an external callback",
 }
 
 
@@ -71,17 +71,19 @@ def build_plan_view(
     # A task of unknown duration counts as zero here, so the result is still a lower bound.
     path_s = max(compute_upward_ranks(graph, [_get_finite(item.added_s) or 0.0 for item in spans]))
     bounds = _list_lower_bounds(explainer, plan, [_get_finite(seconds) or 0.0 for seconds in durations_s])
-    path = [(path_s, "its longest path")]
+    path = [(path_s, "its critical path")]
     # The path through a map can tie with the limit that makes its items wait. Prefer the limit, which explains more.
     has_waves = any(item.tail_s for item in spans)
     seconds, reason = max([*bounds, *path] if has_waves else [*path, *bounds], key=itemgetter(0))
-    bound = f"It takes at least {format_duration(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
+    bound = f"The run will take at least {format_duration(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
     if unknown := [task.name for task in plan.tasks if durations_s[task.n] == math.inf]:
-        lacking = f"Its time is unknown: there is neither `expect` nor a history for {format_list(unknown)}."
+        lacking = (
+            f"The run's duration is unknown: there is no `expect` value and no run history for {format_list(unknown)}."
+        )
         bound = f"{lacking} {bound}" if seconds else lacking
     others = [message for task in visible for message in _describe_external_waits(task, "cache", "defer")]
     others += [
-        f"{task.name} counts as one item, because its list is not known before the run"
+        f"{task.name} is counted as one item, because its item list is not known until the run starts"
         for task in visible
         if (for_each := _get_for_each(task)) and not for_each.keys() & {"size", "of"}
     ]
@@ -169,7 +171,7 @@ def _count_slots(explainer: PlacementExplainer, task_queue: TaskQueue) -> int:
 
 def _format_limits(task: TaskPlan) -> str:
     return ", ".join(
-        f"{weight} of " * (weight > 1) + name + f" (kept by the {keep})" * (keep != KEEP_FOR_ATTEMPT)
+        f"{weight} of " * (weight > 1) + name + f" (held for the whole {keep})" * (keep != KEEP_FOR_ATTEMPT)
         for name, weight, keep in parse_limit_uses(parse_queue_limits(task.task_queue))
     )
 
@@ -221,13 +223,16 @@ def _list_lower_bounds(
             starts[name] += items
     for task_queue, slot_s in work.items():
         if slots := _count_slots(explainer, task_queue):
-            yield slot_s / slots, f"the {slots:,} slot{'s' * (slots > 1)} of {task_queue}"
+            yield slot_s / slots, f"the {slots:,} slot{'s' * (slots > 1)} of task queue {task_queue}"
     rows = {row.name: row for row in explainer.tx.limits.list_all()}
     for name, seconds in taken.items():
         if (row := find_limit_entry(name, rows)) is not None and row.most:
-            yield seconds / row.most, f"the limit {name}, which is {row.most:,}"
+            yield seconds / row.most, f"the limit {name} (maximum: {row.most:,})"
         if row is not None and row.rate is not None:
-            yield (starts[name] - row.rate.burst) * row.rate.per_s / row.rate.starts, f"the rate of {name}, {row.rate}"
+            yield (
+                (starts[name] - row.rate.burst) * row.rate.per_s / row.rate.starts,
+                f"the rate limit {name} ({row.rate})",
+            )
 
 
 def _list_blockers(
@@ -246,7 +251,7 @@ def _list_blockers(
         yield reserve_conflict
     for name, weight, _ in uses:
         if (view := find_limit_entry(name, limits)) is not None and view.used + weight > (view.most or 0):
-            yield f"the limit {name} has no room now: {view.used:,} of {view.most or 0:,} are taken"
+            yield f"the limit {name} currently has too little capacity: {view.used:,} of {view.most or 0:,} in use"
 
 
 def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) -> Iterator[str]:
@@ -256,7 +261,10 @@ def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) ->
             yield share
         for name, reserve in explainer.policy.reserves.get(task_queue, {}).items():
             if reserve.strict:
-                yield f"no floor holds in the slots of {task_queue} that the class {name} has reserved strictly"
+                yield (
+                    f"`floor` does not apply to the slots of task queue {task_queue} that are strictly reserved "
+                    f"for class {name}"
+                )
     others = explainer.tx.runs.list_by_concurrency_key(run.concurrency, run.most_runs or 1) if run.concurrency else ()
     if len(others) >= (run.most_runs or 1):
         yield (

@@ -79,7 +79,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             if paused := (
                 explainer and explainer.describe_pause(list_pause_selectors(task))
             ) or context.describe_open_circuit(task):
-                return f"It is ready{_format_ready_since(task, now)}, but {paused}."
+                return f"It has been ready{_format_ready_since(task, now)}, but {paused}."
             taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
             placement = None if explainer is None or taken else explainer.explain_placement(task, run)
             if not (taken or placement) and any(_can_serve_queue(item, task.lane) and item.free for item in workers):
@@ -89,7 +89,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
                 if taken
                 else _explain_ready(task, run, upstream, workers, now, crash_count, placement)
             )
-            ready += f" Besides, {rates}." if rates else ""
+            ready += f" In addition, {rates}." if rates else ""
             ready += "" if explainer is None else explainer.describe_queue_position(task, run)
             return ready + _explain_site_unavailable(task, run, workers)
         case TaskState.DISPATCHED:
@@ -119,35 +119,49 @@ def explain_run_state(
     if run.state == RunState.ACCEPTED:
         return _explain_blocked_run(run, others, now) if run.blocked else _explain_accepted_run(run, now)
     if run.is_reopening:
-        return f"It is about to go on. It is large: those of its {run.tasks:,} tasks that run again are being opened."
+        return (
+            f"It is about to resume. The run is large ({run.tasks:,} tasks), "
+            "and the tasks that will run again are still being reset."
+        )
     if resume_pending:
-        return "It goes on once a scheduler has carried out the stored request; if that lasts, see `warrener doctor`."
+        return (
+            "It will resume when a scheduler has processed the pending command; if this persists, "
+            "run `warrener doctor`."
+        )
     if run.finished_at is not None:
-        hint = f"`warrener status {run.id}` says why" if run.state == RunState.FAILED else "it waits for nothing"
+        hint = (
+            f"see `warrener status {run.id}` for the cause"
+            if run.state == RunState.FAILED
+            else "it is not waiting for anything"
+        )
         return f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}."
     if run.paused_at is not None:
-        return f"It is paused since {format_since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
+        return (
+            f"It has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`."
+        )
     is_single = open_tasks == 1
-    return f"It waits for {open_tasks} task{'' if is_single else 's'} that {'is' if is_single else 'are'} not finished."
+    return f"It is waiting for {open_tasks} unfinished task{'' if is_single else 's'}."
 
 
 def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
     if run.not_before is not None:
-        behind = "; if that lasts, see `warrener doctor`" * (run.not_before < now)
-        return f"It waits for its time, {format_time(run.not_before, now)}{behind}."
+        behind = "; if this persists, run `warrener doctor`" * (run.not_before < now)
+        return f"It is scheduled to start at {format_time(run.not_before, now)}{behind}."
     if run.waits_for == "quota":
-        return f"It waits to restart until {run.owner} has fewer unfinished runs than the quota `max_queued` allows."
+        return (
+            f"It is waiting to restart until {run.owner} has fewer unfinished runs than the `max_queued` quota allows."
+        )
     if run.waits_for == "origin":
         bound = (
-            f"its backfill or trigger allows {run.origin_max} at a time" if run.origin else "`overlap` of its schedule"
+            f"its backfill or trigger allows {run.origin_max} in parallel"
+            if run.origin
+            else "limited by its schedule's `overlap` policy"
         )
         active = ", ".join(sorted(item.id for item in others)[:3]) or "none"
-        return f"It waits for its turn among the runs of {run.workflow} ({bound}). Active now: {active}."
+        return f"It is queued behind other runs of {run.workflow} ({bound}). Active runs: {active}."
     ahead = sum(bool(item.blocked) and _get_queue_rank(item) < _get_queue_rank(run) for item in others)
     active_runs = [item for item in others if item.blocked is False]
-    return (
-        f"It waits for its turn: {format_concurrency_full(run, active_runs)}. Its place in the queue is {ahead + 1:,}."
-    )
+    return f"It is queued: {format_concurrency_full(run, active_runs)}. Its position in the queue is {ahead + 1:,}."
 
 
 def _get_queue_rank(run: RunRow) -> tuple[int, datetime, str]:
@@ -157,12 +171,12 @@ def _get_queue_rank(run: RunRow) -> tuple[int, datetime, str]:
 def _explain_accepted_run(run: RunRow, now: datetime) -> str:
     waited = format_duration(now - run.accepted_at)
     if run.previous_state is not None:
-        return "It is about to restart; if that lasts, see `warrener doctor`."
+        return "It is about to restart; if this persists, run `warrener doctor`."
     if run.tasks:
-        return f"It was accepted {waited} ago and is large: its {run.tasks:,} tasks are being written."
+        return f"It was accepted {waited} ago, and its {run.tasks:,} tasks are still being written to the database."
     return (
-        f"It was accepted {waited} ago and no scheduler has taken it up yet; if that lasts, start one:"
-        " `warrener up`, or on a fleet `warrener serve scheduler`."
+        f"It was accepted {waited} ago, but no scheduler has picked it up yet; if this persists, "
+        "start one with `warrener up`, or with `warrener serve scheduler` in a distributed installation."
     )
 
 
@@ -189,10 +203,14 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     alive = [worker for worker in eligible if worker.state == "up"]
     paused = next((worker.note for worker in eligible if worker.note.startswith(TARGET_PAUSED_NOTE)), None)
     if paused is not None:
-        resume = f"`warrener targets resume {get_queue_target(task.lane)}` lets it go on"
+        resume = f"resume it with `warrener targets resume {get_queue_target(task.lane)}`"
         return f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
     if not alive:
-        hint = " If one runs, its log says why it is not heard." if task.kind == TaskKind.JOB and not eligible else ""
+        hint = (
+            " If one is already running, check its log to see why its heartbeats are not arriving."
+            if task.kind == TaskKind.JOB and not eligible
+            else ""
+        )
         return (
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
             f"{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
@@ -204,19 +222,18 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
         alive = at_site
     if _is_waiting_for_site(task, run, workers):
         return (
-            f"It is ready, but site {parse_site_name(run.site)} is silent, "
-            f"and has its files{_format_start_deadline(task, now)}."
+            f"It is ready, but site {parse_site_name(run.site)}, which has its files, "
+            f"is not responding{_format_start_deadline(task, now)}."
         )
     if crash_count > 1 and task.weight <= max(worker.free for worker in alive):
         return (
-            f"It is ready{_format_ready_since(task, now)}, "
-            f"but workers died {crash_count} times while they did it, and a host gets"
-            f" one such task at a time; {_explain_queue_position(task)}."
+            f"It has been ready{_format_ready_since(task, now)}, but workers crashed {crash_count} times while "
+            f"running it, and each host runs only one such task at a time; {_explain_queue_position(task)}."
         )
     if placement is not None and task.weight <= max(worker.slots for worker in alive):
-        return f"It is ready{_format_ready_since(task, now)}{_format_start_deadline(task, now)}; {placement}."
+        return f"It has been ready{_format_ready_since(task, now)}{_format_start_deadline(task, now)}; {placement}."
     return (
-        f"It is ready{_format_ready_since(task, now)}, "
+        f"It has been ready{_format_ready_since(task, now)}, "
         f"but {_explain_no_capacity(task, alive)}{_format_start_deadline(task, now)}."
     )
 
@@ -226,15 +243,15 @@ def _explain_no_worker_at_site(
 ) -> str:
     """Explain a task whose task queue has workers, but none at the task's site."""
     site, alive = task.site or parse_site_name(run.site), [item for item in workers if item.state == "up"]
-    prefix = f"It is ready, but no worker of {_describe_queue(task)} is alive at site {site}"
+    prefix = f"It is ready, but no worker for {_describe_queue(task)} is running at site {site}"
     if not task.site:
         return (
-            f"{prefix}, where its run works: {_suggest_worker_start(task)} "
-            f"there{_format_start_deadline(task, now)}.{_suggest_rerun(run, upstream)}"
+            f"{prefix}, which has its run's directory: {_suggest_worker_start(task)} at that "
+            f"site{_format_start_deadline(task, now)}.{_suggest_rerun(run, upstream)}"
         )
     others = format_list(sorted({item.site for item in alive if _can_serve_queue(item, task.lane)}))
     targets = sorted({app for item in alive if (item.site, item.kind) == (site, task.kind) for app in item.apps})
-    instead = f" Jobs with the target {format_list(targets)} can work there." if targets else ""
+    instead = f" Jobs with the target {format_list(targets)} can run at that site." if targets else ""
     return (
         f"{prefix}, only at {others}: {_suggest_worker_start(task)} and "
         f"WARRENER_SITE={site}{_format_start_deadline(task, now)}.{instead}"
@@ -242,7 +259,7 @@ def _explain_no_worker_at_site(
 
 
 def _explain_limited(task: TaskRow, reason: str, now: datetime) -> str:
-    return f"It is ready{_format_ready_since(task, now)}, but {reason}{_format_start_deadline(task, now)}."
+    return f"It has been ready{_format_ready_since(task, now)}, but {reason}{_format_start_deadline(task, now)}."
 
 
 def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
@@ -252,8 +269,8 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
         return ""
     flags = " ".join(f"--from {name}" for name in producers[:MAX_LISTED_NAMES])
     return (
-        f" The files of {format_list(producers)} are there; if they are lost, "
-        f"`warrener rerun {run.id} {flags}` makes them anew."
+        f" The files of {format_list(producers)} are at that site; if they are lost, "
+        f"recreate them with `warrener rerun {run.id} {flags}`."
     )
 
 
@@ -275,7 +292,7 @@ def _explain_site_unavailable(task: TaskRow, run: RunRow, workers: Sequence[Work
     """Explain what `on_site_lost: fail` will do if the site stays unavailable."""
     if not _is_waiting_for_site(task, run, workers):
         return ""
-    return f" If site {parse_site_name(run.site)} is silent for WARRENER_SITE_LOST_AFTER, the task fails."
+    return f" The task will fail if site {parse_site_name(run.site)} stays unavailable for WARRENER_SITE_LOST_AFTER."
 
 
 def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
@@ -284,22 +301,23 @@ def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
     free = max(worker.free for worker in alive)
     if task.weight > largest.slots:
         return (
-            f"it needs {task.weight} slots on one worker, and the largest, {largest.name}, has {largest.slots}:"
-            f" start a worker with WARRENER_SLOTS={task.weight}, or `warrener up --slots {task.weight}`"
+            f"it needs {task.weight} slots on one worker, and the largest worker, {largest.name}, has only "
+            f"{largest.slots}: start a worker with WARRENER_SLOTS={task.weight}, or `warrener up --slots {task.weight}`"
         )
     held_back = [worker for worker in alive if worker.note]
     if not free and held_back:
-        names = format_list([f"{worker.name} has {worker.note}" for worker in held_back])
+        names = format_list([f"{worker.name}: {worker.note}" for worker in held_back])
         return (
-            f"no slot of {_describe_queue(task)} may be filled now ({names}); "
-            "it starts when that is over or others are free"
+            f"no slot for {_describe_queue(task)} is currently available ({names}); "
+            "it will start when the restriction ends or another slot becomes free"
         )
     if not free:
         taken = "the only slot" if slots == 1 else f"all {slots} slots"
         return (
-            f"{taken} of {_describe_queue(task)} {'is' if slots == 1 else 'are'} taken; {_explain_queue_position(task)}"
+            f"{taken} for {_describe_queue(task)} {'is' if slots == 1 else 'are'} in use; "
+            f"{_explain_queue_position(task)}"
         )
-    return f"others of {_describe_queue(task)} go before it; {_explain_queue_position(task)}"
+    return f"other tasks for {_describe_queue(task)} go first; {_explain_queue_position(task)}"
 
 
 def _explain_queue_position(task: TaskRow) -> str:
@@ -308,11 +326,9 @@ def _explain_queue_position(task: TaskRow) -> str:
     if task.deadline_at != NEVER:
         factors.append("its deadline")
     if task.minus_path_s:
-        factors.append(
-            f"its age, an expected {_format_rough_duration(-task.minus_path_s)} to the end of its longest path"
-        )
-    factors += ["lent by those that wait for it"] * (parse_policy(task.policy).own is not None)
-    return f"it starts when its turn comes ({', '.join(factors)})"
+        factors.append(f"its age, an estimated {_format_rough_duration(-task.minus_path_s)} left on its critical path")
+    factors += ["urgency inherited from the tasks waiting for it"] * (parse_policy(task.policy).own is not None)
+    return f"it will start in queue order ({', '.join(factors)})"
 
 
 def _format_rough_duration(seconds: float) -> str:
@@ -334,9 +350,9 @@ def _describe_queue(task: TaskRow) -> str:
 
 def _explain_no_worker(task: TaskRow, eligible: Sequence[WorkerView]) -> str:
     if not eligible:
-        return f"no worker of {_describe_queue(task)} is alive"
+        return f"no worker for {_describe_queue(task)} is running"
     names = format_list([f"{worker.name} is {_describe_worker_state(worker)}" for worker in eligible])
-    return f"no worker of {_describe_queue(task)} takes orders ({names})"
+    return f"no worker for {_describe_queue(task)} is accepting tasks ({names})"
 
 
 def _describe_worker_state(worker: WorkerView) -> str:
@@ -351,9 +367,9 @@ def _suggest_worker_start(task: TaskRow) -> str:
         settings = f"WARRENER_TARGET={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
     if app and f'"{app}.launch"' in task.section:
-        return f"name {app} in the file WARRENER_FRAMEWORKS of `warrener serve frameworks`, or of `warrener up`"
+        return f"add {app} to the WARRENER_FRAMEWORKS file of `warrener serve frameworks` or `warrener up`"
     if app:
-        return f"start the program that has `Worker({app!r})`, or `warrener up --app` with its module"
+        return f"start the Python program that defines `Worker({app!r})`, or pass its module to `warrener up --app`"
     return f"start one with `warrener serve {SERVICE_BY_KIND[task.kind]}`"
 
 
@@ -371,12 +387,13 @@ def _format_start_deadline(task: TaskRow, now: datetime) -> str:
 
 def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
-    then = "is ordered again" + (
-        "" if parse_policy(task.policy).grace_s is None else ", or expires at the end of its grace"
+    then = "will be dispatched again" + (
+        "" if parse_policy(task.policy).grace_s is None else ", or expire if its start timeout (`grace`) has passed"
     )
     requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
     return (
-        f"It was ordered {to}at {format_since(task.ordered_at, now)} and waits for a worker to start it{requeue_note}."
+        f"It was dispatched {to}at {format_since(task.ordered_at, now)} and is waiting for a worker to start "
+        f"it{requeue_note}."
     )
 
 
@@ -395,9 +412,9 @@ def _explain_running(
         progress.words.rstrip(".") if progress else "",
     )
     if progress is not None and progress.waits:
-        return f"It is with {held}, which says: {progress_text}."
-    return f"It runs on {held}{_format_timeout(task, attempts)}." + (
-        f" It says: {progress_text}." if progress_text else ""
+        return f"It has been assigned to {held}. Status: {progress_text}."
+    return f"It has been running on {held}{_format_timeout(task, attempts)}." + (
+        f" Progress: {progress_text}." if progress_text else ""
     )
 
 
@@ -408,7 +425,7 @@ def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
     timeout_s = (
         policy.retry.compute_amount("timeout", policy.timeout_s, list_failed_tries(task, attempts)) or policy.timeout_s
     )
-    return f"; it may run for {format_duration(timedelta(seconds=timeout_s))}"
+    return f"; its timeout is {format_duration(timedelta(seconds=timeout_s))}"
 
 
 def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
@@ -417,23 +434,23 @@ def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: date
         last_heartbeat_at = next((worker.heard_at for worker in workers if worker.name == task.worker), None)
         silence = f" since {format_since(last_heartbeat_at, now)}" if last_heartbeat_at else ""
         return (
-            f"Its job goes on at its target, and nobody has looked after it{silence}. Start its worker {task.worker},"
-            " there or on another host, or cancel the run to give it up."
+            f"Its job is still on its target, but no worker has monitored it{silence}. Start its worker "
+            f"{task.worker} on the same or another host, or cancel the run to abandon the job."
         )
     if policy.on_lost == "hold":
         return (
-            f"Its worker {task.worker} does not answer, and `on_lost: hold` keeps it there: it goes on when the"
-            " worker comes back; cancel the run to give it up."
+            f"Its worker {task.worker} is not responding. Because of `on_lost: hold`, "
+            "the task waits until that worker returns; cancel the run to abandon it."
         )
-    then = "it fails" if policy.on_lost == "fail" else "it is placed anew"
-    when = f"at {format_time(task.due_at, now)}" if task.due_at else "when its lease has run out"
-    return f"Its worker {task.worker} does not answer; unless it comes back, {then} {when}."
+    then = "the task will fail" if policy.on_lost == "fail" else "the task will be requeued"
+    when = f"at {format_time(task.due_at, now)}" if task.due_at else "when its lease expires"
+    return f"Its worker {task.worker} is not responding; unless the worker returns, {then} {when}."
 
 
 def _explain_cancelling(task: TaskRow, now: datetime) -> str:
     worker_name = task.worker or "its worker"
-    latest = f", at {format_time(task.due_at, now)} at the latest" if task.due_at else ""
-    return f"It is wanted gone and waits for {worker_name} to stop it{latest}."
+    latest = f" (by {format_time(task.due_at, now)} at the latest)" if task.due_at else ""
+    return f"It is being cancelled and is waiting for {worker_name} to stop it{latest}."
 
 
 # Finished tasks
@@ -444,19 +461,19 @@ def _explain_finished(task: TaskRow, now: datetime) -> str:
     match task.state:
         case TaskState.SUCCEEDED:
             parts = f" ({format_one_line(task.message)})" if task.message else ""
-            return f"It succeeded{at}{parts}; it waits for nothing."
+            return f"It succeeded{at}{parts}; it is not waiting for anything."
         case TaskState.FAILED:
-            return f"It failed{at}{_format_reason(task)}; `warrener retry {task.run}` gives it another go."
+            return f"It failed{at}{_format_reason(task)}; retry it with `warrener retry {task.run}`."
         case TaskState.UPSTREAM_FAILED:
             cause = f", because {task.message}" if task.message else ""
-            return f"It was never started{cause}; `warrener retry {task.run}` gives them another go."
+            return f"It was never started{cause}; retry the run with `warrener retry {task.run}`."
         case TaskState.EXPIRED:
-            reason = task.message or "no worker could start it within its grace"
-            return f"It expired{at}, as {reason}; `warrener retry {task.run}` retries it."
+            reason = task.message or "no worker could start it within its start timeout"
+            return f"It expired{at}, because {reason}; retry it with `warrener retry {task.run}`."
         case TaskState.CANCELLED:
-            return f"It was cancelled{at}; `warrener retry {task.run}` gives it another go."
+            return f"It was cancelled{at}; retry it with `warrener retry {task.run}`."
         case _:
-            return f"It was skipped{at}{_format_reason(task)}; it waits for nothing."
+            return f"It was skipped{at}{_format_reason(task)}; it is not waiting for anything."
 
 
 def _format_reason(task: TaskRow) -> str:

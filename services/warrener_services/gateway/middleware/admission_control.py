@@ -39,20 +39,19 @@ class AdmissionController:
         submissions: int = MAX_SUBMISSIONS,
         size_bytes: int = MAX_TOTAL_BODY_BYTES,
     ) -> None:
-        self._limits = {"requests": requests, "submissions": submissions, "bytes of bodies": size_bytes}
+        self._limits = {"requests": requests, "submissions": submissions, "bytes of request bodies": size_bytes}
         self._in_use = dict.fromkeys(self._limits, 0)
         self._has_large_request = False
 
     @contextmanager
     def admit(self, *, submission: bool, size_bytes: int) -> Iterator[None]:
         """Count a request for the duration of the context. Raise `OverloadedError` if it would exceed a limit."""
-        demand = {"requests": 1, "submissions": int(submission), "bytes of bodies": size_bytes}
+        demand = {"requests": 1, "submissions": int(submission), "bytes of request bodies": size_bytes}
         for resource, maximum in self._limits.items():
             if demand[resource] and self._in_use[resource] + demand[resource] > maximum:
                 raise OverloadedError(
-                    f"the gateway has its hands full: it takes at most {maximum:,} {resource} at a time; "
-                    "nothing was done,"
-                    f" try again in {_RETRY_AFTER_S:g} s, or submit many runs of a workflow in one request",
+                    f"the gateway is overloaded (limit: {maximum:,} {resource} in progress); the request was "
+                    f"not processed. Retry in {_RETRY_AFTER_S:g} s, or submit many runs of a workflow in one request",
                     retry_after_s=_RETRY_AFTER_S,
                 )
         self._add(demand, 1)
@@ -66,8 +65,8 @@ class AdmissionController:
         """Admit a submission that exceeds the usual body limit. Raise `OverloadedError` if another is in progress."""
         if self._has_large_request:
             raise OverloadedError(
-                "the gateway reads one large workflow at a time, and has one in hand; nothing was done, try again in"
-                f" {_RETRY_LARGE_AFTER_S:g} s",
+                "the gateway is already processing another large workflow; the request was not processed. "
+                f"Retry in {_RETRY_LARGE_AFTER_S:g} s",
                 retry_after_s=_RETRY_LARGE_AFTER_S,
             )
         self._has_large_request = True
@@ -100,5 +99,5 @@ class RejectionLogger:
             self._last_logged[reason] = since_s, suppressed + 1
             return
         self._last_logged[reason] = now_s, 0
-        extra = {"others_before": suppressed} if suppressed else {}
-        log.warning("refused", reason=reason, client=client, **extra)
+        extra = {"suppressed": suppressed} if suppressed else {}
+        log.warning("request rejected", reason=reason, client=client, **extra)

@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import DEFAULT_PROJECT
 
 MIN_TOKEN_LENGTH = 32
-TOKEN_HINT = "make one with: openssl rand -hex 32"  # noqa: S105
+TOKEN_HINT = "generate one with: openssl rand -hex 32"  # noqa: S105
 
 
 class TokenAuthenticator:
@@ -29,9 +29,8 @@ class TokenAuthenticator:
         given = [token.strip() for token in setting.split(",")] if setting else []
         if any(len(token) < MIN_TOKEN_LENGTH for token in given):
             raise InvalidSettingsError(
-                f"WARRENER_TOKEN: a token of the gateway has at least {MIN_TOKEN_LENGTH} characters, "
-                "so that nobody guesses it;"
-                f" {TOKEN_HINT}"
+                f"WARRENER_TOKEN: a gateway token must have at least {MIN_TOKEN_LENGTH} characters, "
+                f"so that it cannot be guessed; {TOKEN_HINT}"
             )
         self._expected = [f"Bearer {token}".encode() for token in given]
 

@@ -66,7 +66,7 @@ class ConnectionTracker:
             cutoff_s = time.monotonic() - _GRACE_S  # Connections that were just opened are about to send a request.
             idle = next((other for other in same_address if other.idle and other.opened_s < cutoff_s), None)
             if len(same_address) > MAX_PER_ADDRESS and idle is not None:
-                idle.abort("too many connections of one address")
+                idle.abort("too many connections from one address")
 
     def _evict_unauthenticated(self) -> None:
         """Close the oldest unauthenticated connections while there are too many."""
@@ -75,7 +75,7 @@ class ConnectionTracker:
             oldest = next(iter(self._unauthenticated))
             if len(self._unauthenticated) <= MAX_UNAUTHENTICATED_BURST and oldest.opened_s > cutoff_s:
                 return
-            oldest.abort("too many connections without a token")
+            oldest.abort("too many unauthenticated connections")
 
     def mark_authenticated(self, connection: TrackedHttpProtocol) -> None:
         """Record that a connection has sent a request with a valid token."""
@@ -144,7 +144,7 @@ class TrackedHttpProtocol(HttpToolsProtocol):
         if self._incomplete_since_s is not None and not self._in_body:
             self._head_bytes += len(data)
             if self._head_bytes > MAX_HEAD_BYTES and not self.transport.is_closing():
-                self.send_400_response("The head of this request is too long.")
+                self.send_400_response("The request headers are too large.")
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
@@ -164,19 +164,19 @@ class TrackedHttpProtocol(HttpToolsProtocol):
     def get_timeout_reason(self, now_s: float) -> str:
         """Return the reason why this connection has timed out, or an empty string if it has not."""
         if self._incomplete_since_s is not None and now_s - self._incomplete_since_s > IO_TIMEOUT_S:
-            return "no whole request came in time"
+            return "timed out reading the request"
         buffered_bytes = self.transport.get_write_buffer_size()
         if not buffered_bytes:
             self._unread = None
         elif self._unread is None or self._unread[1] - buffered_bytes >= _MIN_READ_BYTES:
             self._unread = now_s, buffered_bytes
         elif now_s - self._unread[0] > IO_TIMEOUT_S:
-            return "the answer is not read"
+            return "client is not reading the response"
         return ""
 
     def abort(self, reason: str) -> None:
         """Close the connection immediately, even if a request is in progress."""
-        self._tracker.rejections.record(reason, self.client[0] if self.client else "the socket")
+        self._tracker.rejections.record(reason, self.client[0] if self.client else "unix socket")
         self._tracker.remove(self)
         self.transport.abort()
 
@@ -201,15 +201,15 @@ def _open_tcp_listener(url: str, *, token: str, trust_network: bool) -> Iterator
     parse_http_address(url, setting=_SETTING)
     if not token:
         raise InvalidSettingsError(
-            f"{_SETTING}: {url} needs a token, for others can reach it; set WARRENER_TOKEN, for example to"
-            " the output of: openssl rand -hex 32"
+            f"{_SETTING}: {url} needs a token, because other users can connect to it; set WARRENER_TOKEN, "
+            "for example to the output of: openssl rand -hex 32"
         )
     family, address = resolve_bind_address(url, setting=_SETTING)
     if not trust_network and not ipaddress.ip_address(address[0]).is_loopback:
         raise InvalidSettingsError(
-            f"{_SETTING}: {url} is reachable from outside, and the token would travel in the clear; listen on"
-            " http://127.0.0.1:port and let a proxy with TLS stand in front; if what is outside is a network of"
-            " containers, say WARRENER_TRUST_NETWORK=true"
+            f"{_SETTING}: {url} is reachable from other hosts, and the token would be sent unencrypted; listen "
+            "on http://127.0.0.1:port behind a TLS proxy, "
+            "or set WARRENER_TRUST_NETWORK=true on a trusted network such as a private container network"
         )
     with open_tcp_socket(url, family, address, setting=_SETTING) as sock:
         yield sock

@@ -49,10 +49,10 @@ An authenticated client is therefore allowed to finish sending a rejected body, 
 _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
 # this is a message, not a token
-_NO_TOKEN = "this gateway wants its token: set WARRENER_TOKEN to the one it was started with"  # noqa: S105
+_NO_TOKEN = "the token is missing or invalid; set WARRENER_TOKEN to the token that the gateway was started with"  # noqa: S105
 _DEFINITION_PATHS = ("/rerun", "/change")
-_NEW_RUN_HINT = "let a new run do the rest: `warrener rescue RUN > DONE`, then `warrener submit FILE --rescue DONE`"
-_NO_JSON = "the body is no JSON by its head: send it with Content-Type: application/json"
+_NEW_RUN_HINT = "continue in a new run instead: `warrener rescue RUN > DONE`, then `warrener submit FILE --rescue DONE`"
+_NO_JSON = "unsupported content type; send the body with Content-Type: application/json"
 
 
 class _RequestRejectedError(Exception):
@@ -91,7 +91,7 @@ class RequestGuardMiddleware:
         send_response = _add_security_headers(send)
         is_authenticated = self._tokens.is_authenticated(scope)
         if not (is_authenticated or self._is_public_route(scope)):
-            self._rejections.record("a request without a valid token", _get_client_address(scope))
+            self._rejections.record("missing or invalid token", _get_client_address(scope))
             await _send_error(send_response, 401, _NO_TOKEN, (b"www-authenticate", b"Bearer"), _CLOSE_HEADER)
             return
         try:
@@ -112,7 +112,7 @@ class RequestGuardMiddleware:
                 *([_CLOSE_HEADER] if rejection.status == _REQUEST_TIMEOUT_STATUS else []),
             )
         except OverloadedError as error:
-            self._rejections.record("more than the gateway takes at a time", _get_client_address(scope))
+            self._rejections.record("gateway overloaded", _get_client_address(scope))
             retry_after = str(math.ceil(error.retry_after_s)).encode()
             await _send_error(send_response, 429, str(error), (b"retry-after", retry_after))
 
@@ -136,7 +136,7 @@ class RequestGuardMiddleware:
 
     async def _read_body(self, scope: Scope, receive: Receive, stack: ExitStack, max_bytes: int) -> bytes:
         if not _is_json(scope):
-            raise _RequestRejectedError(415, "a body that is not sent as JSON", _NO_JSON)
+            raise _RequestRejectedError(415, "content type is not JSON", _NO_JSON)
         body, large, clock = bytearray(), False, asyncio.get_running_loop().time
         started_s, more = clock(), True
         while more:
@@ -159,17 +159,17 @@ async def _receive_chunk(receive: Receive, extra_s: float) -> AsgiMessage:
     except TimeoutError:
         raise _RequestRejectedError(
             _REQUEST_TIMEOUT_STATUS,
-            "a body that did not arrive in time",
-            f"the body did not arrive within {BODY_TIMEOUT_S:g} s; nothing was done",
+            "timed out reading the body",
+            f"the body did not arrive within {BODY_TIMEOUT_S:g} s; the request was not processed",
         ) from None
     if event["type"] == "http.disconnect":
-        raise _RequestRejectedError(400, "a body that was broken off", "the body was broken off; nothing was done")
+        raise _RequestRejectedError(400, "incomplete body", "the body is incomplete; the request was not processed")
     return event
 
 
 def _get_client_address(scope: Scope) -> str:
     """Return the client's IP address, or a placeholder for a Unix socket."""
-    return scope["client"][0] if scope.get("client") else "the socket"
+    return scope["client"][0] if scope.get("client") else "unix socket"
 
 
 def _is_submission(scope: Scope) -> bool:
@@ -181,12 +181,10 @@ def _get_max_body_bytes(scope: Scope) -> int:
 
 
 def _build_too_large_error(scope: Scope, max_bytes: int) -> _RequestRejectedError:
-    label, advice = "body", "submit in smaller batches, and stage data instead of sending it along"
+    label, advice = "body", "submit in smaller batches, and use data staging instead of including data in the request"
     if scope["path"].endswith(_DEFINITION_PATHS):
-        label, advice = "definition for a run that goes on", _NEW_RUN_HINT
-    return _RequestRejectedError(
-        413, "a body that is too large", f"the {label} is larger than {max_bytes // 1024} KiB; {advice}"
-    )
+        label, advice = "new definition for an existing run", _NEW_RUN_HINT
+    return _RequestRejectedError(413, "body too large", f"the {label} is larger than {max_bytes // 1024} KiB; {advice}")
 
 
 def _get_declared_size(scope: Scope) -> int:

@@ -135,7 +135,8 @@ class RunProvenance:
             self._read_run(item, prefix)
         if not self.attempts:
             raise ConflictError(
-                f"no task of run {run.id} has begun, so it has no provenance; see `warrener why {run.id}`"
+                f"run {run.id} has no provenance yet, because none of its tasks has started; "
+                f"see `warrener why {run.id}`"
             )
         error = run.state if run.state in FINAL_RUN_STATES and run.state != "succeeded" else ""
         self.run_activity = Activity(run.id, f"Run {run.id} of {run.workflow}", run.accepted_at, run.finished_at, error)
@@ -144,7 +145,7 @@ class RunProvenance:
     @property
     def omission_note(self) -> str:
         """A sentence that lists what was omitted, or an empty string if nothing was."""
-        return f"Incomplete: it leaves out {', '.join(sorted(self.omitted))}." if self.omitted else ""
+        return f"This record is incomplete. It omits {', '.join(sorted(self.omitted))}." if self.omitted else ""
 
     def _apply_limit(self, category: str, found: Sequence[T]) -> Sequence[T]:
         allowed = found[: self._remaining[category]]
@@ -157,7 +158,7 @@ class RunProvenance:
         text = self._tx.runs.get_definition(self.run.digest) or "{}"
         definition = json.loads(text)
         if len(text) > _MAX_DEFINITION_CHARS:
-            self.omitted.add("the text of its long definition")
+            self.omitted.add("the text of the oversized workflow definition")
             definition = {name: definition[name] for name in ("workflow", "version", "code") if name in definition}
         return dict(self._redactor.redact_value(definition))
 

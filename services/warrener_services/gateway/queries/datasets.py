@@ -42,7 +42,7 @@ def get_version(rows: EventQueries, project: str, path: str, version: int | None
         return row
     suffix = "" if version is None else f" {version}"
     raise NotFoundError(
-        f"{path} has no version{suffix}; `warrener datasets show {get_display_name(name)}` lists those that there are"
+        f"{path} has no version{suffix}; `warrener datasets show {get_display_name(name)}` lists the existing versions"
     )
 
 

@@ -89,9 +89,7 @@ def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
 def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
     """Describe the rate limits that apply to a task. Return an empty string if there are none."""
     known = (views[use.name] for use in parse_limit_uses(task.limits) if use.name in views)
-    return " and ".join(
-        f"its limit {item.name} lets tasks start at a rate of {item.rate}" for item in known if item.rate
-    )
+    return " and ".join(f"its limit {item.name} restricts task starts to {item.rate}" for item in known if item.rate)
 
 
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
@@ -101,13 +99,16 @@ def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | 
             continue  # The task already holds this limit.
         view = views.get(name)
         if view is None or view.most is None:
-            return f"there is no limit {name} any more: `warrener limits set {name} 5`"
+            return f"its limit {name} no longer exists; create it with `warrener limits set {name} 5`"
         if weight > view.most:
-            return f"it takes {weight} of its limit {name}, which is {view.most}: `warrener limits set {name} {weight}`"
+            return (
+                f"it needs {weight} units of the limit {name}, whose maximum is {view.most}; "
+                f"raise it with `warrener limits set {name} {weight}`"
+            )
         if view.used + weight > view.most:
-            message = f"{view.used} of {view.most} of its limit {name} are taken"
+            message = f"its limit {name} has {view.used} of {view.most} units in use"
             message += f", and it needs {weight}" if weight > 1 else ""
-            return f"{message}: `warrener limits show {name}` names who has them"
+            return f"{message}; `warrener limits show {name}` lists the holders"
     return None
 
 

@@ -56,17 +56,17 @@ def find_run(tx: Transaction, prefix: str) -> RunRow:
     """
     prefix = prefix.lower()
     if not _RUN_ID_PREFIX.fullmatch(prefix):
-        raise NotFoundError(f"{prefix[:40]!r} is no id of a run; `warrener runs` lists them")
+        raise NotFoundError(f"{prefix[:40]!r} is not a valid run ID; `warrener runs` lists the runs")
     if len(prefix) < MIN_ID_PREFIX:
-        raise ConflictError(f"{prefix!r} is too short; give at least {MIN_ID_PREFIX} characters of the run's id")
+        raise ConflictError(f"{prefix!r} is too short; give at least {MIN_ID_PREFIX} characters of the run ID")
     found = tx.runs.find_by_prefix(prefix)
     if not found:
         raise NotFoundError(
-            f"there is no run {prefix}; `warrener runs` lists them, `warrener archive list` those of the past"
+            f"there is no run {prefix}; `warrener runs` lists the runs, and `warrener archive list` the archived ones"
         )
     if len(found) > 1:
         matches = ", ".join(run.id for run in found)
-        raise ConflictError(f"several runs begin with {prefix}: {matches}; give more of the id")
+        raise ConflictError(f"several run IDs start with {prefix}: {matches}; give a longer prefix")
     return found[0]
 
 
@@ -79,7 +79,7 @@ def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]
     """
     run = find_run(tx, prefix)
     if not run.tasks:
-        raise NotFoundError(f"run {run.id} is {run.state} and has no tasks yet: no scheduler has taken it up")
+        raise NotFoundError(f"run {run.id} is {run.state} and has no tasks yet, because no scheduler has picked it up")
     ref = TaskRef(run.id, tx.tasks.get_numbers_by_name(run.id, [name]).get(name, -1))
     task = tx.tasks.load([ref]).get(ref)
     if task is None:
@@ -102,7 +102,7 @@ def build_views(rows: Iterable[R], view: Callable[[R], V]) -> list[V]:
         try:
             found.append(view(row))
         except ValidationError as error:
-            log.warning("left a row out that cannot be shown", row=type(row).__name__, reason=str(error)[:500])
+            log.warning("skipped invalid row", row=type(row).__name__, reason=str(error)[:500])
     return found
 
 
@@ -245,10 +245,9 @@ def check_output_size(tx: Transaction, run: RunRow) -> None:
     length = tx.tasks.get_output_length(run.id)
     if length > _MAX_RUN_OUTPUT_CHARS:
         message = (
-            f"the outputs of run {run.id} have {length:,} characters together, "
-            f"and {_MAX_RUN_OUTPUT_CHARS:,} are sent at most"
+            f"the outputs of run {run.id} total {length:,} characters (limit per response: {_MAX_RUN_OUTPUT_CHARS:,})"
         )
-        raise ConflictError(f"{message}: look at its tasks one by one, or let them write files")
+        raise ConflictError(f"{message}; fetch the tasks individually, or have them write large results to files")
 
 
 def _get_item_outputs_length(tx: Transaction, row: TaskRow) -> int:

@@ -44,8 +44,8 @@ def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str
         current_era = hashlib.blake2b(last.era.encode(), digest_size=4).hexdigest()
         if number is not None and (era != current_era or number > last.number):
             raise ConflictError(
-                f"the changes of run {run} since {since} are unknown, as after a map's new list or a restore;"
-                " read its tasks anew, without `since`"
+                f"the changes to run {run} since cursor {since} are no longer known, which happens when a map's "
+                "items are recomputed or a backup is restored; list the tasks again without `since`"
             )
         changed = f"{last.number}-{current_era}"
     rows, next_cursor = tx.tasks.list_page(run, replace(filters, since=number))
@@ -57,7 +57,9 @@ def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str
 def _parse_change_cursor(since: str) -> tuple[int, str]:
     found = _CHANGE_CURSOR.fullmatch(since)
     if found is None:
-        raise InvalidRequestError(f"since: {since[:40]!r} is no change number; give `changed` of a first page as it is")
+        raise InvalidRequestError(
+            f"since: {since[:40]!r} is not a valid change cursor; pass the `changed` value of a first page unmodified"
+        )
     return int(found[1]), found[2]
 
 
@@ -89,13 +91,14 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         NotFoundError: If the attempt does not exist, or its spec can no longer be reconstructed.
     """
     if attempt > task.attempt:
-        detail = f"has had {task.attempt}" if task.attempt else "has had none yet"
+        detail = f"has had only {task.attempt}" if task.attempt else "has not been attempted yet"
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
     attempts = tx.tasks.list_attempts(task.ref)
     later = sum(row.ended == Transition.RETRY and row.attempt >= attempt for row in attempts)
     if any(row.ended == Transition.REPEAT and row.attempt >= attempt for row in attempts):
         raise NotFoundError(
-            f"what attempt {attempt} was told is not known any more: it had the output of the one before"
+            f"the task spec of attempt {attempt} can no longer be reconstructed, "
+            "because it depended on the previous attempt's output"
         )
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
@@ -108,5 +111,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
                 spec, ends, attempt=attempt, param_overrides=retry.get_param_overrides(failed), eval_budget=budget
             )
         except TaskFailedError as error:  # The upstream outputs have changed since then.
-            raise NotFoundError(f"what attempt {attempt} was told is not known any more: {error}") from error
+            raise NotFoundError(
+                f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
+            ) from error
     return apply_memory_growth(spec, retry, failed)

@@ -15,7 +15,7 @@ from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuara
 from warrener_services.gateway.formatting import format_time
 
 TARGET_PAUSED_NOTE = "its target was paused"
-PLANNED_DRAIN_NOTE = "a drain from"
+PLANNED_DRAIN_NOTE = "a drain scheduled from"
 _DRAIN_NOTES = {
     "worker": "drained",
     "host": "its host was drained",
@@ -79,7 +79,7 @@ def _apply_restrictions(
     if worker.withheld:
         withheld = "1 slot" if worker.withheld == 1 else f"{worker.withheld} slots"
         return worker.model_copy(
-            update={"note": f"{withheld} kept empty for the load of its host (WARRENER_HONOUR_LOAD)"}
+            update={"note": f"{withheld} withheld because of high host load (WARRENER_HONOUR_LOAD)"}
         )
     return worker
 
@@ -90,15 +90,15 @@ def _apply_quarantine(worker: WorkerView, quarantine: HostQuarantine, now: datet
         return worker
     if quarantine.is_quarantined(now):
         until = f"quarantined until {quarantine.until:%H:%M:%S} UTC"
-        status = until if allowed_slots == 0 else f"{until}, but alone with its work: one task at a time"
+        status = until if allowed_slots == 0 else f"{until}, but running one task at a time because no other host can"
         state = "quarantined" if allowed_slots == 0 else worker.state
         return worker.model_copy(update={"state": state, "note": f"{status}: {quarantine.reason}"})
     capacity = (
-        "one task at a time, as a test"
+        "on probation with one task at a time"
         if quarantine.failure_count >= QUARANTINE_THRESHOLD
-        else f"{allowed_slots} of {worker.slots} slots"
+        else f"limited to {allowed_slots} of {worker.slots} slots"
     )
-    return worker.model_copy(update={"note": f"{capacity}, after trouble: {quarantine.reason}"})
+    return worker.model_copy(update={"note": f"{capacity} after failures: {quarantine.reason}"})
 
 
 def _format_drain_end(drain: DrainRow, now: datetime) -> str:

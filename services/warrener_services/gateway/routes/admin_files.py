@@ -19,7 +19,7 @@ def add_file_version(versions: ConfigFileQueries, name: str, request: ApplyFileR
         return newest  # This is a retry of a request whose response was lost.
     if (0 if newest is None else newest.version) != request.after:
         raise ConflictError(
-            f"somebody else has applied another {name} file meanwhile; look at it, and apply yours again"
+            f"someone else has applied another {name} file in the meantime; review it, then apply yours again"
         )
     versions.add(row)
     return row

@@ -21,18 +21,20 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/alerts", tags=["alerts"])
 
-AlertIdParam = Annotated[int, Path(ge=1, le=2**62, description="The number of an alert.")]
+AlertIdParam = Annotated[int, Path(ge=1, le=2**62, description="The alert's ID.")]
 
 
 class ListAlertsRequest(RequestModel):
     """The filters for listing alerts."""
 
-    open: bool = Field(default=False, description="Only those that are neither over nor acknowledged.")
-    kind: list[AlertKind] = Field(default=[], description="Only of one of these kinds.")
-    severity: list[Severity] = Field(default=[], description="Only of one of these severities.")
-    site: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only of this site.")
-    owner: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only of this owner's runs.")
-    before: int | None = Field(default=None, ge=1, le=2**62, description="Only those before this number.")
+    open: bool = Field(default=False, description="Only alerts that are neither resolved nor acknowledged.")
+    kind: list[AlertKind] = Field(default=[], description="Only alerts of these kinds.")
+    severity: list[Severity] = Field(default=[], description="Only alerts with these severities.")
+    site: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only alerts for this site.")
+    owner: Annotated[str, SanitizeForStorage] | None = Field(
+        default=None, description="Only alerts for this owner's runs."
+    )
+    before: int | None = Field(default=None, ge=1, le=2**62, description="Only alerts with an ID lower than this.")
     limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
 
 
@@ -46,7 +48,7 @@ async def list_alerts(asked: Annotated[ListAlertsRequest, Query()], gateway: Gat
     return build_views(await gateway.read(lambda tx: tx.alerts.list(filters)), build_alert_view)
 
 
-@router.post("/test", operation_id="test_alert", status_code=202, summary="Send a test alert through the whole way")
+@router.post("/test", operation_id="test_alert", status_code=202, summary="Send a test alert")
 async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     """Create a test alert, which is delivered in the same way as a real one.
 
@@ -55,8 +57,8 @@ async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     """
     name, now = new_token(gateway.rng), gateway.clock.now()
     alert = Alert(
-        AlertKind.TEST, name, "This is a test of the alerts, asked for by `warrener alerts test`.",
-        cause="A person wanted to know whether alerts arrive.", suggested_command="warrener alerts list",
+        AlertKind.TEST, name, "This is a test alert, requested with `warrener alerts test`.",
+        cause="Someone is checking that alerts are delivered.", suggested_command="warrener alerts list",
     )  # fmt: skip
 
     def write(tx: Transaction) -> AlertDetailView:
@@ -67,7 +69,7 @@ async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     return await gateway.write(write)
 
 
-@router.get("/{number}", operation_id="alert", summary="Look at an alert")
+@router.get("/{number}", operation_id="alert", summary="Get an alert")
 async def get_alert(number: AlertIdParam, gateway: GatewayDep) -> AlertDetailView:
     """Return an alert with its log excerpt. A test alert also includes the outcomes of its notifications."""
 
@@ -79,7 +81,7 @@ async def get_alert(number: AlertIdParam, gateway: GatewayDep) -> AlertDetailVie
     return await gateway.read(read)
 
 
-@router.post("/{number}/ack", operation_id="ack_alert", summary="Acknowledge an alert, with a note")
+@router.post("/{number}/ack", operation_id="ack_alert", summary="Acknowledge an alert")
 async def ack_alert(number: AlertIdParam, asked: AckAlertRequest, gateway: GatewayDep) -> AlertView:
     """Record that someone is handling the alert. Acknowledging an alert does not resolve it."""
     now = gateway.clock.now()
@@ -88,7 +90,7 @@ async def ack_alert(number: AlertIdParam, asked: AckAlertRequest, gateway: Gatew
         row = _get_alert_row(tx, number)
         if row.acked_at is not None:
             raise ConflictError(
-                f"alert {number} was acknowledged by {row.acked_by} already: {row.note or 'without a note'}"
+                f"alert {number} was already acknowledged by {row.acked_by}: {row.note or 'without a note'}"
             )
         tx.alerts.ack(number, asked.by, asked.note, now)
         return build_alert_view(_get_alert_row(tx, number))

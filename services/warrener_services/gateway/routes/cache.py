@@ -23,7 +23,7 @@ router = APIRouter(tags=["cache"])
 _BATCH_SIZE = 200
 
 
-@router.get("/cache", summary="Return the accounting of the cache")
+@router.get("/cache", summary="Get cache statistics")
 async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStatsView:
     """Return the statistics of a project's result cache.
 
@@ -38,7 +38,7 @@ async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStat
     return await gateway.read(read)
 
 
-@router.get("/cache/results", summary="List the keys of the cache")
+@router.get("/cache/results", summary="List cache entries")
 async def list_cache_entries(
     project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[CacheEntryView]:
@@ -47,7 +47,7 @@ async def list_cache_entries(
     return [CacheEntryView(**row._asdict(), is_done=row.output is not None) for row in rows]
 
 
-@router.post("/cache/invalidations", summary="Drop results from the cache")
+@router.post("/cache/invalidations", summary="Invalidate cached results")
 async def invalidate_cache(
     asked: InvalidateCacheRequest, project: ProjectDep, gateway: GatewayDep
 ) -> AffectedCountResponse:

@@ -20,14 +20,14 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 router = APIRouter(tags=["circuits"])
 
 
-@router.get("/circuits", summary="List circuits")
+@router.get("/circuits", summary="List circuit breakers")
 async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
     """List the circuit breakers that are open or have recorded failures. All others are closed."""
     rows = await gateway.read(lambda tx: tx.events.circuits.find(MAX_PAGE_SIZE))
     return [CircuitView(**row._asdict(), try_at=row.next_try_at) for row in rows]
 
 
-@router.post("/circuits/{name}/{what}", summary="Open or close a circuit")
+@router.post("/circuits/{name}/{what}", summary="Open or close a circuit breaker")
 async def control_circuit(
     name: str, what: Literal["open", "close"], asked: CircuitActionRequest, gateway: GatewayDep
 ) -> AffectedCountResponse:
@@ -38,14 +38,14 @@ async def control_circuit(
     """
     if not re.fullmatch(CIRCUIT_NAME_PATTERN, name):
         raise InvalidRequestError(
-            f"'{format_name(name)}' is no circuit; write target:NAME, framework:NAME or host:NAME"
+            f"'{format_name(name)}' is not a valid circuit name; use target:NAME, framework:NAME or host:NAME"
         )
     if what == "close":
         return AffectedCountResponse(
             number=int(await gateway.write_journal(lambda journal: close_circuit(journal, name, asked.by)))
         )
     await gateway.write_journal(
-        lambda journal: open_circuit(journal, name, f"{asked.by}: {asked.reason or 'opened by hand'}")
+        lambda journal: open_circuit(journal, name, f"{asked.by}: {asked.reason or 'opened manually'}")
     )
     await asyncio.sleep(PROPAGATION_DELAY_S)
     return AffectedCountResponse(number=1)

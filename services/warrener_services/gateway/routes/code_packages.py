@@ -22,10 +22,10 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 router = APIRouter(prefix="/packs", tags=["packs"])
 public_router = APIRouter(prefix="/packs", tags=["packs"])
 
-PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 of the pack.")]
+PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 digest of the code package.")]
 
 
-@router.put("/{pack}", summary="Offer a pack of code")
+@router.put("/{pack}", summary="Start or complete a code package upload")
 async def upload_package(
     pack: PackageDigestParam, asked: OfferPackageRequest, gateway: GatewayDep
 ) -> OfferPackageResponse:
@@ -51,7 +51,7 @@ async def upload_package(
     return OfferPackageResponse(missing=sorted(missing))
 
 
-@router.post("/{pack}/pieces", summary="Send a piece of a pack")
+@router.post("/{pack}/pieces", summary="Upload a chunk of a code package")
 async def upload_chunk(pack: PackageDigestParam, asked: UploadChunkRequest, gateway: GatewayDep) -> None:
     """Upload one chunk of a code package.
 
@@ -66,7 +66,7 @@ async def upload_chunk(pack: PackageDigestParam, asked: UploadChunkRequest, gate
     await gateway.write(add)
 
 
-@public_router.get("/{pack}/pieces/{n}", summary="Fetch a piece, as workers do", openapi_extra={"security": []})
+@public_router.get("/{pack}/pieces/{n}", summary="Download a chunk of a code package", openapi_extra={"security": []})
 async def download_chunk(
     pack: PackageDigestParam,
     n: Annotated[int, Path(ge=0, le=MAX_PACKAGE_CHUNKS - 1)],
@@ -84,7 +84,7 @@ async def download_chunk(
         else None
     )
     if row is None or not is_same_token(row.sign(until_s), signature) or n >= len(row.pieces):
-        raise NotFoundError("this address of a pack is wrong, or its time is over; each order has a new one")
+        raise NotFoundError("this code package URL is invalid or has expired; each dispatch message contains a new one")
     return Response(await _read_chunk(gateway, pack, row.pieces[n]), media_type="application/octet-stream")
 
 
@@ -95,5 +95,7 @@ async def _read_chunk(gateway: GatewayContext, package: str, digest: str) -> byt
 def _verify_package(package: str, chunks: Sequence[bytes]) -> None:
     content = b"".join(chunks)
     if hashlib.sha256(content).hexdigest() != package:
-        raise InvalidRequestError("these pieces have another SHA-256 than the pack; name all of them, in their order")
+        raise InvalidRequestError(
+            "the SHA-256 digest of these chunks does not match the code package; list all chunks in the correct order"
+        )
     list_package_files(content)

@@ -21,7 +21,7 @@ router = APIRouter(prefix="/configuration", tags=["deployment"])
 SettingNameParam = Annotated[str, Path(description="The name of a setting, such as `log`.", max_length=100)]
 
 
-@router.get("", operation_id="configuration", summary="List the configured settings")
+@router.get("", operation_id="configuration", summary="List the live configuration")
 async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
     """List the settings in the live configuration. For any other setting, each service uses its local value."""
     return [
@@ -31,7 +31,7 @@ async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
     ]
 
 
-@router.put("/{name}", summary="Configure a setting for all programs")
+@router.put("/{name}", summary="Set a setting for all services")
 async def set_config(name: SettingNameParam, asked: SetConfigRequest, gateway: GatewayDep) -> ConfigValueView:
     """Set a value in the live configuration. Services that have a Serf agent receive it within seconds."""
     _validate_setting(name, asked.value)
@@ -41,7 +41,7 @@ async def set_config(name: SettingNameParam, asked: SetConfigRequest, gateway: G
     return ConfigValueView(name=name, value=asked.value, version=version, at=now)
 
 
-@router.delete("/{name}", operation_id="unconfigure", summary="Let each program's own setting hold again")
+@router.delete("/{name}", operation_id="unconfigure", summary="Remove a setting from the live configuration")
 async def unset_config(name: SettingNameParam, gateway: GatewayDep) -> ConfigValueView:
     """Remove a setting from the live configuration, so that each service uses its local value again.
 
@@ -58,11 +58,11 @@ def _validate_setting(name: str, value: str | None) -> None:
     if name not in DYNAMIC_SETTINGS:
         if name in Settings.model_fields:
             raise InvalidRequestError(
-                f"{name} is read once, when a program starts: set WARRENER_{name.upper()} for it and restart it;"
-                f" while programs run, only these can change: {', '.join(sorted(DYNAMIC_SETTINGS))}"
+                f"{name} is read only when a service starts: set WARRENER_{name.upper()} for the service and "
+                f"restart it; only these settings can be changed at runtime: {', '.join(sorted(DYNAMIC_SETTINGS))}"
             )
         raise InvalidRequestError(
-            f"there is no setting {name!r} that can change while programs run{suggest_name(name, DYNAMIC_SETTINGS)}"
+            f"there is no setting {name!r} that can be changed at runtime{suggest_name(name, DYNAMIC_SETTINGS)}"
         )
     if value is not None:
         try:

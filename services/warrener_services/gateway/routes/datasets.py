@@ -33,7 +33,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 router = APIRouter(tags=["data"])
 
 
-@router.post("/announcements", summary="Announce versions of data sets")
+@router.post("/announcements", summary="Announce data set versions")
 async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
     """Record new versions of data sets. The response is sent once they are committed."""
     announcements = [versions.Announcement(by=asked.by, **dict(item)) for item in asked.announcements]
@@ -45,7 +45,7 @@ async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway
     ]
 
 
-@router.post("/retractions", summary="Retract a version")
+@router.post("/retractions", summary="Retract a data set version")
 async def retract(asked: RetractionRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
     """Retract a data set version, so that it no longer starts runs or satisfies waiting tasks.
 
@@ -59,7 +59,7 @@ async def retract(asked: RetractionRequest, project: ProjectDep, gateway: Gatewa
     return shown.build_version_view(await gateway.write_journal(write))
 
 
-@router.post("/checks", summary="Add the results of checks to a version")
+@router.post("/checks", summary="Record quality checks for a data set version")
 async def check_dataset(asked: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
     """Record the results of quality checks for a data set version.
 
@@ -69,9 +69,9 @@ async def check_dataset(asked: DatasetChecksRequest, project: ProjectDep, gatewa
     def write(journal: EventJournal) -> DatasetVersionRow:
         version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
         if version.state == VersionState.RETRACTED:
-            raise ConflictError(f"version {version.version} of {asked.dataset} is retracted; announce a new one")
+            raise ConflictError(f"version {version.version} of {asked.dataset} was retracted; announce a new one")
         if len({*json.loads(version.checks), *asked.checks}) > MAX_CHECKS:
-            raise ConflictError(f"a version has at most {MAX_CHECKS} checks")
+            raise ConflictError(f"a data set version can have at most {MAX_CHECKS} checks")
         return versions.record_checks(journal, project, version, asked.checks, asked.by)
 
     return shown.build_version_view(await gateway.write_journal(write))
@@ -88,7 +88,7 @@ async def list_datasets(
     return [shown.build_dataset_view(row, gateway.clock.now()) for row in rows]
 
 
-@router.get("/dataset", summary="Show a data set, or a partition")
+@router.get("/dataset", summary="Get a data set or partition")
 async def get_dataset(
     path: PathText,
     project: ProjectDep,

@@ -33,8 +33,8 @@ def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message
     """Build the message that replays a dead letter. Raise `ConflictError` if it must not be replayed."""
     if dead_letter.exchange == DEAD_LETTER_EXCHANGE:
         raise ConflictError(
-            f"message {dead_letter.id} was parked by another program, so its origin is not proved; it is not"
-            " published again. Look at it with `warrener parked show`, and have its sender send it once more"
+            f"message {dead_letter.id} cannot be replayed: it was not dead-lettered by a scheduler, so its "
+            "origin cannot be verified. Inspect it with `warrener parked show`, and have its sender send it again"
         )
     exchange, key = _get_replay_route(dead_letter)
     return Message(exchange, key, dead_letter.kind, dead_letter.body, message_id, headers=dead_letter.headers)
@@ -48,15 +48,15 @@ def _get_replay_route(dead_letter: DeadLetterRow) -> tuple[str, str]:
         return REPORTS_EXCHANGE, dead_letter.routing_key
     if name in _CONTROL_ROUTING_KEYS:
         return CONTROL_EXCHANGE, _CONTROL_ROUTING_KEYS[name]
-    raise ConflictError(f"message {dead_letter.id} is of a kind that no scheduler takes; it is not published again")
+    raise ConflictError(f"message {dead_letter.id} cannot be replayed: schedulers do not handle messages of its kind")
 
 
-router = APIRouter(prefix="/parked", tags=["parked messages"])
+router = APIRouter(prefix="/parked", tags=["dead letters"])
 
-DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The number of a parked message.")]
+DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The dead letter's ID.")]
 
 
-@router.get("", summary="List parked messages, newest first")
+@router.get("", summary="List dead letters, newest first")
 async def list_dead_letters(
     gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
 ) -> list[DeadLetterView]:
@@ -64,13 +64,13 @@ async def list_dead_letters(
     return build_views(await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit)), build_dead_letter_view)
 
 
-@router.get("/{number}", operation_id="parked_message", summary="Look at a parked message")
+@router.get("/{number}", operation_id="parked_message", summary="Get a dead letter")
 async def get_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterDetailView:
     """Return a dead letter, with up to 64 KiB of its body as text, and with signatures hidden in its headers."""
     return build_dead_letter_detail(await _load_dead_letter(gateway, number))
 
 
-@router.post("/{number}/replay", operation_id="replay", summary="Publish a parked message again")
+@router.post("/{number}/replay", operation_id="replay", summary="Replay a dead letter")
 async def replay_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
     """Publish a dead letter again, and delete it once the broker has accepted it.
 
@@ -79,21 +79,21 @@ async def replay_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> 
     """
     dead_letter = await _load_dead_letter(gateway, number)
     await gateway.broker.publish(build_replay_message(dead_letter, new_token(gateway.rng)))
-    await _remove_dead_letter(gateway, dead_letter, "was published again")
+    await _remove_dead_letter(gateway, dead_letter, "was replayed")
     return build_dead_letter_view(dead_letter)
 
 
-@router.delete("/{number}", summary="Drop a parked message for good")
+@router.delete("/{number}", summary="Delete a dead letter")
 async def delete_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
     """Delete a dead letter permanently."""
     message = await _load_dead_letter(gateway, number)
-    await _remove_dead_letter(gateway, message, "was dropped")
+    await _remove_dead_letter(gateway, message, "was deleted")
     return build_dead_letter_view(message)
 
 
 async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, outcome: str) -> None:
     resolution = Alert(
-        AlertKind.MESSAGE_DEAD_LETTERED, "parked", f"The last parked message, {message.id}, {outcome}.", resolved=True
+        AlertKind.MESSAGE_DEAD_LETTERED, "parked", f"The last dead letter, {message.id}, {outcome}.", resolved=True
     )
     now = gateway.clock.now()
 
@@ -108,5 +108,5 @@ async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, o
 async def _load_dead_letter(gateway: GatewayContext, number: int) -> DeadLetterRow:
     message = await gateway.read(lambda tx: tx.diagnostics.get_dead_letter(number))
     if message is None:
-        raise NotFoundError(f"there is no parked message {number}; `warrener parked list` lists them")
+        raise NotFoundError(f"there is no dead letter {number}; `warrener parked list` lists them")
     return message

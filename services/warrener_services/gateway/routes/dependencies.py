@@ -25,8 +25,8 @@ async def get_caller(request: Request) -> Caller:
 
 CallerDep = Annotated[Caller, Depends(get_caller)]
 GatewayDep = Annotated[GatewayContext, Depends(_get_gateway)]
-RunIdParam = Annotated[str, Path(description="A run's id, or the beginning of one (at least 4 characters).")]
-TaskNameParam = Annotated[str, Path(description="A task's name.")]
+RunIdParam = Annotated[str, Path(description="The run's ID, or a unique prefix of at least 4 characters.")]
+TaskNameParam = Annotated[str, Path(description="The task's name.")]
 
 
 async def _get_project(caller: CallerDep, project: ProjectText | None = None) -> str:

@@ -25,7 +25,9 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 router = APIRouter(prefix="/drains", tags=["deployment"])
 
 _LIST_COMMANDS = {"target": "targets list", "class": "scheduling", "limit": "limits"}
-DrainNameParam = Annotated[str, Path(max_length=200, description="Its name.")]
+DrainNameParam = Annotated[
+    str, Path(max_length=200, description="The name of the worker, host, target or other item in this scope.")
+]
 
 
 @router.get("", summary="List drained workers, hosts and targets")
@@ -45,25 +47,24 @@ async def drain(what: DrainScope, name: DrainNameParam, asked: DrainRequest, gat
     if name not in known:
         list_command = _LIST_COMMANDS.get(what, "workers")
         raise NotFoundError(
-            f"no {what} {format_name(name)!r} is known{suggest_name(name, known)}; "
-            f"`warrener {list_command}` shows what is there"
+            f"unknown {what} {format_name(name)!r}{suggest_name(name, known)}; see `warrener {list_command}`"
         )
     row = DrainRow(what, name, asked.by, asked.reason, gateway.clock.now(), asked.begins_at, asked.ends_at)
     if asked.ends_at is not None and asked.ends_at <= max(row.at, asked.begins_at or row.at):
-        raise InvalidWorkflowError(["it would end before it begins: give a later end"])
+        raise InvalidWorkflowError(["the end time must be in the future and after the start time"])
     await gateway.write(lambda tx: tx.host_restrictions.set_drain(row))
     if what not in WORKER_DRAIN_SCOPES:
         await asyncio.sleep(PROPAGATION_DELAY_S)
     return build_drain_view(row)
 
 
-@router.delete("/{what}/{name}", summary="Let a worker, a host or a target work again")
+@router.delete("/{what}/{name}", summary="End a drain or pause")
 async def undrain(what: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
     """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
     known = {(row.what, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
     row = known.get((what, name))
     if row is None and what not in ("worker", "host", "target"):
-        raise NotFoundError(f"{what} {format_name(name)!r} is not paused; `warrener scheduling` shows what is")
+        raise NotFoundError(f"{what} {format_name(name)!r} is not paused; `warrener scheduling` lists the pauses")
     if row is None:
         raise NotFoundError(f"{what} {format_name(name)!r} is not drained{_suggest_drain(what, name, list(known))}")
     await gateway.write(lambda tx: tx.host_restrictions.delete_drain(what, name))
@@ -89,7 +90,7 @@ async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name
             if LIMIT_NAME_PATTERN.fullmatch(item) and get_limit_maximum(item, bounds) is not None
         ]
     if not is_valid_name(name):
-        raise NotFoundError(f"no {scope} can be called {format_name(name)!r}: a name has a-z, 0-9 and -")
+        raise NotFoundError(f"{format_name(name)!r} is not a valid {scope} name: use only a-z, 0-9 and -")
     kinds = [kind.value for kind in TaskKind if kind not in WORKERLESS_KINDS]
     return {"class": [*files.scheduling.classes], "kind": kinds}.get(scope, [name])
 
@@ -97,9 +98,9 @@ async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name
 def _suggest_drain(scope: DrainScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
     """Suggest a drain that the user may have meant: the same name in another scope, or a similar name."""
     if scope == "target":
-        return "; `warrener targets list` shows the others"
+        return "; see `warrener targets list`"
     other = "host" if scope == "worker" else "worker"
     if (other, name) in drained:
-        return f"; the {other} of that name is: {'add' if other == 'host' else 'leave out'} --host"
+        return f"; the {other} with that name is drained: {'add' if other == 'host' else 'omit'} --host"
     hint = suggest_name(name, [drained_name for kind, drained_name in drained if kind == scope])
-    return hint or ("; nothing is" if not drained else "; `warrener workers` shows the others")
+    return hint or ("; nothing is currently drained" if not drained else "; `warrener workers` shows what is drained")

@@ -47,7 +47,7 @@ public_router = APIRouter(tags=["events"])
 _DECLARE_TIMEOUT_S = 5.0
 
 
-@public_router.post("/hooks/{source}", status_code=202, summary="Take a webhook", openapi_extra={"security": []})
+@public_router.post("/hooks/{source}", status_code=202, summary="Receive a webhook", openapi_extra={"security": []})
 async def receive_webhook(source: NameText, request: Request, gateway: GatewayDep) -> StoredEventsResponse:
     """Store the request body as an event of the source.
 
@@ -63,7 +63,7 @@ async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
 
 
 @public_router.post(
-    "/callbacks/{token}", status_code=202, summary="End a deferred task", openapi_extra={"security": []}
+    "/callbacks/{token}", status_code=202, summary="Complete a deferred task", openapi_extra={"security": []}
 )
 async def receive_callback(
     token: Annotated[str, Depends(_validate_callback_token)], asked: CallbackRequest, gateway: GatewayDep
@@ -85,7 +85,7 @@ async def ingest(
     )
 
 
-@router.post("/sources/{source}/batches", status_code=202, summary="Store many events")
+@router.post("/sources/{source}/batches", status_code=202, summary="Store a batch of events")
 async def ingest_many(source: NameText, asked: EventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
     """Store a batch of events atomically: either all of them are stored, or none."""
     return await ingestion.store_events(
@@ -95,7 +95,7 @@ async def ingest_many(source: NameText, asked: EventBatchRequest, gateway: Gatew
     )
 
 
-@router.post("/signals", status_code=202, summary="Signal the tasks that await an event")
+@router.post("/signals", status_code=202, summary="Send an event to waiting tasks")
 async def signal(asked: SignalRequest, project: ProjectDep, gateway: GatewayDep) -> StoredEventsResponse:
     """Publish a named event to the tasks that are waiting for it. The response is sent once it is committed.
 
@@ -108,7 +108,7 @@ async def signal(asked: SignalRequest, project: ProjectDep, gateway: GatewayDep)
     return StoredEventsResponse(offsets=[offset], new=1)
 
 
-@router.post("/sources", summary="Apply a file of sources")
+@router.post("/sources", summary="Create or update event sources")
 async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> ApplySourcesResponse:
     """Create or update the event sources that a file defines.
 
@@ -129,7 +129,10 @@ async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> Appl
         async with asyncio.timeout(_DECLARE_TIMEOUT_S):
             await gateway.broker.declare([] if asked.dry_run else [*map(get_ingest_queue, rules)])
     except (UnavailableError, TimeoutError) as error:
-        applied.warnings.append(f"their queues cannot be made now: {str(error)[:500] or 'the broker does not answer'}")
+        applied.warnings.append(
+            "the sources' queues cannot be declared at the moment: "
+            f"{str(error)[:500] or 'the broker is not responding'}"
+        )
     return applied
 
 
@@ -157,7 +160,7 @@ async def list_consumers(
     return await gateway.read(read)
 
 
-@router.get("/consumers/{sort}/{name}/uptakes", summary="Return the decisions of a trigger or a source")
+@router.get("/consumers/{sort}/{name}/uptakes", summary="List the deliveries of a trigger or source")
 async def list_deliveries(
     sort: ConsumerType,
     name: NameText,
@@ -179,7 +182,9 @@ async def list_deliveries(
     )
 
 
-@router.post("/consumers/{sort}/{name}/{what}", summary="Steer a trigger or a source")
+@router.post(
+    "/consumers/{sort}/{name}/{what}", summary="Pause or resume a trigger or source, or handle its dead letters"
+)
 async def control_consumer(
     sort: ConsumerType,
     name: NameText,

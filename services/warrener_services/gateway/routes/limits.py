@@ -29,9 +29,13 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 router = APIRouter(prefix="/limits", tags=["deployment"])
 
 LimitNameParam = Annotated[
-    str, Path(max_length=200, description="Its name; `writer:*` is the limit of each such name.")
+    str,
+    Path(
+        max_length=200,
+        description="The limit's name. A pattern such as `writer:*` defines a separate limit for each matching name.",
+    ),
 ]
-HoldIdParam = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="An id that the holder chooses.")]
+HoldIdParam = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="The hold's ID, chosen by the client.")]
 
 
 @router.get("", summary="List limits")
@@ -40,7 +44,7 @@ async def list_limits(gateway: GatewayDep) -> list[LimitView]:
     return await gateway.read(list_limit_views)
 
 
-@router.get("/{name}", summary="Show a limit")
+@router.get("/{name}", summary="Get a limit")
 async def get_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitDetailView:
     """Return a limit with the tasks that hold it, and the next tasks that are waiting for it."""
     return await gateway.read(lambda tx: build_limit_detail(tx, _get_limit_view(tx, name)))
@@ -53,8 +57,8 @@ async def set_limit(name: LimitNameParam, asked: SetLimitRequest, gateway: Gatew
     Lowering a limit does not stop running tasks. Raising it lets more tasks start within a second.
     """
     if not (LIMIT_NAME_PATTERN.fullmatch(name) or LIMIT_FAMILY_PATTERN.fullmatch(name)):
-        message = "a limit's name has letters, digits, and . _ : - between them; a star may follow its beginning"
-        raise InvalidWorkflowError([f"{format_name(name)!r} is no name: {message}"])
+        message = "use letters and digits, optionally separated by . _ : or -; a pattern ends with *"
+        raise InvalidWorkflowError([f"{format_name(name)!r} is not a valid limit name: {message}"])
     _reject_quota_name(name)
     maximum = MAX_LIMIT_VALUE if asked.most is None else asked.most
     row = LimitRow(name, maximum, asked.by, asked.reason, gateway.clock.now(), _parse_rate(asked))
@@ -71,7 +75,7 @@ async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
     return view
 
 
-@router.put("/{name}/holds/{hold}", summary="Hold a part of a limit")
+@router.put("/{name}/holds/{hold}", summary="Reserve part of a limit")
 async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest, gateway: GatewayDep) -> HoldView:
     """Reserve part of a limit for a period of time, so that tasks cannot use that part.
 
@@ -88,7 +92,7 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest
         maximum = get_limit_maximum(name, bounds) if LIMIT_NAME_PATTERN.fullmatch(name) else None
         if maximum is None:
             raise NotFoundError(
-                f"there is no single limit {format_name(name)!r}{suggest_name(name, bounds.keys() - {name})}"
+                f"there is no individual limit {format_name(name)!r}{suggest_name(name, bounds.keys() - {name})}"
             )
         others = [row for row in holds if row.id != hold and row.until > now]
         if (held := sum(row.weight for row in others)) + asked.weight > maximum:
@@ -97,9 +101,9 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest
                 if others
                 else ""
             )
-            raise ConflictError(f"{asked.weight} of {name} cannot be held: the limit is {maximum}{by}")
+            raise ConflictError(f"cannot hold {asked.weight} of the limit {name}: its maximum is {maximum}{by}")
         if any(row.name != name for row in holds):
-            raise ConflictError(f"the hold {hold} is of another limit; choose another id")
+            raise ConflictError(f"hold {hold} belongs to another limit; choose a different ID")
         since = next((row.at for row in holds if row.id == hold), now)
         tx.limits.release_hold(hold)
         tx.limits.add_hold(
@@ -112,7 +116,7 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest
     return await gateway.write(write)
 
 
-@router.delete("/{name}/holds/{hold}", summary="End a hold")
+@router.delete("/{name}/holds/{hold}", summary="Release a hold")
 async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> HoldView:
     """Release a hold. Its part of the limit becomes available to tasks within a second."""
     view = await gateway.read(lambda tx: _get_hold_view(tx, name, hold))
@@ -124,14 +128,12 @@ def _get_hold_view(tx: Transaction, name: str, hold: str) -> HoldView:
     for view in list_hold_views(tx, name) if LIMIT_NAME_PATTERN.fullmatch(name) else ():
         if view.id == hold:
             return view
-    raise NotFoundError(f"{format_name(name)} has no hold {hold}; its time may be over")
+    raise NotFoundError(f"the limit {format_name(name)} has no hold {hold}; it may have expired")
 
 
 def _parse_rate(request: SetLimitRequest) -> StartRate | None:
     if request.rate is None and (request.most is None or request.burst is not None):
-        raise InvalidWorkflowError(
-            ["give the most that may go on at a time, or a rate, or both; a burst goes with a rate"]
-        )
+        raise InvalidWorkflowError(["specify a maximum concurrency, a rate, or both; a burst requires a rate"])
     try:
         return None if request.rate is None else parse_rate(request.rate, request.burst)
     except ValueError as error:
@@ -140,7 +142,7 @@ def _parse_rate(request: SetLimitRequest) -> StartRate | None:
 
 def _reject_quota_name(name: str) -> None:
     if name.startswith(QUOTA_PREFIX):
-        raise InvalidWorkflowError([f"{format_name(name)} is a quota: change it by `warrener scheduling apply`"])
+        raise InvalidWorkflowError([f"{format_name(name)} is a quota; change it with `warrener scheduling apply`"])
 
 
 async def _read_limit_view(gateway: GatewayContext, name: str) -> LimitView:

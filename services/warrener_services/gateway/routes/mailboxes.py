@@ -30,12 +30,12 @@ router = APIRouter(prefix="/mailboxes", tags=["alerts"])
 
 _CODE_TTL = timedelta(days=1)
 _ADMIN_ONLY_MESSAGE = (
-    "owners cannot change their own address yet, because the gateway has no proof of who calls; an admin runs"
-    " `warrener notify set ADDRESS --owner NAME`"
+    "owners cannot change their own email address yet, because the gateway does not authenticate "
+    "individual users; ask an administrator to run `warrener notify set ADDRESS --owner NAME`"
 )
 
 
-@router.get("", summary="List the mailboxes of owners")
+@router.get("", summary="List owners' email addresses")
 async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = "") -> list[MailboxView]:
     """List the email addresses of up to 1,000 owners, starting after the owner `after`."""
     return await gateway.read(
@@ -43,7 +43,7 @@ async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForS
     )
 
 
-@router.post("", status_code=202, summary="Set the address of an owner")
+@router.post("", status_code=202, summary="Set an owner's email address")
 async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
     """Set an owner's email address, and send a confirmation code to it.
 
@@ -74,7 +74,7 @@ async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: Gate
     return await gateway.write(write)
 
 
-@router.post("/confirm", summary="Confirm an address by its code")
+@router.post("/confirm", summary="Confirm an email address")
 async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> MailboxView:
     """Confirm an email address with the code that was sent to it. A code can be used once, and expires after a day."""
 
@@ -82,14 +82,16 @@ async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> 
         tx.notifications.lock()
         found = tx.email_addresses.find_by_code(_hash_code(asked.code))
         if found is None or gateway.clock.now() > found.set_at + _CODE_TTL:
-            raise NotFoundError("this code is wrong, used, or older than a day; `warrener notify set` mails a new one")
+            raise NotFoundError(
+                "this code is invalid, already used, or more than a day old; `warrener notify set` sends a new one"
+            )
         tx.email_addresses.put(replace(found, address=found.wanted, wanted=None, code_digest=None))
         return MailboxView(owner=found.owner, address=found.wanted)
 
     return await gateway.write(write)
 
 
-@router.delete("/{owner}", summary="Forget the addresses of an owner")
+@router.delete("/{owner}", summary="Delete an owner's email addresses")
 async def remove_mailbox(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
     """Delete an owner's confirmed and pending email addresses. Notifications that are already queued are still sent."""
     if Role.ADMIN not in caller.roles:
@@ -98,7 +100,7 @@ async def remove_mailbox(owner: NameText, caller: CallerDep, gateway: GatewayDep
     def write(tx: Transaction) -> None:
         tx.notifications.lock()
         if not tx.email_addresses.get_by_owners([owner]):
-            raise NotFoundError(f"{owner} has no address; `warrener notify list` lists those who have one")
+            raise NotFoundError(f"{owner} has no email address; `warrener notify list` lists the owners who have one")
         tx.email_addresses.remove(owner)
 
     await gateway.write(write)

@@ -35,7 +35,7 @@ _MAX_DEFINITION_CHARS = 1_000_000
 router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 
 
-@router.post("/change", status_code=202, summary="Change what has not begun of a run")
+@router.post("/change", status_code=202, summary="Change a run's parameters, priority or unstarted tasks")
 async def change(
     run: RunIdParam, asked: ChangeRunRequest, caller: CallerDep, gateway: GatewayDep
 ) -> RunCommandResponse:
@@ -44,11 +44,11 @@ async def change(
     Tasks that have already started are not affected.
     """
     if asked.task is None and asked.fields:
-        raise ConflictError("fields: they belong to a task; name it in task")
+        raise ConflictError("fields: requires `task`, the name of the task to change")
     if asked.task is not None and (asked.workflow or not asked.fields):
-        raise ConflictError("task: give its new fields, and no workflow")
+        raise ConflictError("task: requires `fields`, and cannot be combined with `workflow`")
     if not (asked.params or asked.priority is not None or asked.task or asked.workflow):
-        raise ConflictError("say what changes: params, priority, the fields of a task, or the workflow")
+        raise ConflictError("nothing to change; specify params, priority, a task's fields, or the workflow")
     return await _revise_run(gateway, caller, run, "change", asked, asked)
 
 
@@ -66,7 +66,7 @@ async def add(run: RunIdParam, asked: AddTasksRequest, caller: CallerDep, gatewa
     return await _revise_run(gateway, caller, run, "add", asked, ChangeRunRequest(), added=asked.workflow)
 
 
-@router.get("/rescue", summary="Say what a run has done, for another run of its workflow")
+@router.get("/rescue", summary="Export a run's rescue file")
 async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     """Return a rescue file, which lists the run's completed tasks and their outputs.
 
@@ -114,9 +114,9 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
 ) -> RunCommandResponse:
     found, text = await gateway.read(lambda tx: _load_revisable_run(tx, prefix, action))
     if len(text) > _MAX_DEFINITION_CHARS:
-        message = f"has {len(text):,} characters; a run can be changed with up to {_MAX_DEFINITION_CHARS:,}"
+        message = f"is too large to change: it has {len(text):,} characters (limit: {_MAX_DEFINITION_CHARS:,})"
         hint = f"`warrener rescue {found.id} > DONE`, then `warrener submit FILE --rescue DONE`"
-        raise ConflictError(f"the definition of run {found.id} {message}. Let a new run do the rest: {hint}")
+        raise ConflictError(f"the definition of run {found.id} {message}. Continue in a new run instead: {hint}")
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_build_revised_definition, text, change, added)
     unchanged = {
@@ -133,8 +133,8 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
         raise InvalidWorkflowError(violations)
     if found.parent is None and revised.rows[0].concurrency not in (None, found.concurrency):
         raise ConflictError(
-            f"this change would give run {found.id} another `concurrency` key, and a run keeps its key. Submit a new"
-            f" run instead; `warrener rescue {found.id}` saves what this one has done"
+            f"this change would alter the `concurrency` key of run {found.id}, which is not allowed. Submit a "
+            f"new run instead; `warrener rescue {found.id}` exports this run's completed tasks for reuse"
         )
     row = revised.definition
     detail: dict[str, Any] = {"digest": row.digest, "was": {"digest": found.digest}}
@@ -152,7 +152,7 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
     def prepare(tx: Transaction) -> RunRow:
         now = _apply_pending_revisions(tx, find_run(tx, found.id))
         if (now.digest, now.params) != (found.digest, found.params):
-            raise ConflictError(f"somebody else has changed run {found.id} at the same moment; ask again")
+            raise ConflictError(f"someone else changed run {found.id} at the same time; try again")
         if problems := check_code_package(tx, row):
             raise InvalidWorkflowError(problems)
         tx.write(ChangeSet(definitions=[row]))
@@ -164,15 +164,18 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
 def _load_revisable_run(tx: Transaction, prefix: str, action: CommandAction) -> tuple[RunRow, str]:
     run = find_run(tx, prefix)
     if action != "rerun" and run.state in FINAL_RUN_STATES:
-        hint = "`warrener rerun --with FILE` lets it go on, `warrener submit --rescue` takes other parameters"
-        raise ConflictError(f"run {run.id} is over ({run.state}); {hint}")
+        hint = (
+            "use `warrener rerun --with FILE` to continue it with an edited workflow, "
+            "or `warrener submit --rescue` to change its parameters"
+        )
+        raise ConflictError(f"run {run.id} has already finished ({run.state}); {hint}")
     is_waiting = run.state == RunState.ACCEPTED and (run.previous_state or (action != "rerun" and not run.tasks))
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING) and not is_waiting:
-        raise ConflictError(f"run {run.id} is {run.state}; wait until it runs or has ended")
+        raise ConflictError(f"run {run.id} is {run.state}; wait until it is running or has finished")
     run = _apply_pending_revisions(tx, run)
     text = tx.runs.get_definition(run.digest)
     if text is None:
-        raise NotFoundError(f"the definition of run {run.id} is gone")
+        raise NotFoundError(f"the definition of run {run.id} is missing from the database")
     return run, text
 
 
@@ -191,7 +194,7 @@ def _build_revised_definition(text: str, change: ChangeRunRequest, added: Mappin
     definition: dict[str, Json] = json.loads(text)
     if change.workflow:
         if change.workflow.get("workflow") != definition["workflow"]:
-            message = f"workflow: this is another one; the run is one of {definition['workflow']}"
+            message = f"workflow: the name must match the run's workflow, {definition['workflow']}"
             raise InvalidWorkflowError([message])
         inherited = {name: definition[name] for name in ("code", "values_for") if name in definition}
         return restore_generated_tasks(inherited | change.workflow, definition)

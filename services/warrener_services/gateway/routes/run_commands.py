@@ -27,19 +27,21 @@ from warrener_services.gateway.run_commands import submit_run_command
 router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 
 
-@router.post("/rerun", status_code=202, summary="Run tasks of a run again")
+@router.post("/rerun", status_code=202, summary="Rerun tasks of a run")
 async def rerun(run: RunIdParam, asked: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
     """Run tasks of a run again. If no tasks are named, the failed tasks and their downstream tasks run again."""
     if asked.alone and not asked.tasks:
-        raise ConflictError("alone: name the tasks that are to run again")
+        raise ConflictError("alone: requires the names of the tasks to rerun")
     if asked.workflow is not None:
         if asked.fresh_items:
             raise ConflictError(
-                "fresh_items: leave it out with a mended workflow, whose changed maps find their items anew"
+                "fresh_items: cannot be combined with an edited workflow; "
+                "changed maps recompute their items automatically"
             )
         if asked.alone or asked.cancel:
             raise ConflictError(
-                "workflow: a run with a mended workflow goes on with all that follows, once it has stopped"
+                "workflow: cannot be combined with `alone` or `cancel`; with an edited workflow, "
+                "all downstream tasks run again and must have stopped first"
             )
         await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), asked.tasks))
         return await rerun_with_definition(gateway, caller, run, asked)
@@ -49,11 +51,11 @@ async def rerun(run: RunIdParam, asked: RerunRequest, caller: CallerDep, gateway
     return await _submit_command(gateway, run, "rerun", asked, detail, asked.tasks)
 
 
-@router.post("/skip", status_code=202, summary="Pass over a task of a run")
+@router.post("/skip", status_code=202, summary="Skip a task")
 async def skip(run: RunIdParam, asked: SkipTaskRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Skip a task. The run continues as if the task had been skipped or, with `succeeded`, as if it had succeeded."""
     if asked.output is not None and not asked.succeeded:
-        raise ConflictError("output: only a task that counts as succeeded has one; add succeeded: true")
+        raise ConflictError("output: only a task that is marked as succeeded can have an output; add succeeded: true")
     _check_output_size(asked.output, "output")
     output = (
         await gateway.read(lambda tx: _validate_skip_output(tx, find_run(tx, run), asked)) if asked.succeeded else None
@@ -68,19 +70,19 @@ async def pause(run: RunIdParam, asked: RunCommandRequest, gateway: GatewayDep) 
     return await _submit_command(gateway, run, "pause", asked)
 
 
-@router.post("/resume", status_code=202, summary="Let a paused run go on")
+@router.post("/resume", status_code=202, summary="Resume a paused run")
 async def resume(run: RunIdParam, asked: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Resume a paused run. The tasks that the pause was holding back become ready."""
     return await _submit_command(gateway, run, "resume", asked)
 
 
-@router.post("/approve", status_code=202, summary="Approve or reject a task that waits for a person")
+@router.post("/approve", status_code=202, summary="Approve or reject a task that is waiting for approval")
 async def approve(run: RunIdParam, asked: ApprovalRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Approve or reject a task that is waiting for approval. A rejected task fails."""
     action: CommandAction = "reject" if asked.rejected else "approve"
     detail: dict[str, Json] = {"tasks": [asked.task]}
     if asked.rejected and asked.answer:
-        raise ConflictError("answer: a task that is rejected has none; say why in reason")
+        raise ConflictError("answer: not allowed when rejecting a task; use `reason` to explain the rejection")
     if not asked.rejected:
         answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), asked))
         _check_output_size(answer, "answer")
@@ -99,7 +101,7 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
     row = _get_task(tx, run, request.task)
     if row.kind != TaskKind.APPROVE:
         if request.answer:
-            raise ConflictError(f"answer: {request.task} asks for nothing but to be approved")
+            raise ConflictError(f"answer: {request.task} only needs approval and has no input fields")
         return None
     return resolve_params(parse_params(get_approval_fields(row.section), []), request.answer, ("answer",), "field")
 
@@ -116,7 +118,9 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
     if row.kind != TaskKind.APPROVE:
         return request.output
     if not isinstance(request.output, dict | None):
-        raise InvalidWorkflowError([f"output: {request.task} asks for fields; give a mapping of their names to values"])
+        raise InvalidWorkflowError(
+            [f"output: {request.task} has input fields; pass a mapping of field names to values"]
+        )
     return resolve_params(
         parse_params(get_approval_fields(row.section), []), request.output or {}, ("output",), "field"
     )
@@ -155,14 +159,14 @@ def _check_run_state(run: RunRow, action: CommandAction) -> str:
     """Return the reason why the run's state does not allow the action, or an empty string if it does."""
     is_paused = run.paused_at is not None and not run.is_reopening
     if action == "pause" and run.state in FINAL_RUN_STATES and not run.is_reopening:
-        return f"run {run.id} is over ({run.state}); there is nothing left to pause"
+        return f"run {run.id} has already finished ({run.state}); there is nothing left to pause"
     if action == "pause" and is_paused:
-        return f"run {run.id} is paused already"
+        return f"run {run.id} is already paused"
     if action == "resume" and not is_paused:
         return f"run {run.id} is not paused"
     state = run.previous_state or run.state  # A run that is queued for a restart still accepts commands.
     if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
-        return f"run {run.id} is {run.state}; wait until it runs or has ended"
+        return f"run {run.id} is {run.state}; wait until it is running or has finished"
     return ""
 
 

@@ -88,7 +88,7 @@ NamedValue = Annotated[
 
 def _validate_cursor(text: str) -> str:
     if not is_run_id(text):
-        raise ValueError("expected the full id of a run (16 characters), such as `next` of the previous page")
+        raise ValueError("expected a full run ID (16 characters), such as `next` from the previous page")
     return text
 
 
@@ -103,10 +103,10 @@ class ListRunsRequest(RequestModel):
         default=[], max_length=MAX_TAGS, description="Only runs that were given this parameter, as NAME=VALUE."
     )
     output: list[NamedValue] = Field(
-        default=[], max_length=MAX_TAGS, description="Only runs with this in the output of a task, as NAME=VALUE."
+        default=[], max_length=MAX_TAGS, description="Only runs in which a task's output has this value, as NAME=VALUE."
     )
     before: Annotated[str, AfterValidator(_validate_cursor)] | None = Field(
-        default=None, description="Only runs older than the run with this full id: `next` of the previous page."
+        default=None, description="Only runs older than the run with this full ID. Pass `next` from the previous page."
     )
     limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
 
@@ -134,19 +134,30 @@ async def list_runs(asked: Annotated[ListRunsRequest, Query()], gateway: Gateway
 
 @router.get(
     "/runs/{run}", operation_id="run", response_model=RunDetailView,
-    summary="Look at a run and its tasks, or wait until they change",
+    summary="Get a run and its tasks, optionally waiting for a change",
 )  # fmt: skip
 async def get_run(  # noqa: PLR0917 - FastAPI passes arguments by name
     run: RunIdParam,
     gateway: GatewayDep,
     response: Response,
     wait: Annotated[
-        float, Query(ge=0, le=60, allow_inf_nan=False, description="Wait up to so many seconds for a change.")
+        float,
+        Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for a change."),
     ] = 0,
-    seen: Annotated[str, Query(description="`seen` of the picture that you have; wait for another one.")] = "",
+    seen: Annotated[
+        str,
+        Query(
+            description="The `seen` value of the previous response. With `wait`, "
+            "the response is delayed until it changes."
+        ),
+    ] = "",
     most: Annotated[
         int | None,
-        Query(ge=0, le=MAX_RESPONSE_ITEMS, description="Show at most so many tasks: the failed and the running first."),
+        Query(
+            ge=0,
+            le=MAX_RESPONSE_ITEMS,
+            description="The maximum number of tasks to return. Failed and running tasks are included first.",
+        ),
     ] = None,
 ) -> Any:
     """Return a run with its tasks.
@@ -181,7 +192,7 @@ async def _wait_for_change(
             await asyncio.sleep(_DEBOUNCE_S)
 
 
-@router.get("/runs/{run}/outputs", summary="Collect the outputs of a run's tasks")
+@router.get("/runs/{run}/outputs", summary="Get the outputs of a run's tasks")
 async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     """Return the outputs of the run's succeeded tasks, by task name. The output of a `for_each` task is a list."""
 
@@ -195,7 +206,7 @@ async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     return await gateway.read(read)
 
 
-@router.get("/runs/{run}/needs", operation_id="needs", summary="Say which tasks of a run need which")
+@router.get("/runs/{run}/needs", operation_id="needs", summary="List the dependencies between a run's tasks")
 async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyPage:
     """Return the run's dependency graph as a list of edges with their conditions. `for_each` items are not included."""
 
@@ -213,7 +224,7 @@ async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyP
     return await gateway.read(read)
 
 
-@router.get("/runs/{run}/why", operation_id="why", summary="Explain why a run waits")
+@router.get("/runs/{run}/why", operation_id="why", summary="Explain why a run is waiting")
 async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationView:
     """Explain what the run and each of its unfinished tasks are waiting for."""
     now = gateway.clock.now()
@@ -259,7 +270,7 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
             reasons = [
                 item.reason for item in tx.commands.list_audit_entries(row.id) if item.what == "cancel" and item.reason
             ]
-            explanation += f" The reason: {reasons[-1]}." if reasons else ""
+            explanation += f" Reason: {reasons[-1]}." if reasons else ""
         return RunExplanationView(run=row.id, state=row.state, why=explanation, tasks=explanations)
 
     return await gateway.read(read)
@@ -282,9 +293,16 @@ async def cancel(
     run: RunIdParam,
     gateway: GatewayDep,
     wait: Annotated[
-        float, Query(ge=0, le=60, allow_inf_nan=False, description="Wait up to so many seconds for the end.")
+        float,
+        Query(
+            ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for the run to finish."
+        ),
     ] = 0,
-    reason: Annotated[str, Query(max_length=500, description="Why; the run's tasks show it."), SanitizeForStorage] = "",
+    reason: Annotated[
+        str,
+        Query(max_length=500, description="The reason for the cancellation, which is shown on the run's tasks."),
+        SanitizeForStorage,
+    ] = "",
 ) -> RunView:
     """Cancel a run. The response is sent once the command is committed, unless `wait` is set.
 
@@ -294,7 +312,7 @@ async def cancel(
     return await _wait_until_finished(gateway, view, wait) if wait else view
 
 
-@router.post("/runs/{run}/retry", status_code=202, summary="Give a failed or cancelled run another go")
+@router.post("/runs/{run}/retry", status_code=202, summary="Retry a failed or cancelled run")
 async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
     """Retry a failed or cancelled run. Succeeded tasks keep their results, and all other tasks run again."""
     return await submit_run_command(
@@ -302,7 +320,7 @@ async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
     )
 
 
-@router.post("/runs/cancel", status_code=202, summary="Cancel many runs")
+@router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
 async def cancel_many(asked: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Cancel several runs. The response is sent once all commands are committed in one transaction.
 
@@ -311,7 +329,7 @@ async def cancel_many(asked: BulkCancelRequest, gateway: GatewayDep) -> list[Bul
     return await _submit_bulk_commands(gateway, asked, "cancel", asked.reason)
 
 
-@router.post("/runs/retry", status_code=202, summary="Give many failed or cancelled runs another go")
+@router.post("/runs/retry", status_code=202, summary="Retry several failed or cancelled runs")
 async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Retry several runs, and wait briefly for the schedulers to process the commands.
 
@@ -327,13 +345,13 @@ async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCo
     return [outcomes.get(RunId(item.run), item) for item in stored]
 
 
-@router.post("/runs/ends", summary="Say which of many runs are over")
+@router.post("/runs/ends", summary="Get the completion status of several runs")
 async def list_run_ends(asked: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
     """Return the completion status of each of the given runs. Runs that were archived or purged are omitted."""
     return await gateway.read(lambda tx: load_run_statuses(tx, [RunId(run) for run in asked.runs], gateway.clock.now()))
 
 
-@router.post("/runs/results", summary="Collect the results of many runs of one task, as they end")
+@router.post("/runs/results", summary="Wait for the results of single-task runs")
 async def poll_results(asked: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
     """Wait until at least one of the given single-task runs has finished, and return all available results.
 
@@ -431,15 +449,15 @@ def _check_run_state(run: RunRow, action: BulkAction) -> str:
     if action == "cancel" and run.state in FINAL_RUN_STATES and not run.is_reopening:
         return f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
     if action == "retry" and run.state == RunState.SUCCEEDED:
-        return f"run {run.id} has succeeded; submit it again under another key to run it once more"
+        return f"run {run.id} has succeeded; to run it again, submit it with a different key"
     if action == "retry" and run.previous_state is not None:
-        return f"run {run.id} is already queued to restart; `warrener why {run.id}` says what it waits for"
+        return f"run {run.id} is already queued to restart; `warrener why {run.id}` shows what it is waiting for"
     if action == "retry" and run.state not in FINAL_RUN_STATES:
         return f"run {run.id} is still {run.state}; only a failed or cancelled run can be retried"
     return ""
 
 
-_RUN_NOT_FOUND = "there is no run {}; `warrener runs` lists them, `warrener archive list` those of the past"
+_RUN_NOT_FOUND = "there is no run {}; `warrener runs` lists the runs, and `warrener archive list` the archived ones"
 _FINAL_STATE_TEXT: dict[str, str] = {
     RunState.SUCCEEDED: "succeeded",
     RunState.FAILED: "failed",

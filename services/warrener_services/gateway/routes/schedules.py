@@ -72,7 +72,7 @@ async def list_schedules(
     return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
 
 
-@router.get("/schedules/{workflow}", summary="Show a deployed workflow")
+@router.get("/schedules/{workflow}", summary="Get a deployed workflow")
 async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageSizeParam = 5) -> ScheduleDetailView:
     """Return a deployed workflow with its next `count` scheduled occurrences."""
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
@@ -80,7 +80,7 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
     return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
 
 
-@router.get("/schedules/{workflow}/fires", summary="Return the ledger of a schedule")
+@router.get("/schedules/{workflow}/fires", summary="List the history of a schedule")
 async def list_occurrences(
     name: ScheduleNameDep, gateway: GatewayDep, before: UtcDatetime | None = None, limit: _PageSizeParam = 50
 ) -> OccurrencePage:
@@ -158,7 +158,7 @@ async def trigger(name: ScheduleNameDep, asked: TriggerRequest, caller: CallerDe
     return await deployments.trigger_run(gateway, caller, name, asked)
 
 
-@router.post("/schedules/{workflow}/backfills", status_code=202, summary="Run past logical times")
+@router.post("/schedules/{workflow}/backfills", status_code=202, summary="Create a backfill")
 async def create_backfill(
     name: ScheduleNameDep, asked: BackfillRequest, caller: CallerDep, gateway: GatewayDep
 ) -> BackfillView:
@@ -170,7 +170,7 @@ async def create_backfill(
     return await backfills.create_backfill(gateway, caller, name, asked)
 
 
-@router.get("/backfills/{backfill}", summary="Show a backfill")
+@router.get("/backfills/{backfill}", summary="Get a backfill")
 async def get_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
     """Return the progress of a backfill."""
     return await gateway.read(lambda tx: backfills.get_backfill_status(tx, backfill))
@@ -201,6 +201,6 @@ def _list_labelled_schedules(tx: Transaction, project: str, label: str) -> list[
         after = rows[-1].deployed.workflow
     if not names:
         raise NotFoundError(
-            f"no schedule has the label '{format_name(label)}'; write it as `label` in `schedule`, and deploy"
+            f"no schedule has the label '{format_name(label)}'; set `label` in a workflow's `schedule` and deploy it"
         )
     return names

@@ -36,7 +36,7 @@ router = APIRouter(tags=["deployment"])
 _MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 
-@router.get("/scheduling", summary="Return the scheduling file")
+@router.get("/scheduling", summary="Get the scheduling policy")
 async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     """Return the current scheduling policy, the largest fair-share usages, and everything that is paused or drained."""
     now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
@@ -55,7 +55,7 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     return await gateway.read(read)
 
 
-@router.put("/scheduling", summary="Let another scheduling file hold")
+@router.put("/scheduling", summary="Replace the scheduling policy")
 async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
     """Replace the scheduling policy.
 
@@ -76,7 +76,7 @@ async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) 
         for name in (name for name in known if name.startswith(QUOTA_PREFIX) and name not in bounds):
             tx.limits.remove(name)
         for name in (name for name in bounds if known.get(name) != bounds[name]):
-            tx.limits.set(LimitRow(name, bounds[name], asked.by, "max_running of the scheduling file", now))
+            tx.limits.set(LimitRow(name, bounds[name], asked.by, "max_running in the scheduling policy", now))
         return add_file_version(tx.scheduling, "scheduling", asked, now)
 
     found = await gateway.write(write)
@@ -85,7 +85,7 @@ async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) 
     return AdminFileView(**get_file_view_fields(found))
 
 
-@router.post("/plans", tags=["runs"], summary="Tell how a run would go")
+@router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
 async def plan(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
     """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
     submission = await validate_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
@@ -93,7 +93,7 @@ async def plan(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> 
         raise InvalidWorkflowError(violations)
     text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
     if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
-        raise ConflictError("it would be accepted, but it is too large to be planned ahead")
+        raise ConflictError("the workflow would be accepted, but it is too large to predict its execution")
     definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)
     planned = await asyncio.to_thread(
         lambda: apply_targets(

@@ -24,7 +24,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 router = APIRouter(tags=["subscriptions"])
 
 
-@router.post("/subscriptions/{name}", summary="Make or change a subscription")
+@router.post("/subscriptions/{name}", summary="Create or update a subscription")
 async def subscribe(
     name: NameText, asked: SubscriptionRequest, project: ProjectDep, gateway: GatewayDep
 ) -> SubscriptionView:
@@ -48,7 +48,7 @@ async def subscribe(
     return subscriptions.build_subscription_view(row)
 
 
-@router.post("/subscriptions/{name}/remove", summary="End a subscription")
+@router.post("/subscriptions/{name}/remove", summary="Delete a subscription")
 async def unsubscribe(name: NameText, project: ProjectDep, gateway: GatewayDep) -> AffectedCountResponse:
     """Delete a subscription, so that no more events are recorded for it. Its queue is not deleted from the broker."""
     await gateway.write_journal(
@@ -65,7 +65,7 @@ async def list_subscriptions(project: ProjectDep, gateway: GatewayDep) -> list[S
     return [*map(subscriptions.build_subscription_view, rows)]
 
 
-@router.get("/subscriptions/{name}/events", summary="Return the next events")
+@router.get("/subscriptions/{name}/events", summary="Poll a subscription's events")
 async def poll_events(
     name: NameText, project: ProjectDep, gateway: GatewayDep, after: SequenceNumber | None = None,
     wait_s: Annotated[float, Query(ge=0, le=20, allow_inf_nan=False)] = 0,
@@ -77,7 +77,7 @@ async def poll_events(
     return await subscriptions.poll_event_page(gateway, format_topic("watch", project, name), after, wait_s)
 
 
-@router.get("/subscriptions/{name}/stream", summary="Stream the events", response_class=StreamingResponse)
+@router.get("/subscriptions/{name}/stream", summary="Stream a subscription's events", response_class=StreamingResponse)
 async def stream_events(
     name: NameText, project: ProjectDep, gateway: GatewayDep, after: SequenceNumber | None = None,
     last_event_id: Annotated[SequenceNumber | None, Header()] = None,

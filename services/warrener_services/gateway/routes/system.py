@@ -26,7 +26,7 @@ router = APIRouter(tags=["deployment"])
 _PROBE_TIMEOUT_S = 3.0
 
 
-@router.get("/workers", summary="List the workers that were heard")
+@router.get("/workers", summary="List workers")
 async def list_workers(gateway: GatewayDep) -> Sequence[WorkerView]:
     """List the workers that have sent heartbeats.
 
@@ -48,13 +48,13 @@ async def list_members(gateway: GatewayDep) -> Sequence[MemberView]:
     return gateway.worker_registry.list_members(gateway.clock.now())
 
 
-@router.get("/pools", summary="List the pools of workers that start and stop by rules")
+@router.get("/pools", summary="List autoscaled worker pools")
 async def list_pools(gateway: GatewayDep) -> Sequence[PoolView]:
     """List the worker pools that autoscalers manage. A pool is `silent` after 15 seconds without a status report."""
     return gateway.pools.list(gateway.clock.now())
 
 
-@router.get("/health", summary="Tell whether submissions are taken", responses={503: {"model": GatewayHealthView}})
+@router.get("/health", summary="Check the gateway's health", responses={503: {"model": GatewayHealthView}})
 async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthView:
     """Report the health of the gateway's database and broker. This route does not require a token.
 
@@ -68,7 +68,7 @@ async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthVi
     return GatewayHealthView(store=store, broker=not error, broker_trouble=error, version=version("warrener"))
 
 
-@router.get("/schema", summary="Get the JSON schema of workflows")
+@router.get("/schema", summary="Get the JSON Schema of workflow files")
 async def get_schema() -> Json:
     """Return the JSON Schema of workflow files, for editors. `warrener validate` performs additional checks."""
     return build_json_schema()
@@ -100,5 +100,5 @@ async def _check_broker(gateway: GatewayContext) -> str:
                     )
                 )
     except (UnavailableError, TimeoutError) as error:
-        return gateway.broker.get_error() or str(error) or "the broker does not answer in time"
+        return gateway.broker.get_error() or str(error) or "the broker did not respond in time"
     return gateway.broker.get_error()

@@ -13,7 +13,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 router = APIRouter(prefix="/targets", tags=["deployment"])
 
 
-@router.get("", operation_id="targets", summary="Return the targets file")
+@router.get("", operation_id="targets", summary="Get the targets file")
 async def get_targets(gateway: GatewayDep) -> TargetsView:
     """Return the current targets file. Its version is 0 if no file has been applied yet."""
     row, drains = await gateway.read(lambda tx: (tx.targets.get_latest(), list_open_drains(tx, gateway.clock.now())))
@@ -25,7 +25,7 @@ async def get_targets(gateway: GatewayDep) -> TargetsView:
     return TargetsView(**get_file_view_fields(row), paused=paused)
 
 
-@router.put("", operation_id="apply_targets", summary="Let another targets file hold")
+@router.put("", operation_id="apply_targets", summary="Replace the targets file")
 async def apply_targets(asked: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
     """Replace the targets file. The response is sent once the file is committed.
 

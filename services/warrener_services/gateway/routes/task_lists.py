@@ -26,12 +26,18 @@ class ListTasksRequest(RequestModel):
         default="", description="Only tasks of this group, or items of this map."
     )
     state: list[TaskState] = Field(default=[], description="Only tasks in one of these states.")
-    after: int | None = Field(default=None, ge=0, le=MAX_INT32, description="Only later tasks: `next` of a page.")
-    since: str | None = Field(default=None, description="Only tasks that have changed: `changed` of a first page.")
+    after: int | None = Field(
+        default=None, ge=0, le=MAX_INT32, description="The pagination cursor. Pass `next` from the previous page."
+    )
+    since: str | None = Field(
+        default=None,
+        description="Only tasks that have changed since this cursor. "
+        "Pass `changed` from the first page of an earlier listing.",
+    )
     limit: int = Field(default=100, ge=1, le=MAX_PAGE_SIZE)
 
 
-@router.get("/tasks", summary="List the tasks of a run, page by page")
+@router.get("/tasks", summary="List the tasks of a run")
 async def list_tasks(run: RunIdParam, asked: Annotated[ListTasksRequest, Query()], gateway: GatewayDep) -> TaskPage:
     """List one page of a run's tasks, including `for_each` items, ordered by task number.
 

@@ -42,16 +42,18 @@ router = APIRouter(prefix="/runs/{run}/tasks/{name:task}", tags=["tasks"])
 
 _DEFAULT_LOG_CHUNKS = 200
 
-AttemptParam = Annotated[int | None, Query(ge=1, le=MAX_INT32, description="Which attempt; the latest unless given.")]
+AttemptParam = Annotated[
+    int | None, Query(ge=1, le=MAX_INT32, description="The attempt number. Defaults to the latest attempt.")
+]
 
 
-@router.get("", operation_id="task", summary="Look at a task with its output and history")
+@router.get("", operation_id="task", summary="Get a task with its output and attempts")
 async def get_task(
     run: RunIdParam,
     name: TaskNameParam,
     gateway: GatewayDep,
     attempt: Annotated[
-        int | None, Query(ge=1, le=MAX_INT32, description="Show what this attempt was told to do.")
+        int | None, Query(ge=1, le=MAX_INT32, description="Include the task spec that this attempt was given.")
     ] = None,
 ) -> TaskDetailView:
     """Return a task with its output, its earlier attempts, and any stale reports that were not applied."""
@@ -64,7 +66,7 @@ async def get_task(
     return await gateway.read(read)
 
 
-@router.get("/why", operation_id="why_task", summary="Explain why a task waits")
+@router.get("/why", operation_id="why_task", summary="Explain why a task is waiting")
 async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep) -> TaskExplanationView:
     """Explain why the task is waiting, and what would let it proceed."""
     now = gateway.clock.now()
@@ -92,7 +94,7 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
         )
         if parent_map is not None:
             return TaskExplanationView(
-                task=name, state=TaskState.WAITING, why=f"{parent_map} has made no such item yet. {explanation}"
+                task=name, state=TaskState.WAITING, why=f"{parent_map} has not created this item yet. {explanation}"
             )
         return TaskExplanationView(task=task.name, state=task.state, why=explanation)
 
@@ -106,8 +108,12 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     gateway: GatewayDep,
     stream: Literal["stdout", "stderr"] = "stdout",
     attempt: AttemptParam = None,
-    start: Annotated[int, Query(ge=0, le=MAX_INT32, description="From which offset: `next` of the page before.")] = 0,
-    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE, description="How many pieces at most.")] = _DEFAULT_LOG_CHUNKS,
+    start: Annotated[
+        int, Query(ge=0, le=MAX_INT32, description="The offset to start from. Pass `next` from the previous page.")
+    ] = 0,
+    limit: Annotated[
+        int, Query(ge=1, le=MAX_PAGE_SIZE, description="The maximum number of log chunks to return.")
+    ] = _DEFAULT_LOG_CHUNKS,
 ) -> LogPage:
     """Return one page of chunks from a task's log.
 
@@ -118,7 +124,7 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     def read(tx: Transaction) -> LogPage:
         _, task = find_task(tx, run, name)
         if attempt is not None and attempt > max(task.attempt, 1):
-            tried = f"its latest attempt is number {task.attempt}" if task.attempt else "it has not been tried yet"
+            tried = f"its latest attempt is number {task.attempt}" if task.attempt else "it has not been attempted yet"
             raise NotFoundError(f"{name} of run {run} has no attempt {attempt}: {tried}")
         number = attempt or max(task.attempt, 1)
         chunks = tx.diagnostics.list_log_chunks(TaskRef(task.run, task.n), number, stream, start, limit)
@@ -134,13 +140,15 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     return await gateway.read(read)
 
 
-@router.get("/logs/whole", summary="Read everything that a job printed, from its site")
+@router.get("/logs/whole", summary="Read a job's full log from its site")
 async def get_full_log_page(
     run: RunIdParam,
     name: TaskNameParam,
     gateway: GatewayDep,
     attempt: AttemptParam = None,
-    start: Annotated[int, Query(ge=0, le=2**40, description="From where: `next` of the page before.")] = 0,
+    start: Annotated[
+        int, Query(ge=0, le=2**40, description="The offset to start from. Pass `next` from the previous page.")
+    ] = 0,
 ) -> FullLogPageView:
     """Return one page of a job's complete log, for logs that are too long for the database.
 

@@ -157,7 +157,9 @@ def _plan_rescue(
     """
     assert request.rescue is not None
     if row.not_before is not None:
-        raise InvalidWorkflowError(["not_before: a run with a rescue file begins at once; submit it when it is time"])
+        raise InvalidWorkflowError(
+            ["not_before: a run with a rescue file cannot be delayed; submit it when it should start"]
+        )
     if is_single:
         return plan_rescue(definition, request.rescue, lambda grown: SubmissionPlanner(grown).plan(row, request.params))
     plan = planner.plan(row, request.params)
@@ -197,7 +199,14 @@ def _list_run_requests(submission: SubmitRequest) -> Sequence[RunRequest]:
         return [submission]
     given = sorted(submission.model_fields_set & RunRequest.model_fields.keys())
     if given:
-        raise InvalidWorkflowError([f"{', '.join(given)}: beside `runs`; move it into each entry of `runs`"])
+        raise InvalidWorkflowError(
+            [
+                (
+                    f"{', '.join(given)}: not allowed at the top level together with `runs`; "
+                    "move it into each entry of `runs`"
+                )
+            ]
+        )
     return submission.runs
 
 

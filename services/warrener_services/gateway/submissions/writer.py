@@ -155,12 +155,12 @@ def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:
     if existing is requested:
         return ""
     if existing.digest != requested.digest:
-        other = "another workflow"
+        other = "a different workflow"
     elif existing.params != requested.params and json.loads(existing.params) != json.loads(requested.params):
-        other = "other parameters"
+        other = "different parameters"
     else:
         return ""
-    return f"this key was submitted before, with {other}: that run stands, and no new one was started"
+    return f"this key was submitted before, with {other}: the existing run is unchanged, and no new run was started"
 
 
 _RECOUNT_INTERVAL = timedelta(seconds=5)
@@ -191,9 +191,9 @@ class BacklogLimiter:
                 self._counted_at = now
             if self._size >= limit:
                 raise OverloadedError(
-                    f"{limit:,} accepted runs wait for a scheduler to take them up, and no more may"
-                    f" (WARRENER_BACKLOG of the gateway); nothing was accepted, try again in {_RETRY_AFTER_S:g} s."
-                    " If it stays so, see whether a scheduler runs and has its broker",
+                    f"the backlog is full: {limit:,} accepted runs are waiting for a scheduler (the gateway's "
+                    f"WARRENER_BACKLOG); nothing was accepted, retry in {_RETRY_AFTER_S:g} s. If this persists, "
+                    "check that a scheduler is running and connected to the broker",
                     retry_after_s=_RETRY_AFTER_S,
                 )
             self._size += runs

@@ -27,19 +27,31 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
 @pytest.mark.parametrize(
     ("tasks", "top", "description"),
     [
-        ({"a": call(group="disk"), "b": call(group="disk")}, DISK, "its group disk has `max: 1`, taken by a (ordered)"),
-        ({"b": call(group="disk")}, {**DISK, "max_parallel": 1}, "its run has `max_parallel: 1`, taken by a (ordered)"),
-        ({"b": call()}, {"finally": ["b"]}, "`finally`, and waits for the end of the run's work: 1 task is not"),
-        ({"b": call(cleanup={"of": "a"})}, {}, "It cleans up after another task, and waits for a (ordered)"),
-        ({"b": call(delay="5m")}, {}, "the end of its delay of 5 min"),
+        (
+            {"a": call(group="disk"), "b": call(group="disk")},
+            DISK,
+            "its group disk has `max: 1`, in use by a (ordered)",
+        ),
+        (
+            {"b": call(group="disk")},
+            {**DISK, "max_parallel": 1},
+            "its run has `max_parallel: 1`, in use by a (ordered)",
+        ),
+        ({"b": call()}, {"finally": ["b"]}, "`finally` task and is waiting for the rest of the run: 1 task has not"),
+        ({"b": call(cleanup={"of": "a"})}, {}, "It is a cleanup task and is waiting for a (ordered)"),
+        ({"b": call(delay="5m")}, {}, "when its delay of 5 min ends"),
         ({"c": call(), "b": call(needs=["a", "c"], join="any")}, {}, "one of a (ordered) and c (ordered)"),
-        ({"b": call(approve={"timeout": "1h"})}, {}, "without an answer it fails at 13:00"),
-        ({"b": {"workflow": "inner", "approve": {"timeout": "1h"}}}, INNER, "until a person approves it"),
-        ({"b": {"workflow": "inner", "for_each": THREE}}, INNER, "Its items work for it: 3 of 3 are made"),
+        ({"b": call(approve={"timeout": "1h"})}, {}, "if nobody responds, it fails at 13:00"),
+        ({"b": {"workflow": "inner", "approve": {"timeout": "1h"}}}, INNER, "is waiting for approval"),
+        ({"b": {"workflow": "inner", "for_each": THREE}}, INNER, "It is waiting for its items: 3 of 3 created"),
         ({"b": call(for_each=SINGLY)}, {}, "its `for_each` has `max_parallel: 1`"),
-        ({"b": call(for_each=THREE, group="disk")}, DISK, "taken by b[0] (ordered)"),
-        ({"m": call(for_each=THREE, needs=["a"]), "b": FOLLOWS}, {}, "It follows m (waiting) item by item"),
-        ({"m": call(for_each=SINGLY), "b": FOLLOWS}, {}, "made with the next item of m"),
+        ({"b": call(for_each=THREE, group="disk")}, DISK, "in use by b[0] (ordered)"),
+        (
+            {"m": call(for_each=THREE, needs=["a"]), "b": FOLLOWS},
+            {},
+            "It processes the items of m (waiting) as they finish",
+        ),
+        ({"m": call(for_each=SINGLY), "b": FOLLOWS}, {}, "created along with the next item of m"),
     ],
 )
 async def test_explanation_names_what_blocks_task(
@@ -59,7 +71,9 @@ async def test_repeating_task_explanation_names_next_iteration(
     run = submit_run(harness, {"a": call(repeat={"max": 3, "delay": "1m"})})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a")
-    assert (await explain_task(run, "a", gateway)).why == "It waits until 12:01:01 UTC for iteration 2 of at most 3."
+    assert (
+        await explain_task(run, "a", gateway)
+    ).why == "It is waiting until 12:01:01 UTC to start iteration 2 of at most 3."
 
 
 async def test_explanation_names_generated_tasks_that_task_waits_for(
@@ -76,13 +90,13 @@ async def test_map_item_not_yet_created_is_explained_by_its_map(
     run = submit_run(harness, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
     harness.advance(seconds=1)
     reported = await explain_task(run, "m[2]", gateway)
-    assert reported.why.startswith("m has made no such item yet. Its items work for it: 1 of 3 are made")
+    assert reported.why.startswith("m has not created this item yet. It is waiting for its items: 1 of 3 created")
     for name in ("a[0]", "whole[3]", "other[0]"):
         with pytest.raises(NotFoundError):
             await explain_task(run, name, gateway)
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "pause", harness.now)])))
     harness.advance(seconds=1)
-    assert "Its run is paused since" in (await explain_task(run, "m[2]", gateway)).why
+    assert "Its run has been paused since" in (await explain_task(run, "m[2]", gateway)).why
 
 
 async def test_finished_run_explanation_mentions_pending_retry_command(
@@ -91,7 +105,7 @@ async def test_finished_run_explanation_mentions_pending_retry_command(
     run = submit_run(harness, {"a": call()})
     finish_call(harness, call_worker, "a", code=1)
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
-    assert (await explain_run(run, gateway)).why.startswith("It goes on once a scheduler")
+    assert (await explain_run(run, gateway)).why.startswith("It will resume when a scheduler")
 
 
 async def test_map_over_file_refers_to_its_reader_task(

@@ -59,5 +59,5 @@ def test_per_item_successor_overlaps_with_its_map(harness: SchedulerHarness) -> 
 
 def test_slot_bound_is_reported_despite_tasks_of_unknown_duration(harness: SchedulerHarness) -> None:
     view = planned(harness, {"map": job(for_each=ITEMS, expect="1m"), "new": job(for_each="tasks.map.output")})
-    assert "history for new. It takes at least 10 min, because of the 6 slots" in view.bound
-    assert "new counts as one item, because its list is not known before the run" in view.warnings
+    assert "history for new. The run will take at least 10 min, because of the 6 slots" in view.bound
+    assert "new is counted as one item, because its item list is not known until the run starts" in view.warnings

@@ -64,19 +64,21 @@ def test_waiting_task_lists_unfinished_dependencies_with_states() -> None:
         task("done", state=TaskState.SUCCEEDED),
         task("build", state=TaskState.READY),
     ]
-    assert get_explanation(task(unmet=2), needs=needs) == "It waits for fetch (running) and build (ready) to end."
+    assert (
+        get_explanation(task(unmet=2), needs=needs) == "It is waiting for fetch (running) and build (ready) to finish."
+    )
 
 
 def test_long_dependency_list_is_truncated() -> None:
     needs = [task(f"t{n}") for n in range(9)]
-    assert "t4 (waiting) and 4 more to end" in get_explanation(task(unmet=9), needs=needs)
+    assert "t4 (waiting) and 4 more to finish" in get_explanation(task(unmet=9), needs=needs)
 
 
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
-        ({}, "Its items work for it"),
-        ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "Run d1zpagaeg9nc67d9 works for it"),
+        ({}, "It is waiting for its items"),
+        ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
         ({"kind": "approve", "section": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
         ({"kind": "approve", "section": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
         ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener approve {RUN_ID}/plot`"),
@@ -96,15 +98,15 @@ def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
     row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy='{"retry":{"count":2}}')
     failed = AttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
     assert get_explanation(row, attempts=[failed]) == (
-        "It waits until 12:03:05 UTC for try 2 of 3, because the last one ended with exit code 1."
+        "It is waiting until 12:03:05 UTC to start try 2 of 3, because the previous try exited with code 1."
     )
 
 
 def test_task_without_worker_of_its_kind_suggests_service_to_start() -> None:
     sentence = get_explanation(task(state=TaskState.READY))
-    assert "no worker of kind job is alive" in sentence
+    assert "no worker for kind job is running" in sentence
     assert "`warrener serve job_submission`" in sentence
-    assert "its log says why" in sentence, "its host or its batch system may not answer"
+    assert "check its log" in sentence, "its host or its batch system may not answer"
 
 
 def test_worker_without_heartbeats_is_named_in_explanation() -> None:
@@ -114,13 +116,13 @@ def test_worker_without_heartbeats_is_named_in_explanation() -> None:
 def test_call_waits_for_worker_of_its_own_app() -> None:
     row = task(state=TaskState.READY, kind="call", lane="call.images")
     other = worker("call-b", kind="call", apps=["sounds"])
-    assert "no worker of app images is alive" in get_explanation(row, workers=[other])
-    assert "are taken" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
+    assert "no worker for app images is running" in get_explanation(row, workers=[other])
+    assert "are in use" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
 
 
 def test_explanation_counts_occupied_slots() -> None:
     workers = [worker("job-a"), worker("job-b", slots=2)]
-    assert "all 6 slots of kind job are taken" in get_explanation(
+    assert "all 6 slots for kind job are in use" in get_explanation(
         task(state=TaskState.READY, ready_at=NOW), workers=workers
     )
 
@@ -131,15 +133,15 @@ def test_explanation_counts_occupied_slots() -> None:
         ({"deadline_at": NEVER}, "(priority 4)"),
         (
             {"deadline_at": NEVER, "minus_path_s": -0.25},
-            "(priority 4, its age, an expected 0.25 s to the end of its longest path)",
+            "(priority 4, its age, an estimated 0.25 s left on its critical path)",
         ),
-        ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, its age, an expected 2 h to the end"),
+        ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, its age, an estimated 2 h left"),
     ],
 )
 def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> None:
     row = task(state=TaskState.READY, **fields)
-    assert f"it starts when its turn comes {turn}" in get_explanation(row, workers=[worker()])
-    assert f"others of kind job go before it; it starts when its turn comes {turn}" in get_explanation(
+    assert f"it will start in queue order {turn}" in get_explanation(row, workers=[worker()])
+    assert f"other tasks for kind job go first; it will start in queue order {turn}" in get_explanation(
         row, workers=[worker(free=1)]
     )
 
@@ -147,8 +149,8 @@ def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> 
 @pytest.mark.parametrize(
     ("weight", "free", "sentence"),
     [
-        (8, 4, "it needs 8 slots on one worker, and the largest, job-a, has 4"),
-        (1, 2, "others of kind job go before it"),
+        (8, 4, "it needs 8 slots on one worker, and the largest worker, job-a, has only 4"),
+        (1, 2, "other tasks for kind job go first"),
     ],
 )
 def test_explanation_compares_required_slots_with_largest_worker(weight: int, free: int, sentence: str) -> None:
@@ -158,28 +160,31 @@ def test_explanation_compares_required_slots_with_largest_worker(weight: int, fr
 def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
     ready = task(state=TaskState.READY, ready_at=NOW, deadline_at=NEVER)
     sentence = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2)
-    assert "workers died 2 times while they did it, and a host gets one such task at a time; it starts when" in sentence
-    assert "died" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1)
+    assert (
+        "workers crashed 2 times while running it, and each host runs only one such task at a time; it will start"
+        in sentence
+    )
+    assert "crashed" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1)
 
 
 def test_run_pinned_to_site_waits_for_worker_at_that_site() -> None:
     sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), workers=[worker()])
-    assert "alive at site cluster" in sentence
+    assert "running at site cluster" in sentence
 
 
 def test_task_at_unavailable_site_explains_what_happens_next() -> None:
     row = task(state=TaskState.READY, policy='{"on_site_lost":"fail"}')
     assert get_explanation(row, of=run(site="north"), workers=[worker()]).endswith(
-        "WARRENER_SITE_LOST_AFTER, the task fails."
+        "The task will fail if site north stays unavailable for WARRENER_SITE_LOST_AFTER."
     )
-    assert "silent" not in get_explanation(row, of=run(site="local"), workers=[worker()])
+    assert "site local" not in get_explanation(row, of=run(site="local"), workers=[worker()])
 
 
 def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
     needs = [task("fetch", kind="stage", lane="stage", state=TaskState.SUCCEEDED), task("ask", lane="call.a")]
     sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
-    assert "The files of fetch are there; if they are lost, " in sentence
-    assert sentence.endswith(f"`warrener rerun {RUN_ID} --from fetch` makes them anew.")
+    assert "The files of fetch are at that site; if they are lost, " in sentence
+    assert sentence.endswith(f"recreate them with `warrener rerun {RUN_ID} --from fetch`.")
 
 
 def test_explanation_shows_when_start_timeout_expires() -> None:
@@ -193,17 +198,19 @@ def test_in_flight_task_shows_worker_and_start_time() -> None:
         state=TaskState.DISPATCHED, ordered_at=NOW - timedelta(seconds=5), due_at=NOW + timedelta(seconds=55)
     )
     assert "at 11:59:55 UTC (5 s ago)" in get_explanation(dispatched)
-    assert "by 12:00:55 UTC, it is ordered again" in get_explanation(dispatched)
+    assert "by 12:00:55 UTC, it will be dispatched again" in get_explanation(dispatched)
     row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW - timedelta(minutes=5))
-    assert get_explanation(row) == "It runs on job-a since 11:55:00 UTC (5 min ago)."
+    assert get_explanation(row) == "It has been running on job-a since 11:55:00 UTC (5 min ago)."
     assert get_explanation(row, description=ProgressSnapshot(words="meshing", at=NOW)).endswith(
-        "(5 min ago). It says: meshing."
+        "(5 min ago). Progress: meshing."
     )
     waiting = get_explanation(row, description=ProgressSnapshot(words="job 7 is held there", at=NOW, waits=True))
-    assert ("runs" in waiting, waiting.endswith("which says: job 7 is held there.")) == (False, True)
+    assert ("running" in waiting, waiting.endswith("Status: job 7 is held there.")) == (False, True)
 
 
-@pytest.mark.parametrize(("on_lost", "then"), [("retry", "placed anew"), ("fail", "it fails"), ("hold", "cancel")])
+@pytest.mark.parametrize(
+    ("on_lost", "then"), [("retry", "will be requeued"), ("fail", "will fail"), ("hold", "cancel")]
+)
 def test_unreachable_task_explains_what_happens_if_worker_does_not_return(on_lost: str, then: str) -> None:
     row = task(state=TaskState.UNREACHABLE, worker=WorkerName("job-a"), policy=f'{{"on_lost":"{on_lost}"}}')
     assert then in get_explanation(row)
@@ -212,8 +219,8 @@ def test_unreachable_task_explains_what_happens_if_worker_does_not_return(on_los
 def test_unmonitored_remote_job_shows_last_heartbeat_time() -> None:
     row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"outlives":true}')
     silent = worker("hpc", state="silent", heard_at=NOW - timedelta(hours=2))
-    assert "nobody has looked after it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
-    assert "nobody has looked after it. Start its worker hpc, there or on another host" in get_explanation(row)
+    assert "no worker has monitored it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
+    assert "no worker has monitored it. Start its worker hpc on the same or another host" in get_explanation(row)
 
 
 @pytest.mark.parametrize("state", list(TaskState))
@@ -224,33 +231,33 @@ def test_every_task_state_has_explanation(state: TaskState) -> None:
 def test_failure_is_explained_in_one_line_with_retry_command() -> None:
     row = task(state=TaskState.FAILED, finished_at=NOW, message="the command ended with exit code 3\ndead")
     assert get_explanation(row) == (
-        "It failed at 12:00:00 UTC: the command ended with exit code 3: dead;"
-        f" `warrener retry {RUN_ID}` gives it another go."
+        f"It failed at 12:00:00 UTC: the command ended with exit code 3: dead; retry it with `warrener retry {RUN_ID}`."
     )
 
 
 def test_run_explanation_covers_accepted_running_and_failed_states() -> None:
     assert "`warrener serve scheduler`" in explain_run_state(run(state="accepted"), 0, NOW)
-    assert explain_run_state(run(), 2, NOW) == "It waits for 2 tasks that are not finished."
+    assert explain_run_state(run(), 2, NOW) == "It is waiting for 2 unfinished tasks."
     assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW) == (
-        f"It failed at 12:00:00 UTC; `warrener status {RUN_ID}` says why."
+        f"It failed at 12:00:00 UTC; see `warrener status {RUN_ID}` for the cause."
     )
 
 
 def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> None:
     reopening = run(state="failed", finished_at=NOW, paused_at=NOW, tasks=9_000)
     assert explain_run_state(reopening, 0, NOW) == (
-        "It is about to go on. It is large: those of its 9,000 tasks that run again are being opened."
+        "It is about to resume. The run is large (9,000 tasks), "
+        "and the tasks that will run again are still being reset."
     )
     assert not build_run_view(reopening).is_finished
     assert build_run_view(run(state="failed", finished_at=NOW)).is_finished
-    assert get_explanation(task(), of=reopening) == f"Its run is about to go on; see `warrener why {RUN_ID}`."
+    assert get_explanation(task(), of=reopening) == f"Its run is about to resume; see `warrener why {RUN_ID}`."
 
 
 def test_task_with_paused_target_suggests_resume_command() -> None:
     row = task(state=TaskState.READY, ready_at=NOW, lane="job.hpc")
     paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
-    description = "its target was paused by ada: new disks; `warrener targets resume hpc` lets it go on"
+    description = "its target was paused by ada: new disks; resume it with `warrener targets resume hpc`"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
 
 
@@ -259,21 +266,21 @@ def test_explanation_names_drained_and_quarantined_workers() -> None:
     drained = worker(state="drained", note="drained by anna: new disk")
     boxed = worker("job-b", state="quarantined", note="quarantined until 12:01:00 UTC: no space left on device")
     assert get_explanation(row, workers=[drained, boxed]) == (
-        "It is ready, but no worker of kind job takes orders (job-a is drained by anna: new disk and job-b is"
+        "It is ready, but no worker for kind job is accepting tasks (job-a is drained by anna: new disk and job-b is"
         " quarantined until 12:01:00 UTC: no space left on device): start one with `warrener serve job_submission`."
     )
 
 
 def test_explanation_names_slots_withheld_for_host_load() -> None:
     row = task(state=TaskState.READY, ready_at=NOW)
-    loaded = worker(withheld=4, note="4 slots kept empty for the load of its host")
-    assert "(job-a has 4 slots kept empty for the load of its host)" in get_explanation(row, workers=[loaded])
+    loaded = worker(withheld=4, note="4 slots withheld because of high host load")
+    assert "(job-a: 4 slots withheld because of high host load)" in get_explanation(row, workers=[loaded])
 
 
 @pytest.mark.parametrize("gone", [{"heard_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])
 def test_task_on_dead_worker_is_not_reported_as_running(gone: dict[str, Any]) -> None:
     row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW, due_at=NOW + timedelta(seconds=20))
-    assert get_explanation(row, workers=[worker()]).startswith("It runs on job-a")
+    assert get_explanation(row, workers=[worker()]).startswith("It has been running on job-a")
     assert get_explanation(row, workers=[worker(**gone)]) == (
-        "Its worker job-a does not answer; unless it comes back, it is placed anew at 12:00:20 UTC."
+        "Its worker job-a is not responding; unless the worker returns, the task will be requeued at 12:00:20 UTC."
     )

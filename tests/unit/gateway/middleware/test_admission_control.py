@@ -15,9 +15,7 @@ def test_submission_over_limit_is_rejected_with_limit_and_advice() -> None:
     with ExitStack() as held:
         for _ in range(2):
             held.enter_context(capacity.admit(submission=True, size_bytes=10))
-        with pytest.raises(
-            OverloadedError, match=r"at most 2 submissions at a time.*nothing was done, try again in 1 s"
-        ):
+        with pytest.raises(OverloadedError, match=r"limit: 2 submissions in progress.*not processed\. Retry in 1 s"):
             held.enter_context(capacity.admit(submission=True, size_bytes=10))
         with capacity.admit(submission=False, size_bytes=0):
             pass  # Requests other than submissions are still admitted.
@@ -27,7 +25,7 @@ def test_total_size_of_request_bodies_is_limited() -> None:
     capacity = AdmissionController(size_bytes=1000)
     with capacity.admit(submission=True, size_bytes=700):
         with (
-            pytest.raises(OverloadedError, match="1,000 bytes of bodies"),
+            pytest.raises(OverloadedError, match="1,000 bytes of request bodies"),
             capacity.admit(submission=True, size_bytes=400),
         ):
             pass

@@ -30,7 +30,7 @@ async def test_runs_are_rejected_at_limit_until_backlog_shrinks() -> None:
         await backlog.add(10, START, waiting.count)
         waiting.runs = 10 * (second + 1)
     with pytest.raises(
-        OverloadedError, match=r"100 accepted runs wait.*WARRENER_BACKLOG.*try again in 5 s.*a scheduler"
+        OverloadedError, match=r"100 accepted runs are waiting.*WARRENER_BACKLOG.*retry in 5 s.*a scheduler"
     ):
         await backlog.add(1, START, waiting.count)
     waiting.runs = 50
