@@ -107,7 +107,7 @@ async def test_failure_alert_is_emailed_listed_acknowledged_and_resolved_by_retr
         await testbed.types("retry", run.strip())
         await server.wait_until(lambda: any("given another go" in mail["Subject"] for mail in server.mails))
         _, displayed, _ = await testbed.types("alerts", "show", number)
-        for args in ("boom is given another go.", "by ada", "it is on purpose", "dead"):
+        for args in ("boom is being retried.", "by ada", "it is on purpose", "dead"):
             assert args in displayed
         code, _, error = await testbed.types("alerts", "show", "999")
         assert (code, "there is no alert 999" in error) == (2, True)
@@ -159,7 +159,7 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
         await server.wait_for_mails(2)
         code = reported("bob").partition("notify confirm ")[2].split()[0]
         assert "go to bob@example.org" in (await testbed.types("notify", "confirm", code))[1]
-        assert "no confirmed address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
+        assert "no confirmed email address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
         await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()
         await client.submit_many(flow("fine", "ended", "true"), [{}] * 6, owner="bob")
         await client.submit(flow("slow", "late", "sleep 0.1", deadline="0.01s"), owner="bob")

@@ -145,7 +145,7 @@ def test_status_graph_draws_run(terminal: Terminal) -> None:
         "├─╮",
         "● │ left  ✗ failed  the command ended with exit code 1  if way case left",
         "● │ mend  ✓ succeeded  if left failed",
-        "  ● right  – skipped  way has chosen left  if way case right",
+        "  ● right  – skipped  way selected the case left  if way case right",
     ]
 
 
@@ -287,7 +287,7 @@ def test_ctrl_c_stops_watch_but_not_run(terminal: Terminal) -> None:
         rest = watch.stdout.read()
         assert watch.wait(timeout=10) == 130
     assert f"{run} goes on" in rest
-    assert "no worker of app absent is alive" in terminal.run("why", f"{run}/wait").stdout
+    assert "no worker for app absent is running" in terminal.run("why", f"{run}/wait").stdout
     assert json.loads(terminal.run("status", run, "--json").stdout)["state"] == "running"
     terminal.run("cancel", run)
 
@@ -341,7 +341,7 @@ def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
         (("status", "zzzzzz"), 2, "there is no run zzzzzz"),
         (("status", "ab"), 2, "too short"),
         (("why", "/"), 2, "RUN or RUN/TASK"),
-        (("parked", "show", "7"), 2, "no parked message 7"),
+        (("parked", "show", "7"), 2, "no dead letter 7"),
         (("runs", "--state", "faild"), 2, "did you mean 'failed'?"),
     ],
 )

@@ -57,8 +57,8 @@ def test_run_follows_branches_maps_and_failure_handlers(terminal: Terminal, clie
         "breaks": "failed", "handler": "succeeded", "maybe": "skipped", "each[2]": "failed",
     }  # fmt: skip
     displayed = terminal.check_output("status", run.id)
-    assert "choose has chosen many" in displayed
-    assert "its condition does not hold: params.items | length > 9" in displayed
+    assert "choose selected the case many" in displayed
+    assert "its `when` condition is false: params.items | length > 9" in displayed
     assert client.get_task(run.id, "each[2]").exit_code == 1
     assert "4/5 done, 1 failed" in terminal.check_output("status", f"{run.id}/each")
 
@@ -77,14 +77,14 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     while client.get_task(run.id, "first").state != "succeeded":
         client.get_status(run.id, wait_s=1, etag="")
     assert client.get_task(run.id, "second").state == "waiting"
-    assert "is paused since" in terminal.check_output("why", f"{run.id}/second")
+    assert "has been paused since" in terminal.check_output("why", f"{run.id}/second")
     terminal.check_output("resume", run.id)
     assert run.wait(60).state == "failed"
     terminal.check_output("skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
     assert run.wait(60).state == "succeeded"
     assert client.get_task(run.id, "second").output == 7
     nothing = terminal.run("rerun", run.id)
-    assert (nothing.returncode, "stays as it is: no task of it failed" in nothing.stderr) == (2, True)
+    assert (nothing.returncode, "was not changed: the run has no failed tasks" in nothing.stderr) == (2, True)
     terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more")
     while client.get_task(run.id, "first").attempt == 1:
         client.get_status(run.id, wait_s=1, etag="")

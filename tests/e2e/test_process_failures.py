@@ -239,7 +239,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     second = await client.submit({"workflow": "second", "tasks": tasks})
     await state_of(client, second.id, "job", "ready")
     why = await client.explain_run(second.id)
-    assert "no worker of kind job takes orders (job-submission is draining: drained by" in why.tasks[0].why
+    assert "no worker for kind job is accepting tasks (job-submission is draining: drained by" in why.tasks[0].why
     go.touch()
     await state_of(client, first.id, "job", "succeeded")
     assert (await waiting).returncode == 0
@@ -267,7 +267,7 @@ async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
 
     task = await until(poll, lambda one: one.state == "failed")
     assert (task.cause, task.tries, deaths) == ("poison", 0, 3)
-    assert "workers died 3 times while they did this (app)" in task.message
+    assert "workers crashed 3 times while running this task (app)" in task.message
     fine = await client.submit({"workflow": "fine", "tasks": {"f": {"job": {"argv": ["true"]}}}})
     await state_of(client, fine.id, "f", "succeeded")
 
@@ -284,7 +284,7 @@ async def test_worker_on_host_without_free_memory_withholds_slots_and_reports_it
         )
         one = next(one for one in found if one.name == "job-submission-3")
         assert (one.slots, one.withheld, one.free, one.state) == (8, 8, 0, "up")
-        assert one.note == "8 slots kept empty for the load of its host (WARRENER_HONOUR_LOAD)"
+        assert one.note == "8 slots withheld because of high host load (WARRENER_HONOUR_LOAD)"
     finally:
         await asyncio.to_thread(testbed.fleet.stop, name)
 

@@ -174,7 +174,7 @@ def test_foreign_dead_letter_is_quoted_and_keeps_its_actual_exchange(harness: Sc
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9))
     assert dead_letters.exchange == "warrener.parked"
     assert dead_letters.reason == (
-        'another program says: "upgrade it, then replay"; it says that it came from "warrener.orders job"'
+        'rejected by another service: "upgrade it, then replay"; unverified origin: "warrener.orders job"'
     )
 
 

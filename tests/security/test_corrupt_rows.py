@@ -139,4 +139,4 @@ def test_generating_tasks_in_run_with_corrupt_row_fails_with_reason(
     grant = harness.grant(worker, harness.last_dispatch("a"))
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '[1]' WHERE n = 1"))
     harness.deliver(worker.report(grant, output={"tasks": {"x": job()}}))
-    assert "the row of b is damaged" in harness.get_task(run).message
+    assert "the database row of b is corrupt" in harness.get_task(run).message

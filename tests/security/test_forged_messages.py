@@ -54,7 +54,7 @@ def test_forged_heartbeat_with_wrong_token_stops_nothing(harness: SchedulerHarne
     harness.deliver(impostor(victim).heartbeat(grant.model_copy(update={"token": WRONG})))
     assert victim.stops == []
     assert harness.get_task(run).state is TaskState.RUNNING
-    assert harness.engine.state.ignored["a heartbeat without proof"] == 1
+    assert harness.engine.state.ignored["heartbeat with invalid claim token"] == 1
     harness.deliver(victim.heartbeat(grant))
     assert victim.extended == [grant.ref]
 
@@ -133,7 +133,7 @@ def test_unreadable_control_message_is_dropped_not_dead_lettered(harness: Schedu
         *(harness.make_delivery(b"{", kind=kind, queue="control.one") for kind in ("heartbeat/1", "members/9", "x"))
     )
     assert harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10)) == []
-    assert harness.engine.state.ignored["a hint that cannot be read"] == 3
+    assert harness.engine.state.ignored["invalid control message"] == 3
 
 
 # ── claims ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -146,7 +146,7 @@ def test_claim_of_unknown_worker_is_refused_and_changes_nothing(harness: Schedul
     harness.deliver(ghost.claim(dispatch))
     harness.workers["ghost"] = ghost  # It receives responses, but never sends a heartbeat.
     harness.advance(seconds=HEARTBEAT_WAIT.total_seconds())
-    assert (ghost.grants, ghost.refusals) == ([], [(dispatch.ref, "no heartbeat of ghost was heard")])
+    assert (ghost.grants, ghost.refusals) == ([], [(dispatch.ref, "no heartbeat was received from ghost")])
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 1)
     assert harness.grant(victim, dispatch)
 
@@ -378,4 +378,4 @@ def test_templates_too_expensive_to_parse_are_rejected(value: list[str]) -> None
     harness.deliver(request)
     [result] = harness._replies.pop("c").results
     assert result.run is None
-    assert "take too long to read" in result.problems[0]
+    assert "take too long to parse" in result.problems[0]

@@ -41,7 +41,7 @@ class RowCorruptor:
 
     def explains_log_event(self, event: Mapping[str, Any]) -> bool:
         """Return whether a log event is about a corrupted row. A service may still report one shortly after the repair."""
-        about = ("a row of the store cannot be worked with", "cannot work with a row")
+        about = ("quarantined database row that cannot be processed", "cannot process database row")
         return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run, _ in self.tasks)
 
     def corrupt_one(self) -> None:

@@ -86,9 +86,7 @@ async def _wait_after_restore(restored: RestorePoint, lease: timedelta, clock: C
     """
     remaining = min(restored.at + lease - clock.now(), lease)
     if remaining > timedelta(0):
-        log.warning(
-            "a backup was brought back; scheduling begins after the earlier attempts", seconds=remaining.seconds
-        )
+        log.warning("database restored from backup, waiting for earlier leases to expire", seconds=remaining.seconds)
         await asyncio.sleep(remaining.total_seconds())
 
 

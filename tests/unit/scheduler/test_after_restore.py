@@ -27,7 +27,7 @@ def test_attempt_from_before_restore_is_stopped_and_its_report_is_stale(
     assert [stop.reason for stop in worker.stops] == ["not yours"]
     harness.deliver(worker.report(past))
     assert [receipt.applied for receipt in worker.receipts] == [False]
-    assert harness.list_stale_reasons(run) == ["its token does not prove this attempt"]
+    assert harness.list_stale_reasons(run) == ["its claim token is not valid for this attempt"]
     assert harness.get_task(run).state is TaskState.RUNNING
     harness.advance(seconds=36)
     harness.add_workers(worker)
@@ -35,7 +35,7 @@ def test_attempt_from_before_restore_is_stopped_and_its_report_is_stale(
     assert grant.attempt > 700
     harness.deliver(worker.report(past), worker.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
-    assert harness.list_stale_reasons(run)[1:] == ["its attempt is over"]
+    assert harness.list_stale_reasons(run)[1:] == ["its attempt has already ended"]
 
 
 def test_report_for_run_missing_from_backup_is_recorded_if_token_is_valid(
@@ -48,7 +48,7 @@ def test_report_for_run_missing_from_backup_is_recorded_if_token_is_valid(
     token = harness.config.keys.previous_claim_keys[0].token(unknown.ref, worker.name, worker.instance_id)
     harness.deliver(worker.report(unknown.model_copy(update={"token": token})), worker.report(unknown))
     assert [receipt.applied for receipt in worker.receipts] == [False]
-    assert harness.list_stale_reasons(unknown.run) == ["its attempt is over"]
+    assert harness.list_stale_reasons(unknown.run) == ["its attempt has already ended"]
 
 
 def test_new_runs_start_at_attempt_one(harness: SchedulerHarness, worker: FakeWorker) -> None:

@@ -58,7 +58,7 @@ def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
     """
     spec = dump_json(body)
     if refusal := get_spec_size_error(spec):
-        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', with everything filled in: {refusal}")
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', after rendering its templates: {refusal}")
     return spec
 
 
@@ -115,13 +115,13 @@ def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
         return None
     grown = policy.retry.compute_amount(resource, initial, (*_list_failures(tick, row), get_failure_names(cause)))
     if grown is None:
-        return f"it is not tried again, because its {resource} cannot grow any more"
+        return f"it will not be retried, because its {resource} cannot be increased any further"
     sizes = [
         get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker).memory_mib
         for worker in tick.state.fleet.list_known(row.lane)
     ]
     if resource == "memory" and sizes and grown > max(sizes) * MIB:
-        return f"it is not tried again, because no worker has {format_binary_size(int(grown))} of memory"
+        return f"it will not be retried, because no worker has {format_binary_size(int(grown))} of memory"
     return None
 
 

@@ -92,10 +92,10 @@ def _alert_broken_reserves(tick: Tick) -> None:
             broken[task_queue] = since, is_alerted or is_due
             if is_due and not is_alerted:
                 text = (
-                    f"Tasks of other classes fill {taken} of the strictly reserved slots of {task_queue} "
-                    "until they end."
+                    f"Tasks of other classes are using {taken} of the strictly reserved slots of task queue "
+                    f"{task_queue} until they finish."
                 )
-                cause = "Several schedulers dispatched tasks at the same moment, or the lane has lost slots."
+                cause = "Several schedulers dispatched tasks at the same time, or the task queue has lost slots."
                 tick.alert(
                     Alert(
                         AlertKind.RESERVE_BROKEN, task_queue, text, cause=cause, suggested_command="warrener scheduling"
@@ -103,7 +103,12 @@ def _alert_broken_reserves(tick: Tick) -> None:
                 )
         elif is_alerted:
             tick.alert(
-                Alert(AlertKind.RESERVE_BROKEN, task_queue, f"The reserve of {task_queue} is restored.", resolved=True)
+                Alert(
+                    AlertKind.RESERVE_BROKEN,
+                    task_queue,
+                    f"The reserve of task queue {task_queue} is restored.",
+                    resolved=True,
+                )
             )
 
 
@@ -212,7 +217,7 @@ def _alert_unmatched(tick: Tick) -> None:
         if reason or (matches is None and subject in before):
             state.unmatched.add(subject)
         if reason and subject not in before:
-            text = f"no known worker could do {row.name} of {row.workflow}; it waits for one"
+            text = f"no known worker can run {row.name} of {row.workflow}; the task is waiting for a matching worker"
             suggested_command = f"warrener why {row.run}"
             tick.alert(
                 Alert(
@@ -225,4 +230,11 @@ def _alert_unmatched(tick: Tick) -> None:
                 )
             )
     for subject in sorted(before - state.unmatched):
-        tick.alert(Alert(AlertKind.NO_MATCH, subject, "a worker could do these tasks, or they are gone", resolved=True))
+        tick.alert(
+            Alert(
+                AlertKind.NO_MATCH,
+                subject,
+                "a worker can now run these tasks, or they are no longer waiting",
+                resolved=True,
+            )
+        )

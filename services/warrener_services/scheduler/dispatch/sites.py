@@ -58,7 +58,7 @@ def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
     site = parse_site_name(tick.state.sites.get(row.run)) if row.site else ""
     if site in ("", row.site) or parse_policy(row.policy).run_site != row.site:
         return None
-    return f"its run has its folder at site {site}, and cannot move to site {row.site}; submit a new run for that"
+    return f"its run's directory is at site {site}, and cannot move to site {row.site}; submit a new run instead"
 
 
 def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:

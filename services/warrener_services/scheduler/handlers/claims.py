@@ -107,9 +107,9 @@ def process_pending_claims(tick: Tick) -> None:
     pending = tick.state.pending_claims
     for message in pending.take_expired(tick.now):
         replies = tick.outbox.get_replies(message.worker, message.boot)
-        reason = f"no heartbeat of {message.worker} was heard"
+        reason = f"no heartbeat was received from {message.worker}"
         replies.refusals += [_build_refusal(message, claim, reason, requeue=True) for claim in message.claims]
-        tick.state.count_ignored("a claim of a worker that is not heard")
+        tick.state.count_ignored("claim from worker without heartbeat")
     if names := [
         *pending.take_heartbeat_requests(tick.now),
         *tick.state.fleet.duplicates.take_heartbeat_requests(tick.now),
@@ -131,7 +131,7 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
             record_silence(tick, claim.ref)
         return "superseded"
     if not _serves_task(worker, row, message):
-        tick.state.count_ignored("a claim of a worker that serves another lane or site")
+        tick.state.count_ignored("claim for another task queue or site")
         return f"{worker.name} does not serve {row.lane} at site {message.site}"
     if row.state in LEASED_STATES:
         is_holder = row.worker == message.worker and row.boot == message.boot
@@ -141,23 +141,26 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
             tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return "cancelled"
     if row.worker not in (None, message.worker):
-        return "it was meant for another worker"
+        return "it was dispatched to another worker"
     # A claim with a token is for a direct call that has already started.
     if claim.token is None and expire_if_late(tick, row):
-        return "its grace is over"
+        return "its start timeout has passed"
     drain = tick.state.fleet.restrictions.find_drain(worker)
     if claim.token is None and drain is not None:
         _schedule_requeue(tick, row)
         return f"{message.worker} is drained by {drain.by}"
     if row.worker is not None and (mismatch := explain_worker_mismatch(worker, row)) is not None:
         _schedule_requeue(tick, row)
-        return f"{message.worker} is {mismatch} by now"
+        return f"{message.worker} no longer matches the task ({mismatch})"
     site = get_required_location(tick, row)
     if site not in (None, _get_worker_location(worker, message)):
         _schedule_requeue(tick, row)
         name = parse_site_name(site)
         subject = "it" if row.site == name else "its run"
-        return f"{subject} works at {'another folder that is called ' if name == message.site else ''}site {name}"
+        return (
+            f"{subject} is bound to "
+            f"{'another directory that is also called ' if name == message.site else ''}site {name}"
+        )
     return None
 
 

@@ -82,7 +82,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_BATCH_SIZE = 1_000
 """The maximum number of a run's tasks that one tick loads and cancels, in addition to those already in memory."""
-_WITHDRAWN_MESSAGE = "the run was cancelled before it could go on"
+_WITHDRAWN_MESSAGE = "the run was cancelled before it could resume"
 
 _TASK_REOPENING_ACTIONS = frozenset({"retry", "rerun", "skip", "change", "add"})
 """Commands that may reopen finished tasks. The results of the current tick must be propagated before they execute."""
@@ -113,7 +113,7 @@ def _restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if admission.is_admitted(tick, run):
         done = _start_admitted_command(tick, run, command)
     elif run.is_finished:
-        _record_audit_entry(tick, command, "a newer run with its `concurrency` key has superseded it")
+        _record_audit_entry(tick, command, "it was superseded by a newer run with the same `concurrency` key")
         done = True
     elif problem := _dry_run(tick, run, command):
         tick.runs.unqueue(run)
@@ -326,7 +326,7 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         raise InvalidStateError(f"the run is {run.state}")
     row = _get_named_task(tick, run, command)
     if not is_awaiting_approval(row):
-        raise InvalidStateError(f"{row.name} is {row.state}, and waits for no answer")
+        raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
     if fail_if_corrupt(tick, row):
         return True
     if command.what == "approve" and row.kind == TaskKind.APPROVE:
@@ -340,7 +340,7 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         tick.transition(
             row,
             Transition.FAIL,
-            message=f"{command.who or 'a person'} rejected it: {command.reason or 'without a reason'}",
+            message=f"{command.who or 'a user'} rejected it: {command.reason or 'no reason given'}",
         )
     return True
 
@@ -376,7 +376,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     _reject_large_active_run(run)
     graph = _load_complete_graph(tick, run)
     if graph is None:
-        raise InvalidStateError("the run is leaving the store")
+        raise InvalidStateError("the run is being archived or deleted")
     named = _resolve_task_numbers(graph, detail.get("tasks", []))
     if "digest" in detail:
         revise_run(tick, run, graph, detail, rerun=named or graph.retry_roots)
@@ -388,17 +388,17 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         add_parent_maps(graph, rerun, skip_downstream=skip_downstream) if named else (rerun, set[int]())
     )
     if not rerun:
-        raise InvalidStateError("no task of it failed; name the tasks to run again, as with `--from TASK`")
+        raise InvalidStateError("the run has no failed tasks; name the tasks to rerun, for example with `--from TASK`")
     if skip_downstream:
         rerun = _expand_isolated_rerun(graph, rerun, named)
     fresh = select_fresh_maps(graph, rerun, named) if detail.get("fresh_items") else ()
     busy = graph.list_active(rerun)
     if not detail.get("cancel"):
-        reject_active_tasks(busy, "wait for its end, or stop it first with `--cancel`")
+        reject_active_tasks(busy, "wait for it to finish, or stop it first with `--cancel`")
     for row in busy:
         has_started = row.parent is None or graph.rows[row.parent].state is TaskState.DEFERRED
         if row.state is not TaskState.CANCELLING and not (is_teardown(row.policy) and has_started):
-            cancel_task(tick, row, "it runs again")
+            cancel_task(tick, row, "it is being rerun")
     if busy or graph.depends_on_cancelling(rerun):
         tick.runs.set_rerun_pending(run, is_pending=True)
         return False  # Try again after the active tasks have stopped.
@@ -419,8 +419,10 @@ def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) ->
     if using := graph.list_active(downstream) or [
         row for row in started if row.tries and row.state not in FINAL_TASK_STATES
     ]:
-        advice = "wait for its end, or run both again with `--from` and `--cancel`"
-        raise InvalidStateError(f"{using[0].name} is {using[0].state}, and comes after what would run again; {advice}")
+        advice = "wait for it to finish, or rerun both with `--from` and `--cancel`"
+        raise InvalidStateError(
+            f"{using[0].name} is {using[0].state}, and is downstream of a task that would be rerun; {advice}"
+        )
     return rerun
 
 
@@ -470,9 +472,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if row.state in (*IN_FLIGHT_STATES, TaskState.SUCCEEDED, TaskState.SKIPPED, TaskState.DEFERRED) and not is_idle(
         row
     ):
-        raise InvalidStateError(
-            f"only a task that waits or has failed can be skipped; the state of {row.name} is {row.state}"
-        )
+        raise InvalidStateError(f"only a waiting or failed task can be skipped; the state of {row.name} is {row.state}")
     if row.kind == TaskKind.SWITCH and detail.get("succeeded"):
         _validate_switch_case(row, detail.get("output"))
     as_succeeded = {"output": json.dumps(detail.get("output"))} if detail.get("succeeded") else None
@@ -481,7 +481,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         _reject_large_active_run(run)
         graph = _load_complete_graph(tick, run)
         if graph is None:
-            raise InvalidStateError("the run is leaving the store")
+            raise InvalidStateError("the run is being archived or deleted")
         reject_removed_items(tick, graph, [row.n])
         ended, (rerun, partial_maps) = graph.rows[row.n], add_parent_maps(graph, graph.collect_downstream({row.n}))
         reject_replaced_item(graph, ended, rerun)
@@ -511,7 +511,7 @@ def _validate_switch_case(switch: TaskRow, output: Any) -> None:
     cases = list_switch_cases(json.loads(switch.section))
     if output not in cases:
         raise InvalidStateError(
-            f"the output of {switch.name} is the case that it chooses; give one of {dump_json(cases[:20])}"
+            f"{switch.name} is a switch, so its output must be one of its cases: {dump_json(cases[:20])}"
         )
 
 
@@ -519,8 +519,8 @@ def _reject_large_active_run(run: RunRow) -> None:
     """Raise `InvalidStateError` if a run is unfinished and too large for its tasks to be reopened in one tick."""
     if run.state not in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS:
         raise InvalidStateError(
-            f"the run has {run.tasks:,} tasks; "
-            f"those of more than {LARGE_RUN_TASKS:,} can run again once the run has ended"
+            f"the run has {run.tasks:,} tasks; in a run with more than {LARGE_RUN_TASKS:,}, "
+            "tasks can be rerun only after the run has finished"
         )
 
 
@@ -532,7 +532,7 @@ def _skip_task(tick: Tick, row: TaskRow, as_succeeded: Mapping[str, Any] | None)
     if as_succeeded is not None:
         tick.transition(row, Transition.RESOLVE, **as_succeeded)
     else:
-        tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message="a person skipped it")
+        tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message="a user skipped it")
 
 
 def _get_named_task(tick: Tick, run: RunRow, command: RunCommand) -> TaskRow:
@@ -598,9 +598,7 @@ def _handle_retry(tick: Tick, run: RunRow, _: RunCommand) -> bool:
         raise InvalidStateError(f"the run is {run.state}; only a failed or cancelled run can be retried")
     retry_run(tick, run.id)
     if run.state in FINAL_RUN_STATES:
-        raise InvalidStateError(
-            "it has no task that a retry would run again, or it is being archived; try `rerun --from TASK`"
-        )
+        raise InvalidStateError("it has no tasks to retry, or it is being archived; try `rerun --from TASK`")
     return True
 
 

@@ -63,12 +63,12 @@ def decode_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[tuple[
             decoded.append((delivery, body))
         except (InvalidMessageError, ForgedMessageError) as error:
             if delivery.queue.startswith("control."):
-                tick.state.count_ignored("a hint that cannot be read")
-                log.debug("dropped a hint", reason=str(error), kind=delivery.kind)
+                tick.state.count_ignored("invalid control message")
+                log.debug("dropped control message", reason=str(error), kind=delivery.kind)
                 continue
             if isinstance(error, InvalidMessageError) and _reply_to_invalid_submission(tick, delivery, str(error)):
                 continue
-            log.warning("parked a message", reason=str(error), kind=delivery.kind)
+            log.warning("dead-lettered message", reason=str(error), kind=delivery.kind)
             tick.dead_letter(build_dead_letter(delivery, str(error), tick.now))
     return _drop_duplicates(tick, decoded)
 
@@ -121,7 +121,7 @@ def split_reports(delivery: Delivery) -> list[Delivery]:
 def _check_body_size(delivery: Delivery) -> None:
     if len(delivery.body) > MAX_BODY_BYTES:
         raise InvalidMessageError(
-            f"a message of {len(delivery.body):,} bytes: at most {MAX_BODY_BYTES:,} are read, and kept here"
+            f"the message has {len(delivery.body):,} bytes (limit: {MAX_BODY_BYTES:,}), and was stored truncated"
         )
 
 
@@ -152,5 +152,5 @@ def _build_foreign_dead_letter(delivery: Delivery, now: datetime) -> DeadLetterR
     """
     headers = delivery.headers
     origin = f"{headers.get('origin_exchange', '')} {headers.get('origin_routing_key', '')}".strip()
-    reason = f'another program says: "{headers.get("reason", "")[:1_000]}"; it says that it came from "{origin[:500]}"'
+    reason = f'rejected by another service: "{headers.get("reason", "")[:1_000]}"; unverified origin: "{origin[:500]}"'
     return build_dead_letter(replace(delivery, exchange=DEAD_LETTER_EXCHANGE), reason, now)

@@ -147,7 +147,7 @@ def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None
         tick.transition(row, Transition.CANCEL, message=wakeup.says)
     elif output is not None:
         fail_attempt(
-            tick, row, FailureCause.ERROR, f"its answer has more than the {MAX_OUTPUT_BYTES:,} bytes that are kept"
+            tick, row, FailureCause.ERROR, f"its result exceeds the output limit of {MAX_OUTPUT_BYTES:,} bytes"
         )
     else:
         fail_attempt(

@@ -75,11 +75,14 @@ def _handle_duplicate_name(
         hosts = " and ".join(duplicate.hosts[instance_id] for instance_id in sorted(duplicate.hosts))
         tick.alert(
             Alert(
-                AlertKind.WORKER_POOL_ERROR, heartbeat.worker, f"two workers are called {heartbeat.worker}: on {hosts}",
-                site=heartbeat.site, cause="a copied state folder, or a container that was started twice",
+                AlertKind.WORKER_POOL_ERROR,
+                heartbeat.worker,
+                f"two workers are using the name {heartbeat.worker}: on {hosts}",
+                site=heartbeat.site,
+                cause="a state directory was copied, or a container was started twice",
                 suggested_command=f"warrener workers {heartbeat.worker}",
             )
-        )  # fmt: skip
+        )
     if heartbeat.boot in duplicate.superfluous:
         taken = DuplicateWorkerNotice(
             to=heartbeat.worker,
@@ -97,7 +100,7 @@ def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -
     if was_granted((keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.boot or heartbeat.boot):
         tick.outbox.get_replies(heartbeat.worker, heartbeat.boot).stops.append(_build_unowned_stop(held))
     else:
-        tick.state.count_ignored("a heartbeat without proof")
+        tick.state.count_ignored("heartbeat with invalid claim token")
 
 
 def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
@@ -125,7 +128,7 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
                 get_dispatch_queue(lost.lane).name, tick.now - timedelta(seconds=lost.ago_s), tick.now
             )
         else:
-            tick.state.count_ignored("the loss of a lane that its worker does not serve")
+            tick.state.count_ignored("lost queue report for another task queue")
 
 
 def request_worker_attributes(tick: Tick) -> None:

@@ -55,7 +55,7 @@ def poll_host_restrictions(tick: Tick) -> None:
     _alert_fleet_full(tick)
     for name, duplicate in fleet.duplicates.take_resolved(tick.now):
         if duplicate.is_alerted:
-            text = f"one worker is called {name} again"
+            text = f"the worker name {name} is unique again"
             tick.alert(Alert(AlertKind.WORKER_POOL_ERROR, name, text, resolved=True))
     closed = fleet.apply_restrictions(tick.now)
     if closed:
@@ -71,11 +71,14 @@ def _alert_fleet_full(tick: Tick) -> None:
         return
     fleet.is_full_alerted = bool(rejected)
     text = (
-        f"more than {fleet.max_workers:,} workers speak; new ones get no work"
+        f"more than {fleet.max_workers:,} workers are sending heartbeats; new workers get no tasks"
         if rejected
-        else "there is room for workers"
+        else "the number of workers is below the maximum again"
     )
-    cause = "a fleet larger than WARRENER_WORKERS_MOST, or a stranger who writes to the broker"
+    cause = (
+        "there are more workers than WARRENER_WORKERS_MOST allows, "
+        "or an unauthorized client is publishing to the broker"
+    )
     tick.alert(
         Alert(
             AlertKind.WORKER_POOL_ERROR,
@@ -115,7 +118,8 @@ def save_quarantine(tick: Tick, quarantine: HostQuarantine) -> None:
             Alert(
                 AlertKind.HOST_QUARANTINED,
                 quarantine.host,
-                f"host {quarantine.host} gets no work until {quarantine.until:%H:%M:%S} UTC, then one task as a test",
+                f"host {quarantine.host} is quarantined until {quarantine.until:%H:%M:%S} UTC, "
+                "and will then get one task as a test",
                 site=tick.state.fleet.get_host_site(quarantine.host),
                 cause=quarantine.reason,
                 suggested_command="warrener workers",
@@ -130,7 +134,7 @@ def clear_quarantine(tick: Tick, host: str) -> None:
     restrictions = tick.state.fleet.restrictions
     known = restrictions.quarantines.pop(host, None)
     if known is not None and known.quarantine_count:
-        tick.alert(Alert(AlertKind.HOST_QUARANTINED, host, f"host {host} gets work as before", resolved=True))
+        tick.alert(Alert(AlertKind.HOST_QUARANTINED, host, f"host {host} is no longer quarantined", resolved=True))
     tick.state.host_failures.clear(host)
     tick.quarantines[host] = None
     restrictions.is_stale = True
@@ -159,7 +163,7 @@ def count_worker_crash(tick: Tick, worker: str, instance_id: str, tasks: Collect
         return
     quarantine = tick.state.fleet.restrictions.quarantines.get(known.host)
     if quarantine is None or (quarantine.at <= known.get_last_heartbeat(instance_id) and quarantine.at < tick.now):
-        _count_host_failure(tick, known.host, tasks, f"its worker {worker} died")
+        _count_host_failure(tick, known.host, tasks, f"its worker {worker} crashed")
 
 
 def record_attempt_failure(tick: Tick, row: TaskRow, worker: str, report: AttemptReport) -> None:
@@ -195,5 +199,5 @@ def _count_host_failure(tick: Tick, host: str, tasks: Collection[TaskRef], reaso
     known = tick.state.fleet.restrictions.quarantines.get(host)
     quarantine = record_host_failure(known, host, reason, tick.now)
     if quarantine != known:
-        log.warning("a strike against a host", host=host, strikes=quarantine.failure_count, reason=quarantine.reason)
+        log.warning("host failure recorded", host=host, failures=quarantine.failure_count, reason=quarantine.reason)
         save_quarantine(tick, quarantine)

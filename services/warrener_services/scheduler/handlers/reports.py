@@ -109,9 +109,9 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         report = report.model_copy(
             update={
                 "cause": FailureCause.ERROR,
-                "message": "its output has a number that JSON cannot have"
+                "message": "its output contains a number that JSON cannot represent"
                 if output is None
-                else f"its output has {size_bytes:,} bytes; at most {MAX_OUTPUT_BYTES:,} are kept",
+                else f"its output has {size_bytes:,} bytes (limit: {MAX_OUTPUT_BYTES:,})",
             }
         )
     row.started_at = started_at
@@ -175,7 +175,7 @@ def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> 
     if run.outcome != RunState.FAILED or has_flag(row.policy, "closes"):
         run.outcome = abort_on.outcome
     tick.set_flag(row, "aborted")
-    request_halt(tick, run, f"{row.name} ended the run with exit code {code}", include_running=True)
+    request_halt(tick, run, f"{row.name} aborted the run with exit code {code}", include_running=True)
     return True
 
 
@@ -241,19 +241,22 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
         before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.boot)
         granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.boot)
         if granted and not before_restore and _is_task_quarantined(tick, report, row):
-            tick.state.count_ignored("a report of a task that is left aside")
+            tick.state.count_ignored("report for quarantined task")
             continue  # Without a receipt, the worker resends the report until the row can be processed.
         if granted:
             _send_receipt(tick, message, report, applied=duplicate)
         if not before_restore and (row is None or not (granted or has_known_token(tick, row, report))):
-            tick.state.count_ignored("a report without proof")
+            tick.state.count_ignored("report with invalid claim token")
         elif not duplicate:
             if not granted:
                 # A direct call finishes or is claimed quickly, so a late report suggests that it blocked its worker.
                 record_silence(tick, report.ref)
             running = row is not None and row.attempt == report.attempt and row.state in IN_FLIGHT_STATES
             _record_stale_report(
-                tick, message, report, "its token does not prove this attempt" if running else "its attempt is over"
+                tick,
+                message,
+                report,
+                "its claim token is not valid for this attempt" if running else "its attempt has already ended",
             )
 
 

@@ -55,8 +55,8 @@ _MAX_KEY_LENGTH, _MAX_NAME_LENGTH = 200, 64
 _MAX_PARSE_S = 1.0
 """The maximum estimated time for parsing a definition inside a tick, during which all other runs wait."""
 _TOO_COSTLY_MESSAGE = (
-    "workflow: its templates take too long to read for a message; submit it to the gateway, or let tasks share"
-    " templates"
+    "workflow: its templates take too long to parse for a submission over the broker; "
+    "submit it through the gateway, or use fewer distinct templates"
 )
 _COST_PER_CHARACTER = 1_000
 """The planning cost of parsing one character of a definition. One unit of cost is the time to scan one character."""
@@ -246,7 +246,7 @@ def format_expiry_reason(moment: datetime) -> str:
 
 
 def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
-    log.error("cannot expand an accepted run", run=run.id, reason=reason)
+    log.error("cannot create tasks of accepted run", run=run.id, reason=reason)
     tick.alert(build_run_rejected_alert(run, reason))
     tick.runs.transition(run, RunTransition.FAIL)
 

@@ -35,7 +35,7 @@ from warrener_services.scheduler.lifecycle.start_timeout import (
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.tick.tick import Tick
 
-_HELD_MESSAGES = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
+_HELD_MESSAGES = {"hold": "the task is held because of `on_lost: hold`", "retry": "its job continues on its target"}
 _RECHECK_DELAY = timedelta(seconds=5)
 _RECALL_AFTER = timedelta(seconds=2)
 """The time within which a worker claims a dispatch if it has capacity for it."""
@@ -210,7 +210,12 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
 
 def _handle_due_cancelling(tick: Tick, row: TaskRow) -> None:
     if not _persist_extended_lease(tick, row):
-        fail_attempt(tick, row, FailureCause.CANCELLED, "its worker did not confirm in time" if row.worker else "")
+        fail_attempt(
+            tick,
+            row,
+            FailureCause.CANCELLED,
+            "its worker did not confirm the cancellation in time" if row.worker else "",
+        )
 
 
 def _persist_extended_lease(tick: Tick, row: TaskRow) -> bool:
@@ -243,4 +248,4 @@ def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
 
 
 def _format_lost_message(row: TaskRow) -> str:
-    return f"its worker {row.worker} stopped answering"
+    return f"its worker {row.worker} stopped responding"

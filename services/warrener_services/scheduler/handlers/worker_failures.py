@@ -94,9 +94,14 @@ def fail_as_poison(tick: Tick, row: TaskRow, proof: str = "") -> None:
     """Fail a task because it has crashed several worker instances."""
     crashes = tick.state.worker_crashes.get(row.ref, ())
     names = ", ".join(dict.fromkeys(entry.worker for entry in crashes))
-    message = f"workers died {len(crashes)} times while they did this ({names}); it is not tried again by itself"
+    message = (
+        f"workers crashed {len(crashes)} times while running this task ({names}); it will not be retried automatically"
+    )
     tick.transition(
-        row, Transition.FAIL, cause=FailureCause.POISON, message=f"{message}; alone, {proof}" if proof else message
+        row,
+        Transition.FAIL,
+        cause=FailureCause.POISON,
+        message=f"{message}; when run in isolation, {proof}" if proof else message,
     )
 
 
@@ -288,16 +293,16 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
     jobs_survive = worker is not None and worker.jobs_outlive_worker
     lost_connection = "the broker, or from its jobs" if jobs_survive else "the broker"
     consequence = (
-        "its jobs go on at their target" if jobs_survive else "its attempts are placed anew when their leases run out"
+        "its jobs continue on their target" if jobs_survive else "its tasks will be requeued when their leases expire"
     )
-    text = f"Worker {name}{where} has not been heard of for {HEARTBEAT_OVERDUE_AFTER.total_seconds():.0f} s"
+    text = f"Worker {name}{where} has sent no heartbeat for {HEARTBEAT_OVERDUE_AFTER.total_seconds():.0f} s"
     tick.alert(
         Alert(
             AlertKind.WORKER_LOST,
             name,
             f"{text}; {consequence}.",
             site=site,
-            cause=f"Its process was killed or hangs, or its host is cut off from {lost_connection}.",
+            cause=f"Its process was killed or is hanging, or its host is disconnected from {lost_connection}.",
             suggested_command="warrener workers",
         )
     )

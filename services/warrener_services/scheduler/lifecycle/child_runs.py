@@ -31,7 +31,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _COST_PER_RUN, _COST_PER_TASK = 1_500_000, 50_000
 """The evaluation cost of creating a run and a task. One unit of cost is the time to scan one character."""
-_PARENT_RERUN_REASON = "the task that it works for runs again"
+_PARENT_RERUN_REASON = "its parent task is being rerun"
 _RECHECK_DELAY = timedelta(seconds=1)
 _RETRYABLE_STATES = frozenset({RunState.FAILED, RunState.CANCELLED})
 _ACTIVE_STATES = frozenset({RunState.ACCEPTED, RunState.RUNNING})
@@ -94,7 +94,7 @@ def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool 
     if (child := _find_active_child(tick, row)) is not None:
         detail = dump_json({"priority": _get_child_priority(tick, row)} if with_priority else {})
         tick.changes.forwarded_commands.append(
-            NewRunCommand(child.id, "change", tick.now, "the task that it works for has changed", detail)
+            NewRunCommand(child.id, "change", tick.now, "its parent task was changed", detail)
         )
         tick.state.schedule_poll(tick.now)
 
@@ -105,7 +105,7 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
     After a timeout, the child run is cancelled, and the task fails once that run has finished.
     """
     loaded = tick.tx.runs.get_child(row.ref)
-    assert loaded is not None, "its time began with that run"
+    assert loaded is not None, "the timer is set only when the child run is created"
     child = tick.runs.get_current(loaded)
     if child.state == RunState.SUCCEEDED and not tick.cpu.allows(row):
         return  # The task stays due, so a later tick handles it.
@@ -121,7 +121,7 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
     if (timeout_at := row.ordered_at + timedelta(seconds=timeout_s)) > tick.now:
         row.due_at = timeout_at
         return
-    _request_cancel(tick, child, "the task that it works for has timed out")
+    _request_cancel(tick, child, "its parent task timed out")
     if row.cause != FailureCause.CANCELLED:
         row.cause = FailureCause.TIMEOUT
 
@@ -157,7 +157,9 @@ def _get_child_definition(tick: Tick, row: TaskRow, workflow: str) -> WorkflowDe
     parent = tick.runs.get_for_update(row.run)
     text = None if parent is None else tick.runs.get_definition(parent.digest)
     if parent is None or text is None:
-        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': the definition of its run is gone")
+        raise TaskFailedError(
+            FailureCause.TEMPLATE, f"task '{row.name}': the definition of its run is missing from the database"
+        )
     task = row.name.partition("[")[0]
     try:
         return WorkflowDefinition.load_stored(text).build_sub_workflow(
@@ -196,10 +198,8 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         tick.evaluation_cost += planner.cost
     tick.evaluation_cost += _COST_PER_RUN + _COST_PER_TASK * len(plan.tasks)
     if (total_tasks := _count_sibling_runs(tick, row) * len(plan.tasks)) > MAX_TOTAL_TASKS:
-        message = f"with as many within each item around it, the run would have {total_tasks:,} tasks"
-        raise TaskFailedError(
-            FailureCause.TEMPLATE, f"task '{row.name}': {message}; {MAX_TOTAL_TASKS:,} are taken at most"
-        )
+        message = f"if every enclosing item starts a child run of this size, the run would have {total_tasks:,} tasks"
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message} (limit: {MAX_TOTAL_TASKS:,})")
     tick.runs.save_definition(definition)
     tick.runs.add(child)
     if parse_policy(row.policy).own is not None:
@@ -237,7 +237,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     # Like any other task, it succeeds if its work was done before the cancellation took effect.
     is_done = child.state == RunState.SUCCEEDED and not has_flag(row.policy, "repeats")
     if row.cause == FailureCause.CANCELLED and not is_done:
-        tick.transition(row, Transition.CANCEL, message=f"its run {child.id} was cancelled with it")
+        tick.transition(row, Transition.CANCEL, message=f"its child run {child.id} was cancelled with it")
         return
     if fail_if_corrupt(tick, row):
         return
@@ -246,8 +246,8 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
         return
     cause, outcome = FailureCause.ERROR, "was cancelled" if child.state == RunState.CANCELLED else "has failed"
     if row.cause == FailureCause.TIMEOUT:
-        cause, outcome = FailureCause.TIMEOUT, "took longer than the timeout of this task, and was cancelled"
-    message = f"its run {child.id} {outcome}"
+        cause, outcome = FailureCause.TIMEOUT, "exceeded this task's timeout and was cancelled"
+    message = f"its child run {child.id} {outcome}"
     delay = compute_retry_delay(parse_policy(row.policy).retry, row.tries + 1, cause, tick.config.rng)
     if delay is None:
         tick.transition(row, Transition.FAIL, cause=cause, message=message, tries=row.tries + 1)
@@ -343,7 +343,7 @@ def _request_cancel(tick: Tick, child: RunRow, reason: str | None, detail: str |
     pending = _list_pending_actions(tick, child)
     is_cancelled = pending[-1] == "cancel" if pending else child.state == RunState.CANCELLING
     if detail is not None or not is_cancelled:
-        _request_command(tick, child, "cancel", reason or "the task that it works for was cancelled", detail)
+        _request_command(tick, child, "cancel", reason or "its parent task was cancelled", detail)
 
 
 def _request_command(

@@ -74,7 +74,7 @@ def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[Reope
     alerts: dict[str, list[tuple[Alert, datetime]]] = defaultdict(list)
     for alert in changes.alerts:
         alerts[alert[0].subject].append(alert)
-    assert not changes.new_tasks, "a paused run begins no items"
+    assert not changes.new_tasks, "a paused run must not create items"
     maps = {entry.n for entry in (*changes.maps, *changes.new_maps)}
     unfinished = [
         change for change in changes.tasks if change.row.state not in FINAL_TASK_STATES and change.row.n not in maps

@@ -16,9 +16,7 @@ def fail_if_corrupt(tick: Tick, row: TaskRow) -> bool:
     if fault is None:
         return False
     was_active = is_active(row)
-    tick.transition(
-        row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its row in the database is damaged: {fault}"
-    )
+    tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"its database row is corrupt: {fault}")
     if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
         tick.state.throttles.pop(row.run, None)
         tick.get_throttle(row.run)

@@ -61,7 +61,7 @@ def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any
                 and transition is Transition.SUCCEED
                 and "errand" not in unresolved_spec["passed"]
             ):
-                notes.append("it has not asked to be deferred, as `warrener defer` does")
+                notes.append("the task has `defer`, but finished without deferring (see `warrener defer`)")
             if notes:
                 fields["message"] = f"note: {notes[0]}"
         except TaskFailedError as error:
@@ -106,7 +106,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
         (result, product["dataset"], name) for product in produced for name, result in product["checks"].items()
     )
     return [
-        f"the check {name} {'blocks' if result == 'failed' else 'warns of'} {path}"
+        f"the check {name} {'blocks' if result == 'failed' else 'reported a warning for'} {path}"
         for result, path, name in checks
         if result != "passed"
     ]

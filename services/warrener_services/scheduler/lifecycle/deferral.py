@@ -46,13 +46,13 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif "digest" in cache_attempt:
         update_wait_state(tick, row, unresolved_spec, errand=None, inputs=compute_short_digest(str(report.output)))
-        repeat_attempt(tick, row, None, "its inputs are digested for the cache")
+        repeat_attempt(tick, row, None, "its inputs were hashed for the cache key")
     elif is_done:
         hit = unresolved_spec["passed"]["hit"]
         succeed_task(tick, row, Transition.SUCCEED, output=hit["output"], cause=None, message=hit["says"])
     else:
         update_wait_state(tick, row, unresolved_spec, errand=None)
-        repeat_attempt(tick, row, None, f"a miss of the cache: {report.message}")
+        repeat_attempt(tick, row, None, f"cache miss: {report.message}")
     return True
 
 

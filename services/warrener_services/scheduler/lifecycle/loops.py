@@ -53,7 +53,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
         tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=problem)
     elif is_last:
         message = (
-            f"after {unresolved_spec['repeat']['max']:,} iterations this does not hold: "
+            f"its `until` condition is still false after {unresolved_spec['repeat']['max']:,} iterations: "
             f"{unresolved_spec['repeat']['until']}"
         )
         tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=message, output=None)
@@ -68,7 +68,7 @@ def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bo
         return False
     if exit_code != parse_policy(row.policy).continue_exit:
         return False
-    tick.record_attempt(row, Transition.REPEAT, None, "it has saved its state, and goes on", exit_code)
+    tick.record_attempt(row, Transition.REPEAT, None, "it saved a checkpoint and will resume", exit_code)
     tick.transition(
         row,
         Transition.REPEAT,

@@ -79,7 +79,8 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     failing = [row for row in blocked if parse_policy(row.policy).on_site_lost == "fail"]
     for row in failing:
         message = (
-            f"site {parse_site_name(run.site)} is lost with the files of its run; start a worker there before a retry"
+            f"site {parse_site_name(run.site)}, which has the run's files, is unavailable; "
+            "start a worker there before retrying"
         )
         tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=message)
     if failing:

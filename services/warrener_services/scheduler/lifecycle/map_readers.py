@@ -101,9 +101,7 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemsSpec
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem
     except ValidationError as error:
-        message = (
-            f"expected the path of a file below the run's folder, relative and without '..', got {describe_value(path)}"
-        )
+        message = f"expected a relative path without '..' to a file in the run's directory, got {describe_value(path)}"
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {message}") from error
 
 
@@ -122,7 +120,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     if after.is_whole:
         tick.transition(row, Transition.SUCCEED, output=dump_json({"lines": after.kept}), cause=None, message=None)
     else:
-        tick.record_attempt(row, Transition.REPEAT, None, f"{after.kept:,} lines are read")
+        tick.record_attempt(row, Transition.REPEAT, None, f"{after.kept:,} lines read so far")
         tick.transition(row, Transition.REPEAT, due_at=None, cause=None, message=None)
     tick.replace_spec(row, dump_json(after.to_payload()), templated=False)
     if not after.is_whole:
@@ -140,14 +138,14 @@ def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec
     except ValidationError:
         page = None
     if page is None or (page.next is not None and not page.items):
-        raise ValueError("its worker has reported something else than lines; look at the log of that worker")
+        raise ValueError("the worker did not return a valid list of lines; check that worker's log")
     items = dump_json(page.items)
     line_count, stored_bytes = request.kept + len(page.items), request.kept_bytes + max(len(items), _MIN_PAGE_BYTES)
     if line_count > request.most:
-        advice = "raise max_items if they are meant" if request.most < MAX_ITEM_FILE_LINES else "split it"
-        raise ValueError(f"it has more than {request.most:,} lines; {advice}")
+        advice = "raise max_items if this is intended" if request.most < MAX_ITEM_FILE_LINES else "split the file"
+        raise ValueError(f"the file has more than {request.most:,} lines; {advice}")
     if stored_bytes > _MAX_STORED_BYTES:
-        raise ValueError(f"its items have more than {_MAX_STORED_BYTES:,} bytes as JSON; split it")
+        raise ValueError(f"the file's items exceed {_MAX_STORED_BYTES:,} bytes as JSON; split the file")
     new = {"at": page.next or request.at, "kept": line_count, "kept_bytes": stored_bytes, "is_whole": page.next is None}
     return request.model_copy(update=new), items
 

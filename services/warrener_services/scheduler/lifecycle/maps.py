@@ -180,7 +180,7 @@ def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
         return active_map.size
     upstream = tick.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
     if upstream.output != "[]":
-        message = f"{upstream.name} was passed over, and has no items that it could follow; rerun that one"
+        message = f"{upstream.name} was skipped manually, so it has no items to iterate over; rerun that task"
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message}")
     return 0
 
@@ -498,7 +498,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             unresolved_spec, template.upstream_results, named, eval_budget=tick.new_evaluation_budget()
         ):
             tick.transition(
-                row, Transition.SKIP, cause=SkipReason.WHEN, message=f"its condition does not hold: {fields['when']}"
+                row, Transition.SKIP, cause=SkipReason.WHEN, message=f"its `when` condition is false: {fields['when']}"
             )
             return
         if "item_data" in unresolved_spec:
@@ -536,7 +536,7 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
         return
     active_map.ended_by_items = True
     if not is_tolerated(row, active_map.policy):
-        allowed = f"; tolerate allows {active_map.policy.tolerate}" if active_map.policy.tolerate else ""
+        allowed = f"; `tolerate` allows {active_map.policy.tolerate}" if active_map.policy.tolerate else ""
         tick.transition(
             task, Transition.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}"
         )
@@ -565,4 +565,4 @@ def _cancel_items(tick: Tick, active_map: ActiveMap) -> None:
     for stored in tick.tx.tasks.list_open_items(active_map.row.ref, _CANCEL_BATCH_SIZE):
         row = tick.get_current(stored)
         if row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
-            cancel_task(tick, row, "its map fails fast, and another item has failed")
+            cancel_task(tick, row, "another item failed, and the map is set to fail fast")

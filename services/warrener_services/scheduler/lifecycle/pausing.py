@@ -137,7 +137,7 @@ def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None
     commanded = tick.runs.read_many({command.run for command in tick.changes.forwarded_commands})
     new = [child.id for child in (*tick.runs.new.values(), *commanded.values()) if child.parent == run.id]
     children = dict.fromkeys((*tick.tx.runs.list_active_children(run.id), *new))
-    reason = f"the run that it works for was {action}d"
+    reason = f"its parent run was {action}d"
     tick.changes.forwarded_commands += [NewRunCommand(child, action, tick.now, reason) for child in children]
     tick.state.schedule_poll(tick.now)
 

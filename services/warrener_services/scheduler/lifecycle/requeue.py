@@ -36,7 +36,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
     count = row.requeues + counts
     if (message := _get_give_up_message(tick, row, count, reason)) is not None:
         tick.transition(
-            row, Transition.FAIL, cause=FailureCause.LOST, message=f"{message}; it is not tried again by itself"
+            row, Transition.FAIL, cause=FailureCause.LOST, message=f"{message}; it will not be retried automatically"
         )
         return
     tick.mark_dirty(row)
@@ -81,7 +81,7 @@ def _get_give_up_message(tick: Tick, row: TaskRow, count: int, reason: str | Non
     return (
         f"it was lost {MAX_LOST_ATTEMPTS} times ({reason})"
         if reason
-        else f"its worker was lost {MAX_LOST_ATTEMPTS} times while it did this"
+        else f"its worker was lost {MAX_LOST_ATTEMPTS} times while running it"
     )
 
 

@@ -221,7 +221,7 @@ def is_cleanup(row: TaskRow) -> bool:
     return has_flag(row.policy, "cleans")
 
 
-def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for its end") -> None:
+def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for it to finish") -> None:
     """Raise `InvalidStateError` if any task that would be rerun is still active."""
     if busy:
         raise InvalidStateError(f"{busy[0].name} is {busy[0].state}, and would run twice; {advice}")
@@ -235,15 +235,17 @@ def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> N
         map_task = graph.rows[row.parent]
         stored_map = get_map_row(tick, map_task.ref)
         if stored_map is None or row.n < stored_map.first:
-            raise InvalidStateError(f"{map_task.name} does not have {row.name} any more; run {map_task.name} again")
+            raise InvalidStateError(
+                f"{row.name} is no longer an item of {map_task.name}; rerun {map_task.name} instead"
+            )
 
 
 def reject_replaced_item(graph: RunGraph, item: TaskRow, rerun: set[int]) -> None:
     """Raise `InvalidStateError` if skipping an item would make its map recompute its list and lose the skip."""
     if item.parent is not None and item.parent in rerun & find_maps_to_relist(graph, rerun, ()):
         name = graph.rows[item.parent].name
-        message = f"a task before {name} was cleaned up, and would run again with all items of {name}"
-        raise InvalidStateError(f"{item.name} cannot be skipped alone: {message}; skip {name} as a whole, or rerun")
+        message = f"a task upstream of {name} was cleaned up, so it would run again along with all items of {name}"
+        raise InvalidStateError(f"{item.name} cannot be skipped on its own: {message}; skip all of {name}, or rerun")
 
 
 def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
@@ -260,7 +262,7 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
         rows |= {row.n: row for row in tick.list_changed_in_run(run.id)}
     for row in rows.values():
         if (fault := find_row_fault(row)) is not None:
-            raise ValueError(f"the row of {row.name} is damaged: {fault}")
+            raise ValueError(f"the database row of {row.name} is corrupt: {fault}")
     if run.state in FINAL_RUN_STATES:
         for row in rows.values():
             if row.state not in FINAL_TASK_STATES:
@@ -320,11 +322,11 @@ def select_fresh_maps(graph: RunGraph, rerun: set[int], named: set[int]) -> set[
     for row in map(graph.rows.__getitem__, sorted(named)):
         if row.parent is not None:
             raise InvalidStateError(
-                f"{row.name} is one item; for fresh items name its map, {graph.rows[row.parent].name}"
+                f"{row.name} is a single item; to recompute the item list, name its map, {graph.rows[row.parent].name}"
             )
     maps = {n for n in rerun if is_map(graph.rows[n])}
     if not maps:
-        raise InvalidStateError("fresh items are for maps, and none would run again; name the map")
+        raise InvalidStateError("there is no item list to recompute, because no map would be rerun; name the map")
     return maps
 
 
@@ -393,7 +395,7 @@ def reopen_tasks(
         override()
     for n in sorted(dropped_items):
         tick.transition(
-            rows[n], Transition.SKIP, cause=SkipReason.REQUESTED, message="its map has found its items anew"
+            rows[n], Transition.SKIP, cause=SkipReason.REQUESTED, message="its map's item list was recomputed"
         )
     _take_in_ended_needs(tick, run, graph, rerun, _outdate_additions(tick, run, graph, rerun - overrides.keys()))
     for n in sorted(rerun):

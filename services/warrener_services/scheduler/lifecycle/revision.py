@@ -113,7 +113,9 @@ class RunRevision:
 def reject_large_run(run: RunRow) -> None:
     """Raise `InvalidStateError` if a run is too large to be revised."""
     if run.tasks > LARGE_RUN_TASKS:
-        raise InvalidStateError(f"the run has {run.tasks:,} tasks; it can be changed with up to {LARGE_RUN_TASKS:,}")
+        raise InvalidStateError(
+            f"the run is too large to change: it has {run.tasks:,} tasks (limit: {LARGE_RUN_TASKS:,})"
+        )
 
 
 def revise_run(
@@ -159,7 +161,7 @@ def revise_run(
         keeps_outcome = keeps_outcome and not graph.final_tasks
     if run.state in FINAL_RUN_STATES and not opened:
         raise InvalidStateError(
-            "no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`"
+            "none of its tasks has failed or changed; upload edited scripts with `--folder`, or use `--from TASK`"
         )
     reject_active_tasks(new_graph.list_active(opened))
     ages = [
@@ -214,7 +216,7 @@ def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None
     is_other_work = (revised.digest, json.loads(revised.params)) != (run.digest, json.loads(run.params))
     if is_other_work and any(entry.what == "rescue" for entry in tick.tx.commands.list_by_run(run.id)):
         raise InvalidStateError(
-            "it takes over the results of an earlier run, so only its priority can change before it starts"
+            "it reuses the results of an earlier run, so only its priority can be changed before it starts"
         )
     definition, _ = _plan_run(tick, revised)
     run.digest, run.params, run.priority, run.revised = revised.digest, revised.params, revised.priority, True
@@ -236,7 +238,9 @@ def _reject_started_tasks(tick: Tick, revision: RunRevision, rows: Iterable[Task
     """Raise `InvalidStateError` if a started task was named for a change. Only an open map can still be changed."""
     for row in rows:
         if row.state is not TaskState.DEFERRED or not revision.can_keep_map_items(tick, row):
-            raise InvalidStateError(f"{row.name} has begun already; after its end, use `warrener rerun --with FILE`")
+            raise InvalidStateError(
+                f"{row.name} has already started; once it has finished, use `warrener rerun --with FILE`"
+            )
 
 
 def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
@@ -253,8 +257,8 @@ def _reject_stale_revision(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -
         for text in map(tick.runs.get_definition, (base_digest, run.digest))
     )
     if adding := [name for name in added_before | added_now if added_before.get(name) != added_now.get(name)]:
-        raise InvalidStateError(f"{adding[0]} has added tasks at the same moment; ask again")
-    raise InvalidStateError("this change builds on an earlier one, which was refused; ask again")
+        raise InvalidStateError(f"{adding[0]} added tasks at the same time; try again")
+    raise InvalidStateError("this change is based on an earlier change that was rejected; try again")
 
 
 def _update_continuing_tasks(
@@ -366,7 +370,7 @@ def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str
 def _plan_run(tick: Tick, run: RunRow) -> tuple[WorkflowDefinition, RunPlan]:
     text = tick.runs.get_definition(run.digest)
     if text is None:
-        raise InvalidStateError("the definition of the run is gone")
+        raise InvalidStateError("the definition of the run is missing from the database")
     try:
         definition = WorkflowDefinition.load_stored(text)
         return definition, definition.plan(
@@ -469,19 +473,21 @@ def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
     run = tick.runs.get_for_update(row.run)
     text = None if run is None else tick.runs.get_definition(run.digest)
     if run is None or text is None:
-        return "the definition of its run is gone"
+        return "the definition of its run is missing from the database"
     if run.state == RunState.ACCEPTED:
-        return "its large run was still being written, and could take no further tasks yet; run the task again"
+        return (
+            "its large run was still being written to the database, and could not accept more tasks yet; rerun the task"
+        )
     try:
         graph = load_run_graph(tick, run)
     except ValueError as error:  # A task row is corrupt.
-        return f"its run can take no further tasks: {error}"
+        return f"cannot add tasks to its run: {error}"
     try:
         definition = _with_added(tick, run, text, row.name, json.loads(output))
         tick.runs.save_definition(definition)
         revise_run(tick, run, graph, {"digest": definition.digest})
     except (InvalidWorkflowError, InvalidStateError) as error:
-        return f"its output adds no right tasks: {error}"
+        return f"the tasks in its output are invalid: {error}"
     remove_outdated_tasks(tick, run)
     return ""
 
@@ -520,7 +526,7 @@ def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json
     try:
         extended = _with_added(tick, run, text, row.name, output if has_tasks(output) else {"tasks": {}})
     except InvalidWorkflowError as error:
-        raise InvalidStateError(f"this output of {row.name} adds no right tasks: {error}") from error
+        raise InvalidStateError(f"the tasks in this output of {row.name} are invalid: {error}") from error
     tick.runs.save_definition(extended)
     return {"digest": extended.digest}
 

@@ -39,9 +39,12 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
     deadline = get_start_deadline(tick, row)
     if deadline is None or tick.now < deadline:
         return False
-    reason = "no worker could start it within" if need is None else f"{need} ended too late for"
+    reason = "no worker could start it within" if need is None else f"{need} finished too late for"
     tick.transition(
-        row, Transition.EXPIRE, message=f"{reason} its grace of {parse_policy(row.policy).grace_s:g} s", worker=None
+        row,
+        Transition.EXPIRE,
+        message=f"{reason} its start timeout of {parse_policy(row.policy).grace_s:g} s",
+        worker=None,
     )
     return True
 

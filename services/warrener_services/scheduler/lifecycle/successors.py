@@ -41,7 +41,7 @@ from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
-AWAITING_APPROVAL_MESSAGE = "it waits for a person: warrener approve"
+AWAITING_APPROVAL_MESSAGE = "it is waiting for approval: warrener approve"
 """The status message of a task that is waiting for manual approval."""
 _CLEANUP_RECHECK = timedelta(seconds=1)
 _FAILURE_CONDITIONS = ("failed", "done")
@@ -218,19 +218,15 @@ def _record_blocking_reason(row: TaskRow, need: TaskRow, condition: str | None, 
     elif row.message is None:
         by_case = need.state is TaskState.SUCCEEDED and (condition or "").startswith(ON_CASE)
         row.cause = SkipReason.CASE if by_case else SkipReason.NEED
-        outcome = "has not begun" if condition == ON_STARTED else _describe_state(need.state)
-        row.message = f"{need.name} has chosen {get_chosen_case(need)}" if by_case else f"{need.name} {outcome}"
+        outcome = "never started" if condition == ON_STARTED else _describe_state(need.state)
+        row.message = f"{need.name} selected the case {get_chosen_case(need)}" if by_case else f"{need.name} {outcome}"
 
 
 def _describe_state(state: TaskState) -> str:
-    verb = (
-        "is"
-        if state is TaskState.UPSTREAM_FAILED
-        else "was"
-        if state in (TaskState.SKIPPED, TaskState.CANCELLED)
-        else "has"
-    )
-    return f"{verb} {state.value.replace('_', ' ')}"
+    if state is TaskState.UPSTREAM_FAILED:
+        return "did not run because of an upstream failure"
+    verb = "was" if state in (TaskState.SKIPPED, TaskState.CANCELLED) else "has"
+    return f"{verb} {state.value}"
 
 
 def _excuse_handled_failures(tick: Tick, handler: TaskRow) -> None:
@@ -301,7 +297,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
             row,
             Transition.SKIP,
             cause=SkipReason.WHEN,
-            message=f"its condition does not hold: {unresolved_spec['when']}",
+            message=f"its `when` condition is false: {unresolved_spec['when']}",
         )
         return False
     has_waited = tick.state.maps.get(row.ref) is not None  # The map is already open if an operator is retrying it.

@@ -86,7 +86,7 @@ async def _read_chunks(stream: asyncio.StreamReader) -> AsyncIterator[ExpansionC
             yield pickle.loads(await stream.readexactly(length))  # noqa: S301 - written by our own subprocess
     except asyncio.IncompleteReadError as error:
         raise PlanningAbortedError(
-            "thinking it through ended early; perhaps it took more memory than there is"
+            "the planning process exited early, possibly because it ran out of memory"
         ) from error
 
 
@@ -97,7 +97,7 @@ def main() -> None:
     try:
         chunks = asyncio.run(_run_job(store_url, job))
     except Exception as error:  # noqa: BLE001 - logged here; the scheduler quarantines the run for a while
-        sys.exit(f"cannot think a large run through: {describe_error(error)}")
+        sys.exit(f"cannot plan a large run: {describe_error(error)}")
     for chunk in chunks:
         pickled = pickle.dumps(chunk)
         sys.stdout.buffer.write(len(pickled).to_bytes(_LENGTH_BYTES) + pickled)

@@ -100,10 +100,10 @@ class OutboxPublisher:
                     await self._drained.wait()
             if not has_warned and should_wait() and asyncio.get_running_loop().time() >= warn_at_s:
                 has_warned = True
-                reason = self._broker.get_error() or "it is slow"
-                log.warning("waiting for the broker to take messages", unsent=self._unsent, why=reason)
+                reason = self._broker.get_error() or "the broker is slow"
+                log.warning("waiting for broker to accept messages", unsent=self._unsent, reason=reason)
         if has_warned and not stop.is_set():
-            log.info("the broker takes messages again")
+            log.info("broker is accepting messages again")
 
     def _start_sending(self, messages: Sequence[Message], sending: Coroutine[Any, Any, None]) -> None:
         self._unsent += len(messages)
@@ -122,7 +122,7 @@ class OutboxPublisher:
             try:
                 await self._broker.publish_best_effort(messages)
             except BrokerUnavailableError as error:
-                log.debug("messages got lost", messages=len(messages), reason=str(error))
+                log.debug("best-effort messages lost", messages=len(messages), reason=str(error))
         self._mark_sent(messages)
 
     async def _send_reliably(self, message: Message) -> None:
@@ -145,7 +145,7 @@ class OutboxPublisher:
             await self._redeclare_queue(queue)
             return False
         except InvalidRequestError as error:
-            log.error("the broker cannot take a message", kind=message.kind, reason=str(error))
+            log.error("broker rejected message", kind=message.kind, reason=str(error))
             return True
         except BrokerUnavailableError:
             return False

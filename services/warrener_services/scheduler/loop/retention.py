@@ -82,7 +82,7 @@ class RetentionPolicy:
                 settings, {name: configured[name] for name in _POLICY_SETTINGS & configured.keys()}
             )
         except ValidationError:
-            log.warning("no run leaves the store: its configuration cannot be read; upgrade and restart this program")
+            log.warning("cannot parse retention settings, keeping all runs; upgrade and restart this service")
             return cls(dead_letter_retention=MAX_DURATION)
         return cls(
             effective.keep_runs,
@@ -115,7 +115,7 @@ class RetentionCleaner:
             try:
                 await self.purge(epochs)
             except OSError as error:
-                log.error("cannot archive finished runs; they stay in the store", reason=str(error))
+                log.error("cannot archive finished runs, keeping them in the database", reason=str(error))
 
     async def purge(self, epochs: Mapping[int, int]) -> int:
         """Archive or delete all expired rows, and return how many rows were removed."""
@@ -134,15 +134,15 @@ class RetentionCleaner:
                 while number := await _run_throttled(self._purge_batch(shard, epoch, now - self._policy.run_retention)):
                     deleted += number
                     if await self._load_policy() != self._policy:  # An administrator may be correcting a mistake.
-                        log.info("a purge stopped: its policy has changed", rows=deleted)
+                        log.info("purge stopped because retention settings changed", rows=deleted)
                         return deleted
             deleted += await self._purge_definitions(epochs, self._policy.run_retention)
         if self._policy.archive is not None and self._policy.archive_retention is not None:
             old = await asyncio.to_thread(self._policy.archive.delete_expired, now, self._policy.archive_retention)
             if old:
-                log.info("old files left the archive", files=[path.name for path in old])
+                log.info("deleted expired archive files", files=[path.name for path in old])
         if deleted:
-            log.info("finished runs left the store", rows=deleted, archived=self._policy.archive is not None)
+            log.info("purged finished runs from the database", rows=deleted, archived=self._policy.archive is not None)
         return deleted
 
     async def _compact_occurrences(self, epoch: int, before: datetime) -> None:
@@ -222,7 +222,7 @@ async def _answer_run_end_request(
     try:
         ends = await store.read(lambda tx: load_run_statuses(tx, request.runs, clock.now()))
     except StoreUnavailableError as error:
-        log.debug("cannot say which runs are over", reason=str(error))
+        log.debug("cannot answer run completion request", reason=str(error))
         return
     body = encode(RunCompletionResponse(kid=config.keys.signer.kid, token=request.token, ends=ends))
     await broker.publish(

@@ -122,7 +122,9 @@ class SchedulerService:
                     has_failed = False
                 except* (UnavailableError, FencedError) as group:
                     for error in _flatten_errors(group):
-                        log.warning("scheduling stopped; beginning again from the store", reason=describe_error(error))
+                        log.warning(
+                            "scheduling interrupted, reloading state from the database", reason=describe_error(error)
+                        )
                 # This must be outside `except*`, which would wrap the cancellation in an exception group.
                 raise_if_cancelled(before)
                 if has_failed:
@@ -136,7 +138,7 @@ class SchedulerService:
                 await self._leases.release()
                 await self._save_run_times()
         except (StoreUnavailableError, TimeoutError) as error:
-            log.warning("could not give up the shards; others take them after the lease", reason=str(error))
+            log.warning("cannot release shards, other schedulers take over when the leases expire", reason=str(error))
 
     async def _run_session(self) -> None:
         epochs = await self._wait_for_shards()
@@ -152,7 +154,10 @@ class SchedulerService:
         """Synchronize with the database's clock, and return the adjustment. An adjustment resets the engine's state."""
         adjustment = await self._clock.sync()
         if adjustment:
-            log.warning("the clock is not the database's; following that", behind_s=round(adjustment.total_seconds()))
+            log.warning(
+                "local clock differs from database clock, using database time",
+                behind_s=round(adjustment.total_seconds()),
+            )
             self._engine.reset()
         return adjustment
 
@@ -160,7 +165,7 @@ class SchedulerService:
         """Raise or resolve the clock skew alert, once after startup and whenever stored timestamps were corrected."""
         skew, first = self._leases.previous_leader_skew, not self._has_reported_clock
         if skew:
-            log.warning("corrected moments that lay in the future", ahead_s=round(skew.total_seconds()))
+            log.warning("corrected timestamps that were in the future", ahead_s=round(skew.total_seconds()))
         if skew or first:
             alert, now = build_clock_skew_alert(self._name, adjustment, skew), self._clock.now()
             await self._store.apply(lambda _: (None, ChangeSet(alerts=[(alert, now)])))
@@ -230,18 +235,18 @@ class SchedulerService:
                 await tick_loop.run(self._rebalancing)
                 deadline.reschedule(asyncio.get_running_loop().time() + _FLUSH_TIMEOUT_S)
         except TimeoutError:
-            log.warning("the broker confirms too slowly; the rest stays in the outbox, and is sent again")
+            log.warning("timed out waiting for broker confirmations, outbox messages will be resent")
         crash_point("scheduler.leaving")
         sent = publisher.take_confirmed(force=True)
         await self._store.apply(lambda _: (None, ChangeSet(sent_message_ids=sent)))
-        log.info("shards move; going on with those that are ours then")
+        log.info("rebalancing shards")
 
     async def _wait_for_shards(self) -> dict[int, int]:
         """Wait until this scheduler leads at least one shard, and return the epochs of its shards."""
         has_logged = False
         while not (epochs := await self._acquire_shards()):
             if not has_logged:
-                log.info("standing by: no shard is free that this scheduler should have")
+                log.info("standing by: no shard is available for this scheduler")
                 has_logged = True
             await asyncio.sleep(self._leases.renew_interval_s)
         return epochs

@@ -149,11 +149,13 @@ class ShardLeaseManager:
     def _check_unique_name(self, schedulers: Sequence[SchedulerRow]) -> None:
         for row in schedulers:
             if row.name == self._name and row.life != self._instance_id:
-                raise FencedError(f"another scheduler is called {self._name} too; give each its own WARRENER_WORKER")
+                raise FencedError(
+                    f"another scheduler is also named {self._name}; give each scheduler a unique WARRENER_WORKER"
+                )
 
     def _update_peers(self, others: frozenset[str]) -> None:
         if others != self.others:
-            log.info("the schedulers that take part changed", others=sorted(others))
+            log.info("set of active schedulers changed", others=sorted(others))
         self.others = others
 
 

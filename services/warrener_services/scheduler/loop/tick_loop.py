@@ -127,7 +127,7 @@ class TickLoop:
         for current in self._in_progress:
             if not current.task.done() and asyncio.get_running_loop().time() - current.started_s > _ROUND_TIMEOUT_S:
                 raise StoreUnavailableError(
-                    f"a round has not come to its end in {_ROUND_TIMEOUT_S:.0f} s; it is given up"
+                    f"a scheduling round did not finish within {_ROUND_TIMEOUT_S:.0f} s and was abandoned"
                 )
 
     def _get_time_to_poll_s(self) -> float:
@@ -168,7 +168,7 @@ class TickLoop:
         started_s = asyncio.get_running_loop().time()
         if any(current.task.done() and not _has_succeeded(current.task) for current in self._in_progress):
             # The in-memory state has changes that were never committed.
-            raise DependentWriteError("the round before it failed after this one was begun")
+            raise DependentWriteError("the previous scheduling round failed after this one had started")
         await self._tick([*arrived, *submissions], computed)
         self._batch_sizer.adapt(submissions=len(submissions), seconds=asyncio.get_running_loop().time() - started_s)
         await self._ack(arrived, submissions)
@@ -263,9 +263,11 @@ class TickLoop:
                 error = another
             else:
                 return
-        log.error("a tick failed; trying its messages one by one", messages=len(deliveries), exc_info=error)
+        log.error("tick failed, retrying its messages individually", messages=len(deliveries), exc_info=error)
         if not deliveries:
-            raise StoreUnavailableError(f"the scheduler's own round failed: {describe_error(error)}") from error
+            raise StoreUnavailableError(
+                f"a scheduling round without any messages failed: {describe_error(error)}"
+            ) from error
         for delivery in deliveries:
             for part in split_reports(delivery):
                 await self._handle_alone(part)
@@ -280,21 +282,21 @@ class TickLoop:
         culprit = self._engine.quarantine_failed_row(error)
         await self._load()
         if culprit is not None:
-            log.error("cannot work with a row", row=str(culprit), exc_info=error)
+            log.error("cannot process database row", row=str(culprit), exc_info=error)
         return culprit is not None
 
     async def _handle_alone(self, delivery: Delivery) -> None:
         """Try one message up to three times, and then dead-letter it. A hint is dropped after its first failure."""
         if delivery.kind in HINT_KINDS:
             if reason := await self._try_message(delivery):
-                self._engine.state.count_ignored("a hint that cannot be handled")
-                log.debug("dropped a hint", kind=delivery.kind, reason=reason)
+                self._engine.state.count_ignored("control message that failed")
+                log.debug("dropped control message", kind=delivery.kind, reason=reason)
             return
         for _ in range(_MAX_MESSAGE_TRIES):
             reason = await self._try_message(delivery)
             if not reason:
                 return
-            log.error("a message failed", kind=delivery.kind, message_id=delivery.message_id, reason=reason)
+            log.error("message handling failed", kind=delivery.kind, message_id=delivery.message_id, reason=reason)
         now = self._clock.now()
         effects = await self._store.apply(lambda tx: self._engine.dead_letter(tx, delivery, reason, now))
         self._publisher.publish(effects.reliable_messages, effects.best_effort_messages)

@@ -48,7 +48,9 @@ class ScheduleEvaluator:
         """Raise an alert if `max_waiting` has delayed the next occurrence beyond `late`, or return when it will."""
         late_at = self._get_next_late_time()
         if late_at is not None and late_at <= self._now:
-            self._alert_lagging("falls behind: `max_waiting` has held back its next fire for longer than `late`")
+            self._alert_lagging(
+                "is falling behind: `max_waiting` has delayed its next occurrence for longer than `late`"
+            )
             return None
         return late_at
 
@@ -113,20 +115,24 @@ class ScheduleEvaluator:
         overlap, ahead = self._schedule.overlap, self._queued_count
         keeps_all = occurrence.reason is OccurrenceReason.CAUGHT_UP and self._schedule.misfire == "all"
         if overlap == "skip" and (self._active_runs or ahead) and not keeps_all:
-            blocker = f"run {self._active_runs[0]} goes on" if self._active_runs else "an earlier fire has its turn"
+            blocker = (
+                f"run {self._active_runs[0]} is still active"
+                if self._active_runs
+                else "an earlier occurrence is still waiting"
+            )
             self._batch.skip(occurrence, OccurrenceReason.OVERLAP, blocker)
         elif overlap in ("replace_waiting", "cancel_running") and not keeps_all:
             self._supersede(occurrence)
         elif ahead >= MAX_WAITING_OCCURRENCES:
             self._batch.skip(occurrence, OccurrenceReason.QUEUE_FULL)
             self._alert_lagging(
-                f"loses fires: {MAX_WAITING_OCCURRENCES:,} of them wait for their turn, and later ones are skipped"
+                f"is skipping occurrences: {MAX_WAITING_OCCURRENCES:,} are already waiting, which is the maximum"
             )
         else:
             self._waiting.append(self._batch.save(occurrence))
 
     def _supersede(self, occurrence: OccurrenceRow) -> None:
-        by = f"by the fire of {format_timestamp(occurrence.logical_time)}"
+        by = f"by the occurrence at {format_timestamp(occurrence.logical_time)}"
         for old in (*self._read_waiting(MAX_WAITING_OCCURRENCES), *self._waiting):
             self._batch.skip(old, OccurrenceReason.SUPERSEDED, by)
         self._unread_count, self._waiting = 0, [self._batch.save(occurrence)]
@@ -176,12 +182,12 @@ class ScheduleEvaluator:
             and logical_time <= row.filled_to
             and self._batch.filter_with_runs(row.name, [logical_time])
         ):
-            self._batch.skip(occurrence, OccurrenceReason.EXISTS, "a backfill has run it")
+            self._batch.skip(occurrence, OccurrenceReason.EXISTS, "a backfill has already run it")
         elif (decided := self._batch.start(occurrence, row.deployed, self._schedule)).run is None:
-            self._alert_lagging(f"loses fires: {decided.detail or ''}")
+            self._alert_lagging(f"is skipping occurrences: {decided.detail or ''}")
         elif row.is_troubled and self._is_keeping_up():
             row.is_troubled = False
-            self._tick.alert(_build_alert(row.deployed, "keeps up again", resolved=True))
+            self._tick.alert(_build_alert(row.deployed, "has caught up", resolved=True))
 
     def _build_occurrence(self, logical_time: datetime) -> OccurrenceRow:
         return new_occurrence(self._row.deployed, logical_time, SCHEDULE_ORIGIN, self._schedule.zone, self._now)
@@ -214,7 +220,9 @@ def _skip_superseded_times(batch: OccurrenceBatch, row: ScheduleRow, zone: ZoneI
     if (logical_time := _find_superseded_time(row)) is not None:
         occurrence = new_occurrence(row.deployed, logical_time, SCHEDULE_ORIGIN, zone, batch.tick.now)
         batch.skip(
-            occurrence, OccurrenceReason.CHANGED, f"like all later ones until {format_timestamp(row.deployed.since)}"
+            occurrence,
+            OccurrenceReason.CHANGED,
+            f"also applies to all later occurrences until {format_timestamp(row.deployed.since)}",
         )
         row.cursor = logical_time
 

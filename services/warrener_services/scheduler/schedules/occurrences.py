@@ -174,7 +174,7 @@ class OccurrenceBatch:
             self._definitions, self._unread = self.tick.tx.runs.get_short_definitions(self._unread), {}
         if deployed.digest not in self._definitions:
             text = self.tick.runs.get_definition(deployed.digest)
-            assert text is not None, "its definition is gone"
+            assert text is not None, "the deployed workflow's definition is missing"
             self._definitions[deployed.digest] = text
         return self._definitions[deployed.digest]
 

@@ -77,8 +77,8 @@ class LostQueueTracker:
             found = [(row.ref, row.attempt) for row in in_flight if self._was_lost(row, now)]
             if found:
                 log.warning(
-                    "queues are gone; placing their unclaimed orders anew",
-                    queues=len(self._queues), for_example=min(self._queues), orders=len(found),
+                    "queues were lost, requeuing their unclaimed tasks",
+                    queues=len(self._queues), example_queue=min(self._queues), tasks=len(found),
                 )  # fmt: skip
             self._queues.clear()
             self._attempts.update(dict.fromkeys(found))

@@ -374,7 +374,8 @@ class SchedulerState:
         self.cleaned_up_at = now
         if self.ignored:
             log.warning(
-                "ignored messages without proof: a stranger may be writing to the broker", **self._take_ignored_counts()
+                "ignored invalid messages; an unauthorized client may be publishing to the broker",
+                **self._take_ignored_counts(),
             )
         self.fleet.remove_expired(now)
         self.lost_queues.remove_expired(now - _LOST_QUEUE_RETENTION)

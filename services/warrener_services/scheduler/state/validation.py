@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 
 _INTEGER_TYPES = (int,) * 5
-INVALID_NUMBERS_MESSAGE = "it has a number, or a moment, that no task can have"
+INVALID_NUMBERS_MESSAGE = "it has an invalid number or timestamp"
 
 
 def filter_valid_tasks(state: SchedulerState, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
@@ -49,7 +49,7 @@ def quarantine_row(
 ) -> None:
     """Ignore a row for `ROW_QUARANTINE_TIME`, and have the next tick raise `alert` or a default corruption alert."""
     if not state.is_quarantined(name, now):
-        log.error("a row of the store cannot be worked with; leaving it aside for a while", row=str(name), fault=fault)
+        log.error("quarantined database row that cannot be processed", row=str(name), fault=fault)
         state.pending_alerts.append(alert or _build_alert(name, fault))
     state.quarantined_rows[name] = now + ROW_QUARANTINE_TIME
     if isinstance(name, TaskRef):
@@ -62,14 +62,14 @@ def find_row_fault(row: TaskRow) -> str | None:
         parse_policy(row.policy)
         TaskKind(row.kind)
         if not isinstance(from_json(row.section), dict):
-            return "its section is no JSON object"
+            return "its task spec is not a JSON object"
         if max(map(len, (row.name, row.workflow, row.lane))) > MAX_SHORT_STRING_LENGTH:
             return "it has a name that is too long for a message"
         parse_limit_uses(row.limits)
         if row.state in LEASED_STATES and (row.worker is None or row.boot is None):
-            return "it runs, and nobody has it"
+            return "it is running but has no worker"
     except ValidationError as error:
-        return f"its policy cannot be read: {error.errors()[0]['msg']}"
+        return f"its policy is invalid: {error.errors()[0]['msg']}"
     except (ValueError, TypeError) as error:
         return describe_error(error)
     return None if has_valid_numbers(row) else INVALID_NUMBERS_MESSAGE
@@ -94,8 +94,8 @@ def _build_alert(name: Hashable, fault: str) -> Alert:
     return Alert(
         AlertKind.ROW_QUARANTINED,
         named,
-        f"A scheduler cannot work with the row of {named} in the database: {fault}",
-        cause="A person wrote to the database by hand, or the database was damaged.",
+        f"A scheduler cannot process the database row of {named}: {fault}",
+        cause="The database was edited manually, or is corrupt.",
         suggested_command="warrener schedules"
         if named.startswith("schedule/")
         else f"warrener status {named.partition('/')[0]}",

@@ -21,17 +21,18 @@ from warrener.scheduling.alerts import Alert, AlertKind
 _ALERT_KIND_BY_STATE = {TaskState.FAILED: AlertKind.TASK_FAILED, TaskState.EXPIRED: AlertKind.START_TIMEOUT}
 
 _CAUSE_EXPLANATIONS: dict[str, str] = {
-    FailureCause.EXIT: "The command itself failed, or was killed, for example for want of memory.",
-    FailureCause.OOM: "It needed more memory than it asked for, or than its host had.",
-    FailureCause.ERROR: "The function raised, or the command could not be started.",
-    FailureCause.TIMEOUT: "It ran longer than its timeout: it hangs, or has more to do than was thought.",
-    FailureCause.BEFORE: "The command before the main one failed, so the main one did not run.",
-    FailureCause.AFTER: "The main command ended, and the one after it failed.",
-    FailureCause.STAGE: "A source is missing or damaged, or a disk is full.",
-    FailureCause.ENV: "The environment cannot be built: a package is missing, or the index cannot be reached.",
-    FailureCause.TEMPLATE: "A template of the workflow does not fit the outputs that it got.",
-    FailureCause.LOST: "Its worker died, or was cut off.",
-    FailureCause.REFUSED: "No worker may or can do this: an unknown function, or a path outside its roots.",
+    FailureCause.EXIT: "The command failed or was killed, for example because it ran out of memory.",
+    FailureCause.OOM: "The task needed more memory than it requested, or more than its host had.",
+    FailureCause.ERROR: "The function raised an exception, or the command could not be started.",
+    FailureCause.TIMEOUT: "The task exceeded its timeout. It is hanging, or needs more time than expected.",
+    FailureCause.BEFORE: "The `before` command failed, so the main command did not run.",
+    FailureCause.AFTER: "The main command finished, but the `after` command failed.",
+    FailureCause.STAGE: "A source file is missing or corrupt, or a disk is full.",
+    FailureCause.ENV: "The environment could not be built: a package is missing, or the package index is unreachable.",
+    FailureCause.TEMPLATE: "A workflow template could not be rendered with the upstream outputs that it received.",
+    FailureCause.LOST: "The task's worker crashed or lost its connection.",
+    FailureCause.REFUSED: "The worker refused the task, for example because the function is unknown or a path is "
+    "outside its allowed directories.",
 }
 
 
@@ -51,13 +52,13 @@ def build_task_end_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
 def build_recovery_alert(row: TaskRow, handler: TaskRow) -> Alert:
     """Return the alert that resolves a task's failure alert, because a handler task has recovered from it."""
     kind = _get_alert_kind(row) or AlertKind.TASK_FAILED
-    return _build_task_alert(kind, row, f"{handler.name} has made up for the failure of {row.name}.", resolved=True)
+    return _build_task_alert(kind, row, f"{handler.name} has handled the failure of {row.name}.", resolved=True)
 
 
 def build_reopen_alert(row: TaskRow) -> Alert | None:
     """Return the alert that resolves a task's failure alert on a retry. Call this before the task's state changes."""
     kind = _get_alert_kind(row)
-    return None if kind is None else _build_task_alert(kind, row, f"{row.name} is given another go.", resolved=True)
+    return None if kind is None else _build_task_alert(kind, row, f"{row.name} is being retried.", resolved=True)
 
 
 def _get_alert_kind(row: TaskRow) -> AlertKind | None:
@@ -83,7 +84,10 @@ def _build_failure_alert(kind: AlertKind, row: TaskRow, run: RunRow) -> Alert:
     tried = f" after {row.tries} tries" if row.tries > 1 else ""
     outcome = "expired" if kind is AlertKind.START_TIMEOUT else f"failed{tried}"
     if kind is AlertKind.START_TIMEOUT:
-        cause = "All workers were busy or away for the whole of its grace, or the tasks before it took that long."
+        cause = (
+            "All workers were busy or unavailable until the task's start timeout (`grace`) passed, "
+            "or its dependencies took too long."
+        )
     else:
         cause = _CAUSE_EXPLANATIONS.get(row.cause or "", "")
     return _build_task_alert(
@@ -121,7 +125,7 @@ def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
         f"{row.name} of {row.workflow} was due at {row.deadline_at:%Y-%m-%d %H:%M:%S} UTC and {row.state}"
         f" {late_s:.0f} s later.",
         run,
-        cause="The task, or one that it needs, took longer than expected, or waited for workers with room.",
+        cause="The task or one of its dependencies took longer than expected, or had to wait for a free worker.",
         suggested_command=_format_status_command(row),
     )  # fmt: skip
     resolution = _build_task_alert(
@@ -153,7 +157,7 @@ def build_run_end_alerts(run: RunRow, occasions: str) -> list[Alert]:
 def build_run_rejected_alert(run: RunRow, reason: str) -> Alert:
     """Return the alert for an accepted run that cannot be planned."""
     return Alert(
-        AlertKind.TASK_FAILED, run.id, f"Run {run.id} of {run.workflow} cannot be begun: {reason}", owner=run.owner,
+        AlertKind.TASK_FAILED, run.id, f"Run {run.id} of {run.workflow} cannot start: {reason}", owner=run.owner,
         project=run.project,
         suggested_command=f"warrener status {run.id}",
     )  # fmt: skip
@@ -162,21 +166,25 @@ def build_run_rejected_alert(run: RunRow, reason: str) -> Alert:
 def build_run_quarantined_alert(run: RunId, fault: str) -> Alert:
     """Return the alert for a large run whose background planning was aborted."""
     return Alert(
-        AlertKind.ROW_QUARANTINED, run, f"Large run {run} has to wait, and is tried again every minute: {fault}.",
-        cause="The process that thinks it through was killed, or failed; then the scheduler's log says why.",
+        AlertKind.ROW_QUARANTINED,
+        run,
+        f"Large run {run} could not be planned, and will be retried every minute: {fault}.",
+        cause="The planning subprocess was killed or failed. If it failed, the scheduler's log has the error.",
         suggested_command=f"warrener status {run}",
-    )  # fmt: skip
+    )
 
 
 def build_dead_letter_alert(message: DeadLetterRow) -> Alert:
     """Return the alert for a dead letter. All dead letters share one incident, which counts them."""
     return Alert(
-        AlertKind.MESSAGE_DEAD_LETTERED, "parked",
-        f"A message {message.kind or 'without a kind'} to {message.routing_key or 'nowhere'} was parked:"
-        f" {message.reason}",
-        cause="A program of another version, a wrong key, or a stranger who writes to the broker.",
+        AlertKind.MESSAGE_DEAD_LETTERED,
+        "parked",
+        f"A message {message.kind or 'without a kind'} with routing key {message.routing_key or '(none)'} was "
+        f"dead-lettered: {message.reason}",
+        cause="A service has a different version or the wrong key, "
+        "or an unauthorized client is publishing to the broker.",
         suggested_command="warrener parked list",
-    )  # fmt: skip
+    )
 
 
 def build_clock_skew_alert(scheduler: str, behind: timedelta, ahead: timedelta) -> Alert:
@@ -189,18 +197,17 @@ def build_clock_skew_alert(scheduler: str, behind: timedelta, ahead: timedelta) 
     """
     if ahead:
         text = (
-            f"The database has moments that lie {_format_duration(ahead)} in the future of {scheduler}; "
-            "what would have been due"
-            " too late was corrected"
+            f"The database had timestamps {_format_duration(ahead)} ahead of the clock of {scheduler}; "
+            "the affected due times were corrected"
         )
-        cause = "The clock of a host was ahead before, or the clock of this one is behind now."
+        cause = "Another host's clock was ahead earlier, or this host's clock is behind now."
     elif behind:
         direction = "behind" if behind > timedelta() else "ahead of"
         text = (
             f"The clock of {scheduler} is {_format_duration(abs(behind))} {direction} the database's; "
-            "the scheduler follows that"
+            "the scheduler is using the database's time"
         )
-        cause = "The host was started before it had asked a time server, or asks none."
+        cause = "The host does not synchronize its clock with a time server, or had not done so yet."
     else:
         return Alert(AlertKind.CLOCK_SKEW, scheduler, f"{scheduler} and the database agree on the time.", resolved=True)
     return Alert(AlertKind.CLOCK_SKEW, scheduler, f"{text}.", cause=cause, suggested_command="timedatectl")

@@ -83,7 +83,7 @@ def refresh_scheduling_policy(state: SchedulerState, tx: Transaction) -> None:
     try:
         state.scheduling = load_active_policy(tx, state.scheduling)
     except ValueError as error:
-        log.error("going on with an earlier scheduling file", reason=str(error))
+        log.error("invalid scheduling policy, keeping previous version", reason=str(error))
         state.scheduling = state.scheduling._replace(version=tx.scheduling.get_version())
     shares = state.scheduling.policy.shares
     if shares is not None:

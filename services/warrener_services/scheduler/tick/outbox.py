@@ -148,7 +148,7 @@ class TickOutbox:
             by_shard.setdefault(get_run_shard(part.run), []).append(part)
         for shard, batch in by_shard.items():
             if shard >= self._config.shards:
-                log.warning("dropped parts that name an unknown shard", shard=shard, kind=message.KIND)
+                log.warning("dropped message parts for unknown shard", shard=shard, kind=message.KIND)
                 continue
             body = message.model_copy(update={field: batch})
             self.reliable.append((shard, self._encode_message(REPORTS_EXCHANGE, str(shard), body)))

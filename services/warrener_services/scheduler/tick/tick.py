@@ -447,7 +447,7 @@ class Tick:
         """Return the start index and the items of the chunk of a map's list that contains `position`."""
         new = [chunk for chunk in self.changes.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position]
         chunk = new[-1] if new else self.tx.maps.get_item_chunk(ref, position)
-        assert chunk is not None, "an item is made from its list"
+        assert chunk is not None, "the map's item list must contain this position"
         return chunk.first, parse_item_chunk(chunk.items)
 
     def get_upstream_results(self, run: RunId, unresolved_spec: Mapping[str, Any]) -> TaskResults:
@@ -584,5 +584,5 @@ class Tick:
         touched.update(change.row.shard for change in self._changed.values())
         touched.update(run.shard for run in self.runs.changed.values())
         epochs = {shard: self.state.epochs[shard] for shard in touched if shard in self.state.epochs}
-        assert len(epochs) == len(touched), "a tick touches owned shards only"
+        assert len(epochs) == len(touched), "a tick may only write to shards that this scheduler leads"
         return epochs

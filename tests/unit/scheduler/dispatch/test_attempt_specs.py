@@ -42,7 +42,9 @@ def test_task_at_maximum_timeout_fails_without_retry_and_explains_why(
     assert [fail(harness, worker, FailureCause.TIMEOUT) for _ in range(2)] == [60, 120]
     row = harness.get_task(run)
     assert (row.state, row.cause, row.tries) == (TaskState.FAILED, "timeout", 2)
-    assert row.message == "late; it is not tried again, because its timeout cannot grow any more\nlast lines"
+    assert (
+        row.message == "late; it will not be retried, because its timeout cannot be increased any further\nlast lines"
+    )
 
 
 def test_grown_timeout_survives_restart_and_is_reset_by_manual_retry(

@@ -68,7 +68,7 @@ def test_multi_slot_task_is_sent_to_worker_with_enough_free_slots(harness: Sched
     dispatch = harness.last_dispatch()
     small, large = harness.workers["small"], harness.workers["large"]
     harness.deliver(small.claim(dispatch))
-    assert small.refusals == [(dispatch.ref, "it was meant for another worker")]
+    assert small.refusals == [(dispatch.ref, "it was dispatched to another worker")]
     assert harness.engine.state.used_slots["large"] == 5
     harness.grant(large, dispatch)
     assert harness.engine.state.used_slots["large"] == 5

@@ -125,7 +125,7 @@ def test_generated_tasks_cannot_move_run_directory(harness: SchedulerHarness) ->
     )
     for _ in range(3):
         harness.advance(seconds=1)
-    assert "has its folder at site east" in str(harness.get_task(run, 1).message)
+    assert "directory is at site east" in str(harness.get_task(run, 1).message)
 
 
 def test_worker_message_for_lost_attempt_is_recorded(harness: SchedulerHarness) -> None:

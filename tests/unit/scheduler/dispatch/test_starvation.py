@@ -133,7 +133,7 @@ def test_why_counts_tasks_ahead_in_all_queues_served_by_same_workers() -> None:
     events_harness.submit({"urgent": job(priority=9), "low": job(priority=0), "plain": job()})
     events_harness.advance(seconds=2)
     last = events_harness.submit({"a": job(weight=2)})
-    assert "3 ready tasks are ahead of it, first urgent of run" in events_harness.explain(last)
+    assert "3 ready tasks are ahead of it, starting with urgent of run" in events_harness.explain(last)
     assert "1 ready task is ahead of it: urgent of run" in events_harness.explain(first, "heavy")
 
 

@@ -96,7 +96,7 @@ def test_first_claim_sets_run_site_when_tasks_are_claimed_at_two_sites(harness: 
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job()})
     harness.deliver(north.claim(harness.last_dispatch("a")), south.claim(harness.last_dispatch("b")))
-    assert [reason for _, reason in south.refusals] == ["its run works at site north"]
+    assert [reason for _, reason in south.refusals] == ["its run is bound to site north"]
     harness.advance(seconds=0.5)
     assert harness.routes[-1] == ("worker.job-n", ["b"], True)
     assert harness.get_run(run).site == "north"

@@ -51,7 +51,7 @@ def test_oversized_submission_becomes_truncated_dead_letter(harness: SchedulerHa
     )
     assert harness.list_runs() == []
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
-    assert "at most 1,048,576" in dead_letters.reason
+    assert "limit: 1,048,576" in dead_letters.reason
     assert len(dead_letters.body) == MAX_BODY_BYTES
 
 
@@ -59,7 +59,7 @@ def test_dead_letter_from_another_service_is_stored_with_its_origin(harness: Sch
     headers = {"reason": "no", "origin_exchange": "x", "origin_routing_key": "y", "origin_kind": "orders/1", "z": "1"}
     harness.deliver(harness.make_delivery(b"body", kind="parked/1", queue="parked", headers=headers))
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
-    assert dead_letters.reason == 'another program says: "no"; it says that it came from "x y"'
+    assert dead_letters.reason == 'rejected by another service: "no"; unverified origin: "x y"'
     assert (dead_letters.exchange, dead_letters.headers) == ("warrener.parked", headers)
 
 

@@ -36,7 +36,7 @@ def test_full_disk_quarantines_host_and_successful_probe_releases_it(harness: Sc
     harness.deliver(other.heartbeat(), one.heartbeat())
     harness.advance(seconds=1)
     assert 0 in one.slot_limits
-    assert one.limits[-1].reason == "the penalty box: no space left on device"
+    assert one.limits[-1].reason == "host quarantine: no space left on device"
     assert [(alert.subject, alert.site) for alert in harness.alerts if alert.kind == "host-set-aside"] == [
         ("one", "local")
     ]

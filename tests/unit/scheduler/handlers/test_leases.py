@@ -81,7 +81,7 @@ def test_lost_task_with_on_lost_fail_is_not_retried(harness: SchedulerHarness, w
     run, _ = harness.start_job(worker, on_lost="fail", retry=3)
     harness.advance(seconds=36)
     row = harness.get_task(run)
-    assert (row.state, row.cause, row.message) == (TaskState.FAILED, "lost", "its worker job-a stopped answering")
+    assert (row.state, row.cause, row.message) == (TaskState.FAILED, "lost", "its worker job-a stopped responding")
 
 
 def held(harness: SchedulerHarness, worker: FakeWorker) -> tuple[str, object]:
@@ -184,7 +184,7 @@ def test_batch_system_job_continues_without_its_worker(harness: SchedulerHarness
         harness.deliver(other.heartbeat())
     row = harness.get_task(run)
     assert (row.state, row.attempt, row.due_at) == (TaskState.UNREACHABLE, 1, None)
-    assert "its job goes on at its target" in (row.message or "")
+    assert "its job continues on its target" in (row.message or "")
     harness.deliver(worker.heartbeat(grant, outlives=True))
     assert (harness.get_task(run).state, worker.extended) == (TaskState.RUNNING, [grant.ref])
     harness.deliver(worker.report(grant))

@@ -41,7 +41,9 @@ def test_task_that_crashes_three_workers_is_poison(harness: SchedulerHarness, ot
     die_with(harness, "a", 3, alive=other_worker)
     task = harness.get_task(run)
     assert (task.state, task.cause, task.tries) == (TaskState.FAILED, FailureCause.POISON, 0)
-    assert task.message == ("workers died 3 times while they did this (w1, w2, w3); it is not tried again by itself")
+    assert task.message == (
+        "workers crashed 3 times while running this task (w1, w2, w3); it will not be retried automatically"
+    )
     (alert,) = harness.alerts
     assert (alert.kind, alert.subject, alert.resolved) == ("task-poison", f"{run}/a", False)
     assert (alert.owner, alert.site) == (harness.get_run(run).owner, "local")
@@ -132,7 +134,7 @@ def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarn
     )
     task = harness.get_task(run)
     assert (task.state, task.cause, task.tries) == (TaskState.FAILED, FailureCause.POISON, 0)
-    assert "workers died 3 times while they did this (one)" in task.message
+    assert "workers crashed 3 times while running this task (one)" in task.message
     assert "SIGSEGV" in task.message
 
 

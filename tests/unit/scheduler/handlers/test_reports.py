@@ -125,7 +125,7 @@ def test_stale_report_is_recorded_but_not_applied(harness: SchedulerHarness, wor
     assert harness.get_task(run).state is TaskState.READY
     harness.deliver(worker.report(grant))
     assert [receipt.applied for receipt in worker.receipts] == [False]
-    assert harness.list_stale_reasons(run) == ["its attempt is over"]
+    assert harness.list_stale_reasons(run) == ["its attempt has already ended"]
     assert harness.get_task(run).state in (TaskState.READY, TaskState.DISPATCHED)
 
 
@@ -145,7 +145,7 @@ def test_success_after_task_failed_as_lost_is_recorded_as_stale(harness: Schedul
     assert (harness.get_task(run).state, harness.get_task(run).cause) == (TaskState.FAILED, FailureCause.LOST)
     harness.deliver(worker.report(grant))
     assert [receipt.applied for receipt in worker.receipts] == [False]
-    assert harness.list_stale_reasons(run) == ["its attempt is over"]
+    assert harness.list_stale_reasons(run) == ["its attempt has already ended"]
 
 
 def test_forged_report_is_not_applied_and_is_recorded_if_token_was_stolen(
@@ -159,7 +159,7 @@ def test_forged_report_is_not_applied_and_is_recorded_if_token_was_stolen(
     harness.deliver(worker.report(grant.model_copy(update={"token": "0" * 32})))
     harness.deliver(call_worker.report(direct.model_copy(update={"token": "0" * 32})))
     assert harness.get_states(run) == {"a": TaskState.RUNNING, "b": TaskState.DISPATCHED}
-    assert harness.list_stale_reasons(run, 0) == ["its token does not prove this attempt"]
+    assert harness.list_stale_reasons(run, 0) == ["its claim token is not valid for this attempt"]
     assert harness.list_stale_reasons(run, 1) == []
     assert worker.receipts == thief.receipts == call_worker.receipts == []
 

@@ -73,8 +73,11 @@ def test_large_run_allows_rerun_only_after_it_has_finished(
             send_command(harness, run, "rerun", tasks=["a"], cancel=True),
             send_command(harness, run, "skip", tasks=["a"]),
         ]
-        assert problems[0] == "the run has 4 tasks; those of more than 3 can run again once the run has ended"
-        assert problems[1] == "only a task that waits or has failed can be skipped; the state of a is succeeded"
+        assert (
+            problems[0]
+            == "the run has 4 tasks; in a run with more than 3, tasks can be rerun only after the run has finished"
+        )
+        assert problems[1] == "only a waiting or failed task can be skipped; the state of a is succeeded"
         assert send_command(harness, run, "skip", tasks=["c"]) is None, "what has not begun can be passed over"
         fail(harness, call_worker, "b")
         assert send_command(harness, run, "skip", tasks=["b"]) == problems[0]
@@ -125,7 +128,9 @@ def test_task_waiting_for_approval_can_be_skipped(harness: SchedulerHarness) -> 
 def test_switch_can_be_marked_succeeded_only_with_one_of_its_cases(harness: SchedulerHarness, wrong: Any) -> None:
     switch = {"needs": ["a"], "switch": {"cases": {"false": "yes"}, "default": "no"}}
     run = harness.submit({"a": call(), "s": switch, "b": call(needs=[{"task": "s", "case": "yes"}])})
-    assert 'give one of ["no","yes"]' in send_command(harness, run, "skip", tasks=["s"], succeeded=True, output=wrong)
+    assert 'one of its cases: ["no","yes"]' in send_command(
+        harness, run, "skip", tasks=["s"], succeeded=True, output=wrong
+    )
     assert send_command(harness, run, "skip", tasks=["s"], succeeded=True, output="yes") is None
     assert harness.get_states(run)["b"] is TaskState.READY
 
@@ -152,7 +157,7 @@ def test_rerun_with_active_downstream_task_requires_cancel(harness: SchedulerHar
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"]) == (
-        "b is ordered, and would run twice; wait for its end, or stop it first with `--cancel`"
+        "b is ordered, and would run twice; wait for it to finish, or stop it first with `--cancel`"
     )
     harness.transact(
         lambda tx: tx.write(
@@ -208,7 +213,9 @@ def test_failed_task_cannot_be_skipped_while_its_handler_is_active(
 ) -> None:
     run = harness.submit({"a": call(), "mend": call(needs=[{"task": "a", "on": "failed"}])})
     fail(harness, call_worker, "a")
-    assert send_command(harness, run, "skip", tasks=["a"]) == "mend is ordered, and would run twice; wait for its end"
+    assert (
+        send_command(harness, run, "skip", tasks=["a"]) == "mend is ordered, and would run twice; wait for it to finish"
+    )
 
 
 def test_map_starts_no_more_items_while_being_cancelled_for_rerun(
@@ -218,7 +225,7 @@ def test_map_starts_no_more_items_while_being_cancelled_for_rerun(
     harness.advance(seconds=1)
     end(harness, call_worker, "each[0]")
     assert send_command(harness, run, "rerun", tasks=["each"]) == (
-        "each is deferred, and would run twice; wait for its end, or stop it first with `--cancel`"
+        "each is deferred, and would run twice; wait for it to finish, or stop it first with `--cancel`"
     )
     harness.transact(
         lambda tx: tx.write(
@@ -349,7 +356,7 @@ def test_map_chained_to_skipped_map_has_no_items(
     fail(harness, call_worker, "m[0]")
     assert send_command(harness, run, "skip", tasks=["m"], **detail) is None
     assert harness.get_states(run)["n"] is then
-    assert send_command(harness, run, "rerun", tasks=["m[0]"]) == "m does not have m[0] any more; run m again"
+    assert send_command(harness, run, "rerun", tasks=["m[0]"]) == "m[0] is no longer an item of m; rerun m instead"
     assert send_command(harness, run, "rerun", tasks=["m"]) is None
     end(harness, call_worker, "m[0]", "m[1]", "n[0]", "n[1]", "z")
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -361,12 +368,12 @@ def test_inapplicable_command_is_recorded_with_reason(harness: SchedulerHarness,
     end(harness, call_worker, "a")
     assert (
         send_command(harness, run, "rerun")
-        == "no task of it failed; name the tasks to run again, as with `--from TASK`"
+        == "the run has no failed tasks; name the tasks to rerun, for example with `--from TASK`"
     )
     assert send_command(harness, run, "rerun", tasks=["x"]) == "it has no task x"
     assert (
         send_command(harness, run, "skip", tasks=["a"])
-        == "only a task that waits or has failed can be skipped; the state of a is succeeded"
+        == "only a waiting or failed task can be skipped; the state of a is succeeded"
     )
 
 
@@ -445,7 +452,7 @@ def test_task_cannot_be_skipped_while_downstream_task_is_active(
 ) -> None:
     run = harness.submit({"a": call(), "b": call(needs=[{"task": "a", "on": "failed"}])})
     fail(harness, call_worker, "a")
-    assert send_command(harness, run, "skip", tasks=["a"]) == "b is ordered, and would run twice; wait for its end"
+    assert send_command(harness, run, "skip", tasks=["a"]) == "b is ordered, and would run twice; wait for it to finish"
     end(harness, call_worker, "b")
 
 
@@ -553,7 +560,7 @@ def test_join_after_handled_failure_is_not_rerun(
     end(harness, call_worker, "other")
     assert [dispatch.task_name for dispatch in harness.dispatches[before:]] == ["other"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
-    assert "no task of it failed" in (send_command(harness, run, "rerun") or "")
+    assert "the run has no failed tasks" in (send_command(harness, run, "rerun") or "")
 
 
 def test_upstream_failed_task_runs_after_its_dependency_was_rerun_alone(

@@ -171,7 +171,7 @@ def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     events_harness.advance_and_settle()
     by_hand = trigger(events_harness.gateway, "now")
     events_harness.advance_and_settle()
-    assert f"(`overlap` of its schedule). Active now: {failed[0]}." in why(events_harness, by_hand)
+    assert f"(limited by its schedule's `overlap` policy). Active runs: {failed[0]}." in why(events_harness, by_hand)
     events_harness.crash()
     assert_one_at_a_time(events_harness, [*failed, by_hand])
 
@@ -252,7 +252,7 @@ def test_invalid_restart_is_refused_immediately_instead_of_queued() -> None:
     events_harness.finish_attempts()
     before = events_harness.get_run(done)
     events_harness.start_run({"a": call()}, top=KEYED)
-    with pytest.raises(ConflictError, match="no task of it failed"):
+    with pytest.raises(ConflictError, match="the run has no failed tasks"):
         answered(events_harness, run_commands.rerun(done, RerunRequest(), TOKEN_HOLDER, events_harness.gateway))
     assert (events_harness.get_run(done).state, events_harness.get_run(done).finished_at) == (
         "succeeded",
@@ -330,12 +330,12 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
         (retried, ChangeRunRequest(priority=1)),
     ):
         answered(events_harness, revisions.change(run, change, TOKEN_HOLDER, events_harness.gateway))
-    with pytest.raises(ConflictError, match="another `concurrency` key"):
+    with pytest.raises(ConflictError, match="alter the `concurrency` key"):
         answered(
             events_harness,
             revisions.change(second, ChangeRunRequest(params={"k": "other"}), TOKEN_HOLDER, events_harness.gateway),
         )
-    assert "place in the queue is 1." in why(events_harness, third)
+    assert "position in the queue is 1." in why(events_harness, third)
     assert_one_at_a_time(events_harness, [first, third, second, retried])
     assert (events_harness.get_task(third).priority, events_harness.get_task(retried).priority) == (9, 1)
     assert '"p":1' in events_harness.get_task(third).section

@@ -44,7 +44,7 @@ def test_switch_at_start_of_run_selects_one_branch(harness: SchedulerHarness, ca
     }
     assert (harness.get_task(run, 2).cause, harness.get_task(run, 2).message) == (
         SkipReason.CASE,
-        "kind has chosen mine",
+        "kind selected the case mine",
     )
     assert (harness.get_task(run, 3).cause, harness.get_task(run, 3).message) == (SkipReason.NEED, "theirs was skipped")
     succeed(harness, call_worker, "mine")
@@ -144,7 +144,7 @@ def test_condition_is_evaluated_after_dependencies_finish(harness: SchedulerHarn
     assert harness.get_states(run) == {
         "a": TaskState.SUCCEEDED, "small": TaskState.DISPATCHED, "large": TaskState.SKIPPED, "never": TaskState.SKIPPED,
     }  # fmt: skip
-    assert harness.get_task(run, 2).message == "its condition does not hold: tasks.a.output.n >= 5"
+    assert harness.get_task(run, 2).message == "its `when` condition is false: tasks.a.output.n >= 5"
     assert harness.last_dispatch("small").body["args"] == {"n": 3}
 
 

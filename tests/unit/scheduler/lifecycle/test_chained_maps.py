@@ -280,7 +280,7 @@ def test_chained_map_fails_if_skipped_map_was_given_non_empty_output(
     assert harness.get_states(run)["cut"] is state
     if output:
         assert harness.get_task(run, 2).message == (
-            "task 'cut': get was passed over, and has no items that it could follow; rerun that one"
+            "task 'cut': get was skipped manually, so it has no items to iterate over; rerun that task"
         )
     harness.check_invariants()
 

@@ -353,7 +353,7 @@ def test_total_task_count_of_nested_maps_is_limited(harness: SchedulerHarness, c
         for inner in harness.list_runs()
         for row in harness.transact(lambda tx, inner=inner: tx.tasks.list_by_run(inner))
     ]
-    assert any("3,000,000 tasks; 1,000,000 are taken at most" in (row.message or "") for row in rows)
+    assert any("3,000,000 tasks (limit: 1,000,000)" in (row.message or "") for row in rows)
 
 
 def test_cancel_reaches_child_run_started_in_same_tick(harness: SchedulerHarness) -> None:

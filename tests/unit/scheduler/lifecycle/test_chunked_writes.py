@@ -266,7 +266,7 @@ def test_cancel_withdraws_command_whose_planning_failed(
         harness.advance(minutes=2)
     assert picture(harness, run) == before
     reported = [(one.what, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))]
-    assert reported == [("rerun", "the run was cancelled before it could go on"), ("cancel", None)]
+    assert reported == [("rerun", "the run was cancelled before it could resume"), ("cancel", None)]
 
 
 def test_cancel_ends_tasks_reopened_by_earlier_chunks(

@@ -61,7 +61,7 @@ def test_cleanup_is_skipped_if_its_task_never_started(harness: SchedulerHarness,
     run = submit_run(harness, tasks)
     finish_call(harness, call_worker, "a", code=1)
     assert (harness.get_states(run)["drop"], harness.get_run(run).state) == (TaskState.SKIPPED, RunState.FAILED)
-    assert harness.get_task(run, 3).message == "make has not begun"
+    assert harness.get_task(run, 3).message == "make never started"
 
 
 def test_failed_task_is_cleaned_up(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -173,5 +173,5 @@ def test_skipping_item_is_refused_if_its_map_would_restart(harness: SchedulerHar
     before = len(harness.dispatches)
     send_command(harness, run, "skip", '{"tasks": ["load[1]"], "succeeded": true}')
     (reported,) = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
-    assert "load[1] cannot be skipped alone" in (reported.problem or "")
+    assert "load[1] cannot be skipped on its own" in (reported.problem or "")
     assert (harness.get_run(run).state, len(harness.dispatches)) == (RunState.FAILED, before)

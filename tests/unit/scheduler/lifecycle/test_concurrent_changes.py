@@ -110,8 +110,8 @@ def test_change_based_on_refused_change_is_also_refused(harness: SchedulerHarnes
     run = start(harness, {"a": call(), "b": call(needs=["a"])})
     first, refused = harness.get_run(run).digest, define(harness, {"a": call("demo.g")})
     assert "would run twice" in want(harness, run, "rerun", digest=refused, was={"digest": first})
-    assert "ask again" in want(harness, run, "change", digest=refused, priority=9, was={"digest": refused})
-    assert "ask again" in want(harness, run, "change", params={"x": "b"}, was={"digest": first, "params": {"x": "a"}})
+    assert "try again" in want(harness, run, "change", digest=refused, priority=9, was={"digest": refused})
+    assert "try again" in want(harness, run, "change", params={"x": "b"}, was={"digest": first, "params": {"x": "a"}})
     assert harness.get_states(run)["b"] is TaskState.WAITING
 
 

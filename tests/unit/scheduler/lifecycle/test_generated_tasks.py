@@ -111,9 +111,7 @@ def test_output_supplied_by_operator_generates_tasks(
     run = submit_run(harness, PLANNED if has_failed else {**PLANNED, "plan": call(adds=True, delay="1h")})
     if has_failed:
         finish_call(harness, call_worker, "plan", code=1)
-    assert "adds no right tasks" in send_command(
-        harness, run, "skip", tasks=["plan"], succeeded=True, output={"tasks": 3}
-    )
+    assert "are invalid" in send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output={"tasks": 3})
     assert not send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output=MORE)
     assert harness.get_states(run)["all"] is TaskState.WAITING
     for name in ("one", "two", "all", "then"):
@@ -141,9 +139,7 @@ def test_change_is_refused_if_tasks_were_generated_in_the_meantime(
     run = submit_run(harness, PLANNED)
     digest = harness.get_run(run).digest
     finish_call(harness, call_worker, "plan", output=MORE)
-    assert "plan has added tasks" in send_command(
-        harness, run, "change", digest=digest, priority=9, was={"digest": digest}
-    )
+    assert "plan added tasks" in send_command(harness, run, "change", digest=digest, priority=9, was={"digest": digest})
     assert harness.get_states(run)["two"] is TaskState.WAITING
 
 

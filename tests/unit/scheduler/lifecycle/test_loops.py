@@ -43,7 +43,7 @@ def test_task_fails_if_until_condition_never_becomes_true(harness: SchedulerHarn
     for _ in range(4):
         finish_call(harness, call_worker, "refine", output=0)
         harness.advance(seconds=2)
-    assert harness.get_task(run).message == "after 4 iterations this does not hold: output > 5"
+    assert harness.get_task(run).message == "its `until` condition is still false after 4 iterations: output > 5"
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
     harness.advance(seconds=2)

@@ -189,7 +189,7 @@ def test_malicious_file_fails_map_before_any_item_starts(
 
 def test_templated_path_cannot_escape_run_directory(reading: MapReaderRun) -> None:
     reading.begin("", {**FILE, "lines": "{{ '..' }}/names"})
-    reading.has_failed("below the run's folder")
+    reading.has_failed("in the run's directory")
 
 
 @pytest.mark.parametrize("output", [None, {"items": 1, "next": None}, {"items": [], "next": {}}])
@@ -199,7 +199,7 @@ def test_malformed_reader_output_fails_map(reading: MapReaderRun, harness: Sched
         reading.stager.report(harness.grant(reading.stager, harness.last_dispatch("each[]")), output=output)
     )
     harness.advance(seconds=1)
-    reading.has_failed("something else than lines")
+    reading.has_failed("did not return a valid list of lines")
 
 
 def test_skipped_map_reads_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -235,7 +235,7 @@ def test_partly_read_file_fails_map_even_if_reader_is_marked_succeeded(reading: 
     [
         ({**FILE, "made_by": "lsit"}, "made_by: there is no task 'lsit'; did you mean 'list'"),
         ({**FILE, "made_by": "each"}, "needs itself"),
-        ({**FILE, "lines": "/etc/passwd"}, "below the run's folder"),
+        ({**FILE, "lines": "/etc/passwd"}, "in the run's directory"),
         ({**FILE, "lines": "{{ params.no }}"}, "no such parameter"),
         ({**FILE, "over": [1]}, "made_by goes with one file"),
         ({**FILE, "json_lines": "x"}, "made_by goes with one file"),
@@ -277,7 +277,7 @@ def test_fresh_items_apply_only_to_whole_maps_of_any_source(
     reading.begin("", {"over": over})
     reading.succeeds_with("each[0]")
     assert "name its map, each" in str(reading.send_command("rerun", tasks=["each[0]"], fresh_items=True))
-    assert "are for maps" in str(reading.send_command("rerun", tasks=["list"], alone=True, fresh_items=True))
+    assert "no map would be rerun" in str(reading.send_command("rerun", tasks=["list"], alone=True, fresh_items=True))
     assert reading.send_command("rerun", tasks=["each"], fresh_items=True) is None
     assert (harness.last_dispatch().n, harness.last_dispatch().body["args"]) == (3, {"x": "na"})
     reading.succeeds_with("each[0]")

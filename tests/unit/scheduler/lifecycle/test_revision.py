@@ -20,7 +20,7 @@ from warrener.workflow.planning.submission import build_definition_row
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
-NOTHING_CHANGED = "no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`"
+NOTHING_CHANGED = "none of its tasks has failed or changed; upload edited scripts with `--folder`, or use `--from TASK`"
 TASKS: dict[str, Any] = {
     "first": call(args={"x": "{{ params.x }}"}),
     "second": call(args={"x": "{{ params.x }}"}, needs=["first"]),
@@ -171,7 +171,7 @@ def test_removed_dependency_no_longer_blocks_task(harness: SchedulerHarness, cal
 
 def test_explicit_change_of_started_task_is_refused(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
-    assert "first has begun" in revise(harness, run, tasks={**TASKS, "first": call()}, must=["first"])
+    assert "first has already started" in revise(harness, run, tasks={**TASKS, "first": call()}, must=["first"])
     assert "required" in revise(harness, run, tasks=TASKS, top={"params": {"x": 1, "y": {"type": "integer"}}})
     harness.check_invariants()
 

@@ -55,7 +55,7 @@ def test_finally_task_with_corrupt_row_fails_and_run_finishes(
     for name in ("first", "other"):
         finish_call(harness, call_worker, name)
     assert harness.get_states(run)["tidy"] is TaskState.FAILED
-    assert (harness.get_task(run, 2).message or "").startswith("its row in the database is damaged: ")
+    assert (harness.get_task(run, 2).message or "").startswith("its database row is corrupt: ")
     if harness.get_states(run)["tell"] is TaskState.DISPATCHED:
         finish_call(harness, call_worker, "tell")
     assert harness.get_run(run).state == RunState.FAILED

@@ -102,7 +102,7 @@ def test_active_map_accepts_new_max_parallel_but_not_new_item_list(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = start(harness, {"m": call(for_each={"over": [5, 6], "max_parallel": 1})})
-    assert "m has begun" in want(harness, run, form={"m": call(for_each=[7, 8])}, must=["m"])
+    assert "m has already started" in want(harness, run, form={"m": call(for_each=[7, 8])}, must=["m"])
     assert not want(harness, run, form={"m": call(for_each=[5, 6])}, must=["m"])
     assert harness.get_states(run)["m[1]"] is TaskState.DISPATCHED
 

@@ -75,7 +75,7 @@ def test_task_at_lost_site_waits_or_fails_as_configured(
     sites.heartbeat_only(sites.south)
     row = harness.get_task(run, 1)
     assert (row.state, harness.get_run(run).site) == (state, "north")
-    assert (row.cause == FailureCause.LOST and "site north is lost" in str(row.message)) == (description == "fail")
+    assert (row.cause == FailureCause.LOST and "site north, which has" in str(row.message)) == (description == "fail")
 
 
 @pytest.mark.parametrize("doubt", ["restart", "broker", "one worker", "pause", "just ready"])

@@ -94,9 +94,9 @@ async def test_long_wait_logs_its_reason(monkeypatch) -> None:
             broker.over.set()
             async with asyncio.timeout(20):
                 await waiting
-    assert logs[0]["why"] == "the broker is blocked: memory alarm"
+    assert logs[0]["reason"] == "the broker is blocked: memory alarm"
     assert [line["event"] for line in logs] == [
-        "waiting for the broker to take messages", "the broker takes messages again",
+        "waiting for broker to accept messages", "broker is accepting messages again",
     ]  # fmt: skip
 
 

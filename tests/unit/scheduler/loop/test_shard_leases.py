@@ -163,7 +163,9 @@ async def test_duplicate_scheduler_name_is_reported(schedulers: Schedulers) -> N
     first = schedulers.up["a"]
     schedulers.start("a")
     await schedulers.rounds(1)
-    with pytest.raises(FencedError, match="another scheduler is called a too; give each its own WARRENER_WORKER"):
+    with pytest.raises(
+        FencedError, match="another scheduler is also named a; give each scheduler a unique WARRENER_WORKER"
+    ):
         await first.renew()
 
 

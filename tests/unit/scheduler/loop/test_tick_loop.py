@@ -127,7 +127,7 @@ async def test_hanging_round_ends_session(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(tick_loop, "_ROUND_TIMEOUT_S", 0.2)
     inlet, updates = _Hung(SECOND), asyncio.Event()
     updates.set()
-    with pytest.raises(StoreUnavailableError, match="given up"):
+    with pytest.raises(StoreUnavailableError, match="was abandoned"):
         async with asyncio.timeout(5):
             await rounds_over(_Store(inlet), inlet, updates).run(asyncio.Event())
 

@@ -68,7 +68,7 @@ def test_failed_only_backfill_repeats_each_failure_once() -> None:
         ("finished", 5),
     }
     assert events_harness.backfill(*days, failed=True, dry_run=True).times == []
-    with pytest.raises(InvalidWorkflowError, match="choose one"):
+    with pytest.raises(InvalidWorkflowError, match="cannot be combined"):
         events_harness.backfill(*days, failed=True, again=True)
 
 
@@ -81,7 +81,7 @@ def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: S
         run_sync(routes.control_backfill(backfill.id, what, schedules_harness.gateway))
         schedules_harness.finish_calls()
         assert schedules_harness.get_backfill(backfill).started == started
-    with pytest.raises(ConflictError, match="is over"):
+    with pytest.raises(ConflictError, match="has already ended"):
         run_sync(routes.control_backfill(backfill.id, "resume", schedules_harness.gateway))
 
 

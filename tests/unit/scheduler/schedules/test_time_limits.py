@@ -104,7 +104,7 @@ def test_task_expires_and_names_upstream_task_that_finished_too_late(origin: str
     schedules_harness.finish_calls()
     assert schedules_harness.get_states(run)["child"] == state
     if state == "expired":
-        assert schedules_harness.get_task(run, 1).message == "parent ended too late for its grace of 25 s"
+        assert schedules_harness.get_task(run, 1).message == "parent finished too late for its start timeout of 25 s"
         send_command(schedules_harness, run, "retry")
         assert schedules_harness.get_states(run)["child"] == "ordered"
 

@@ -123,7 +123,7 @@ def test_corrupt_task_fails_on_approval_instead_of_being_dispatched(
     )
     harness.advance(seconds=2)
     assert (harness.get_run(run).state, harness.dispatches) == (RunState.FAILED, [])
-    assert "damaged" in str(harness.get_task(run).message)
+    assert "corrupt" in str(harness.get_task(run).message)
 
 
 def test_cancel_does_not_load_corrupt_row_into_scheduler_state(harness: SchedulerHarness, worker: FakeWorker) -> None:

@@ -83,7 +83,7 @@ class HostRestrictions:
             return NO_SLOT_LIMIT
         slots = get_allowed_slots(quarantine, worker.total_slots, now, is_only_host=is_only_host(worker))
         return (
-            NO_SLOT_LIMIT if slots is None else SlotLimit(slots=slots, reason=f"the penalty box: {quarantine.reason}")
+            NO_SLOT_LIMIT if slots is None else SlotLimit(slots=slots, reason=f"host quarantine: {quarantine.reason}")
         )
 
 

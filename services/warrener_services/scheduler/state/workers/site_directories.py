@@ -70,15 +70,19 @@ class SiteDirectoryTracker:
             return None
         if site in self._alerted:
             self._alerted.discard(site)
-            return Alert(AlertKind.SITE_SPLIT, site, f"site {site} is one folder again", resolved=True)
+            return Alert(
+                AlertKind.SITE_SPLIT, site, f"all hosts of site {site} share one directory again", resolved=True
+            )
         self._alerted.add(site)
         hosts = [directories[directory_id][1] for directory_id in sorted(directories)]
         others = ", ".join(hosts[1 : _MAX_LISTED_HOSTS + 1]) + (
             " and others" if len(hosts) > _MAX_LISTED_HOSTS + 1 else ""
         )
         return Alert(
-            AlertKind.SITE_SPLIT, site,
-            f"site {site} is several folders: {others} and {hosts[0]} do not share their files, so each run stays with"
-            " one of them; give hosts that share no folder a WARRENER_SITE of their own", site=site,
+            AlertKind.SITE_SPLIT,
+            site,
+            f"site {site} has several separate directories: {others} and {hosts[0]} do not share their files, "
+            "so each run is bound to one of them; set a different WARRENER_SITE on hosts that do not share a directory",
+            site=site,
             suggested_command="warrener workers",
-        )  # fmt: skip
+        )

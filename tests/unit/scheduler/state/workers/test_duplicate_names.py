@@ -32,7 +32,7 @@ def test_newer_of_two_workers_with_same_name_is_evicted_and_alert_names_both(
         harness.now += timedelta(seconds=1)
         harness.deliver(second.heartbeat(host="copy"))
         harness.deliver(first.heartbeat(grant, host="original"))
-    assert list_alert_texts(harness) == ["two workers are called job-a: on original and copy"]
+    assert list_alert_texts(harness) == ["two workers are using the name job-a: on original and copy"]
     assert set(harness.evicted_instances) == {"b2"}
     harness.deliver(first.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
