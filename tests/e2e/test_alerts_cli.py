@@ -45,7 +45,7 @@ class AlertsTestbed:
         assert process.stdout is not None
         try:
             async with asyncio.timeout(90):
-                while "Ctrl-C stops" not in (line := (await process.stdout.readline()).decode()):
+                while "Ctrl-C to stop" not in (line := (await process.stdout.readline()).decode()):
                     assert line, "it has ended"
             yield
         finally:
@@ -105,7 +105,7 @@ async def test_failure_alert_is_emailed_listed_acknowledged_and_resolved_by_retr
         assert listed == "No alert is open.\n"
 
         await testbed.types("retry", run.strip())
-        await server.wait_until(lambda: any("given another go" in mail["Subject"] for mail in server.mails))
+        await server.wait_until(lambda: any("(retried)" in mail["Subject"] for mail in server.mails))
         _, displayed, _ = await testbed.types("alerts", "show", number)
         for args in ("boom is being retried.", "by ada", "it is on purpose", "dead"):
             assert args in displayed
@@ -119,7 +119,7 @@ async def test_alerts_test_command_reports_delivery_result(testbed: AlertsTestbe
         assert code == 0
         assert text == (
             "ada@example.org: sent: 127.0.0.1:1: cannot be reached: Connection refused;"
-            f" 127.0.0.1:{server.port}: took it (taken)\n"
+            f" 127.0.0.1:{server.port}: accepted (taken)\n"
         )
         assert server.mails[0]["Subject"].startswith("[warrener] Test: ")
         server.answers = {"ada@example.org": "550 5.1.1 no such user"}
@@ -140,7 +140,7 @@ async def test_invalid_email_settings_are_reported_at_startup(testbed: AlertsTes
     testbed.environment["WARRENER_MAIL_SERVERS"] = "plain://mail.example.org:25"
     code, _, error = await testbed.types("up")
     assert code != 0
-    assert "WARRENER_MAIL_SERVERS: mail.example.org: mails travel without TLS on this host only" in error
+    assert "WARRENER_MAIL_SERVERS: mail.example.org: email without TLS is allowed only to this host" in error
 
 
 async def test_owner_with_confirmed_address_receives_requested_notifications(

@@ -153,7 +153,12 @@ async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, 
     assert mail["Auto-Submitted"] == "auto-generated"
     for part in ("plain", "html"):
         body = mail.get_body((part,)).get_content()
-        for token in ("host-1 (10.0.0.1:7946) does not answer", "Probable cause", "warrener workers", "alerts ack 1"):
+        for token in (
+            "host-1 (10.0.0.1:7946) has stopped responding",
+            "Probable cause",
+            "warrener workers",
+            "alerts ack 1",
+        ):
             assert token in body
 
 
@@ -213,9 +218,9 @@ async def test_resolutions_within_window_share_one_email(testbed: AlertingTestbe
         await testbed.raised(failed(2), failed(2, resolved=True), failed(1, resolved=True))
         mail = (await server.wait_for_mails(2))[1]
 
-    assert mail["Subject"] == "[warrener] 1 task failed (2 given another go)"
+    assert mail["Subject"] == "[warrener] 1 task failed (2 retried)"
     body = mail.get_body(("plain",)).get_content()
-    assert body.count("OVER  task failed") == 2
+    assert body.count("RESOLVED  task failed") == 2
 
 
 async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
@@ -229,7 +234,7 @@ async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
         first, second = await server.wait_for_mails(2)
 
     assert first["Subject"] == "[warrener] Host failed: host-1, site lab"
-    assert second["Subject"] == "[warrener] Host failed: host-1 (over), site lab"
+    assert second["Subject"] == "[warrener] Host failed: host-1 (resolved), site lab"
     (row,) = await testbed.alerts()
     assert row.repeats == 2
     assert row.over_text == "host-1 is back"
@@ -281,7 +286,7 @@ async def test_alerts_are_held_during_mail_server_outage_and_sent_once(
         notification = await testbed.wait_for_notification(
             lambda notification: notification.tries > 0 and notification.taken_by is None
         )
-        assert notification.outcome == f"waits: 127.0.0.1:{port}: cannot be reached: Connection refused"
+        assert notification.outcome == f"pending: 127.0.0.1:{port}: cannot be reached: Connection refused"
         await testbed.raised(Alert(AlertKind.MEMBER_FAILED, "host-2", "host-2 does not answer"))
         async with run_mail_server(port=port) as server:
             (mail,) = await server.wait_for_mails(1)
@@ -369,10 +374,10 @@ async def test_database_outage_and_recovery_are_emailed_without_database(
         store.is_unavailable = True  # type: ignore[attr-defined]
         processor.raise_alert(failed(2))
         mail = (await server.wait_for_mails(2))[1]
-        assert mail["Subject"] == "[warrener] Trouble with the database: database"
+        assert mail["Subject"] == "[warrener] Database outage: database"
         assert "alerts ack" not in mail.get_body(("plain",)).get_content()
         store.is_unavailable = False  # type: ignore[attr-defined]
-        await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
+        await server.wait_until(lambda: any("(resolved)" in mail["Subject"] for mail in server.mails))
         await server.wait_until(lambda: any("run/2" in mail["Subject"] for mail in server.mails))
 
 
@@ -412,8 +417,8 @@ async def test_crash_loses_no_email_and_resends_only_identical_copy(
         expected = {"gossip.handed-over": 2}.get(point, 1)
         await server.wait_for_mails(expected)
         await testbed.raised(BACK)
-        await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
-    deaths = [mail for mail in server.mails if "(over)" not in mail["Subject"]]
+        await server.wait_until(lambda: any("(resolved)" in mail["Subject"] for mail in server.mails))
+    deaths = [mail for mail in server.mails if "(resolved)" not in mail["Subject"]]
     assert len(deaths) == expected
     assert len({mail["Message-ID"] for mail in deaths}) == 1
     assert len({bytes(mail) for mail in deaths}) == 1

@@ -92,7 +92,7 @@ def test_pool_grows_under_burst_and_shrinks_when_idle(testbed: AutoscalerTestbed
     testbed.pool(lambda pool: pool.running == 0)
     run = testbed.submit(40, "0.5")
     grown = testbed.pool(lambda pool: pool.running == 3)
-    assert "40 queued and 0 in flight, of unknown length: 40 slots drain it within 5.0 s" in grown.action
+    assert "40 queued and 0 in flight, of unknown duration; finishing within 5.0 s needs 40 slots" in grown.action
     ended = testbed.client.get_run(run).wait(timeout=90)
     assert ended.state == "succeeded"
     assert {task.attempt for task in ended.tasks} == {1}
@@ -133,12 +133,14 @@ def test_standby_autoscaler_takes_over_when_leader_dies(testbed: AutoscalerTestb
     testbed.serve()
     testbed.pool(lambda _: True)
     testbed.serve("elastic2")
-    testbed.fleet.wait_until("elastic2", lambda: "it is another program's turn" in testbed.fleet.read_log("elastic2"))
+    testbed.fleet.wait_until(
+        "elastic2", lambda: "another autoscaler is the leader" in testbed.fleet.read_log("elastic2")
+    )
     testbed.submit(60, "1")
     testbed.pool(lambda pool: pool.running == 3)
     assert "started a worker" not in testbed.fleet.read_log("elastic2")
     testbed.fleet.kill("elastic")
-    testbed.fleet.wait_until("elastic2", lambda: "it is this program's turn" in testbed.fleet.read_log("elastic2"))
+    testbed.fleet.wait_until("elastic2", lambda: "this autoscaler is the leader" in testbed.fleet.read_log("elastic2"))
     for pid in testbed.pids().values():
         os.kill(pid, signal.SIGKILL)  # The new leader must replace them.
     testbed.fleet.wait_until("elastic2", lambda: testbed.fleet.read_log("elastic2").count('"started a worker"') >= 3)

@@ -82,7 +82,7 @@ async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness)
     await driver.scale(2, {})
     await pool.wait_until_up(1, 2)
     os.kill(pool.pids()[1], signal.SIGKILL)
-    assert (await failure(driver)).startswith("pool-h-1 ended with -9 ")
+    assert (await failure(driver)).startswith("pool-h-1 exited with code -9 ")
     await counts(driver, 1)
     await driver.scale(2, {})
     await counts(driver, 2)
@@ -93,10 +93,10 @@ async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness)
     [
         (
             ["sh", "-c", "echo starting; echo; echo 'no slots' >&2; exit 2"],
-            r"ended with 2 .*see .*/pool/1\.log: no slots",
+            r"exited with code 2 .*see .*/pool/1\.log: no slots",
         ),
-        (["pyhton", "x.py"], r"ended with 127 \d\.\d s after its start; see .*pyhton: not found"),
-        (["sh", "-c", "exit 3"], "ended with 3 .*: it is empty"),
+        (["pyhton", "x.py"], r"exited with code 127 after only \d\.\d s; see .*pyhton: not found"),
+        (["sh", "-c", "exit 3"], "exited with code 3 .*: the log is empty"),
     ],
 )
 async def test_process_that_dies_at_startup_is_reported(
@@ -241,7 +241,7 @@ async def test_command_driver_sets_and_reads_worker_count(tmp_path: Path, monkey
 @pytest.mark.parametrize("printed", ["many", "1 2", "", "²"])
 async def test_non_numeric_count_output_is_reported(printed: str) -> None:
     driver = CommandDriver("jobs", CommandDriverConfig(argv=("true",), count=("echo", printed)))
-    with pytest.raises(PoolDriverError, match=r"^`echo` printed .* and no number of workers$"):
+    with pytest.raises(PoolDriverError, match=r"^`echo` printed .* instead of the number of workers$"):
         await driver.list_members()
 
 
@@ -249,8 +249,8 @@ async def test_non_numeric_count_output_is_reported(printed: str) -> None:
     ("argv", "description"),
     [
         (("no-such-program",), "`no-such-program` cannot be run: No such file or directory"),
-        (("sh", "-c", "echo no room >&2; exit 3"), "ended with 3: no room"),
-        (("sleep", "60"), "`sleep 60` did not end within 0.2 s and was ended"),
+        (("sh", "-c", "echo no room >&2; exit 3"), "exited with code 3: no room"),
+        (("sleep", "60"), "`sleep 60` did not finish within 0.2 s and was killed"),
     ],
 )
 async def test_failing_command_is_reported_with_reason(argv: tuple[str, ...], description: str) -> None:
@@ -267,7 +267,7 @@ async def test_children_of_timed_out_command_are_killed(tmp_path: Path, waits: s
     text = tmp_path / "pid"
     argv = ("sh", "-c", f"sleep 60 & echo $! > {text}.new; mv {text}.new {text}; {waits}")
     driver = CommandDriver("jobs", CommandDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=1)))
-    with pytest.raises(PoolDriverError, match="did not end within 1 s and was ended"):
+    with pytest.raises(PoolDriverError, match="did not finish within 1 s and was killed"):
         await driver.scale(1, {})
     pid = int(text.read_text())
 

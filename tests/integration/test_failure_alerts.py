@@ -51,7 +51,7 @@ async def test_host_failure_is_emailed_within_20_s(tmp_path: Path) -> None:
             assert asyncio.get_running_loop().time() - died_s < MAILED_WITHIN_S
             assert mail["Subject"] == "[warrener] Host failed: warren-2, site lab"
             await asyncio.to_thread(second.start)
-            await server.wait_until(lambda: any("(over)" in mail["Subject"] for mail in server.mails))
+            await server.wait_until(lambda: any("(resolved)" in mail["Subject"] for mail in server.mails))
         finally:
             program.cancel()
             await asyncio.wait([program])

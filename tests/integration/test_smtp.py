@@ -61,7 +61,7 @@ async def test_starttls_and_implicit_tls_work_with_login(authority: CertificateA
         other = f"smtps://{USER}@127.0.0.1:{second.port}"
         for url, server in ((one, first), (other, second)):
             assert await handed(authority, url, mail_secret=secret) == (
-                "sent", f"127.0.0.1:{server.port}: took it (taken)"
+                "sent", f"127.0.0.1:{server.port}: accepted (taken)"
             )  # fmt: skip
             assert len(server.mails) == 1
 
@@ -86,9 +86,9 @@ async def test_nothing_is_sent_to_server_with_invalid_certificate(
 async def test_nothing_is_sent_to_server_without_tls(authority: CertificateAuthority) -> None:
     async with run_mail_server() as server:
         verdict, outcome = await handed(authority, f"smtp://127.0.0.1:{server.port}")
-        assert (verdict, "offers no STARTTLS" in outcome) == ("again", True)
+        assert (verdict, "does not support STARTTLS" in outcome) == ("again", True)
         verdict, outcome = await handed(authority, f"smtps://127.0.0.1:{server.port}")
-        assert (verdict, "is smtps:// right for it?" in outcome) == ("again", True)
+        assert (verdict, "is smtps:// the right scheme for this server?" in outcome) == ("again", True)
     assert server.mails == []
 
 
@@ -144,7 +144,7 @@ async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
         verdict, outcome = await handed(authority, f"plain://127.0.0.1:{port}", f"plain://127.0.0.1:{second.port}")
         await ended.wait()
     assert (verdict, got.is_set(), second.mails) == ("unclear", True, [])
-    assert "did not answer in time (at the mail)" in outcome
+    assert "did not respond in time (at the mail step)" in outcome
 
 
 async def test_email_counts_as_sent_if_quit_is_not_answered(
@@ -170,7 +170,7 @@ async def test_email_counts_as_sent_if_quit_is_not_answered(
 
     async with await asyncio.start_server(talk, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        assert await handed(authority, f"plain://127.0.0.1:{port}") == ("sent", f"127.0.0.1:{port}: took it (taken)")
+        assert await handed(authority, f"plain://127.0.0.1:{port}") == ("sent", f"127.0.0.1:{port}: accepted (taken)")
         await ended.wait()
 
 
@@ -178,7 +178,7 @@ def test_readable_or_missing_password_file_is_rejected(secret: Path) -> None:
     secret.chmod(0o640)
     with pytest.raises(InvalidSettingsError, match=r"WARRENER_MAIL_SECRET: .* chmod 600"):
         SmtpSender(Settings(mail_secret=secret))
-    with pytest.raises(InvalidSettingsError, match="and no password"):
+    with pytest.raises(InvalidSettingsError, match="but no password"):
         SmtpSender(Settings(mail_servers=("smtp://ada@mail.example.org",)))
 
 
@@ -224,10 +224,10 @@ async def test_doctor_checks_each_server_without_sending(authority: CertificateA
             return [(finding.status.value, finding.message) for finding in await doctor.check_mail(given)]
 
         (one, two) = await text(*urls)
-        assert (one[0], "would take mails" in one[1]) == ("well", True)
-        assert (two[0], "offers no STARTTLS" in two[1]) == ("warning", True)
+        assert (one[0], "accepts email" in one[1]) == ("well", True)
+        assert (two[0], "does not support STARTTLS" in two[1]) == ("warning", True)
         ((health, description),) = await text(urls[1])
-        assert (health, "offers no STARTTLS" in description) == ("fault", True)
+        assert (health, "does not support STARTTLS" in description) == ("fault", True)
         secret.write_text("wrong\n")
         ((health, description),) = await text(urls[0])
         assert (health, "refused the login" in description) == ("fault", True)
@@ -244,7 +244,7 @@ async def test_doctor_reports_each_unresponsive_server_within_timeout(
         async with asyncio.timeout(2.5):
             found = await doctor.check_mail(Settings(mail_servers=urls, mail_ca=authority.file, mail_to=[ADA]))
     assert [finding.message.partition(" ")[0] for finding in found] == [f"{url[8:]}:" for url in urls]
-    assert all("did not answer in time" in finding.message for finding in found)
+    assert all("did not respond in time" in finding.message for finding in found)
 
 
 async def test_doctor_reports_alert_destinations_without_mail_server(tmp_path: Path) -> None:

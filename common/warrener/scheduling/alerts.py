@@ -115,49 +115,51 @@ _C, _E, _W, _I = Severity
 
 ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
     {
-        AlertKind.MEMBER_FAILED: AlertKindInfo(_C, "host failed", "hosts failed", "over"),
-        AlertKind.MEMBER_LEFT: AlertKindInfo(_I, "host left", "hosts left", "joined again"),
-        AlertKind.MEMBER_FLAPPING: AlertKindInfo(_W, "host comes and goes", "hosts come and go", "stable again"),
-        AlertKind.WORKER_LOST: AlertKindInfo(_C, "worker lost", "workers lost", "back"),
-        AlertKind.TASK_FAILED: AlertKindInfo(_E, "task failed", "tasks failed", "given another go"),
-        AlertKind.START_TIMEOUT: AlertKindInfo(_E, "task expired", "tasks expired", "given another go"),
-        AlertKind.DEADLINE_MISSED: AlertKindInfo(_E, "deadline missed", "deadlines missed", "done late"),
+        AlertKind.MEMBER_FAILED: AlertKindInfo(_C, "host failed", "hosts failed", "resolved"),
+        AlertKind.MEMBER_LEFT: AlertKindInfo(_I, "host left", "hosts left", "rejoined"),
+        AlertKind.MEMBER_FLAPPING: AlertKindInfo(_W, "host flapping", "hosts flapping", "stable again"),
+        AlertKind.WORKER_LOST: AlertKindInfo(_C, "worker lost", "workers lost", "recovered"),
+        AlertKind.TASK_FAILED: AlertKindInfo(_E, "task failed", "tasks failed", "retried"),
+        AlertKind.START_TIMEOUT: AlertKindInfo(_E, "task expired", "tasks expired", "retried"),
+        AlertKind.DEADLINE_MISSED: AlertKindInfo(_E, "deadline missed", "deadlines missed", "finished late"),
         AlertKind.DEADLINE_AT_RISK: AlertKindInfo(_W, "run will be late", "runs will be late", "ended"),
-        AlertKind.SCHEDULE_LAGGING: AlertKindInfo(
-            _E, "schedule falls behind", "schedules fall behind", "keeping up again"
-        ),
-        AlertKind.WAIT_STUCK: AlertKindInfo(_W, "long wait", "long waits", "over"),
-        AlertKind.DATA_STALE: AlertKindInfo(_E, "stale data set", "stale data sets", "fresh again"),
-        AlertKind.DATA_CHECK: AlertKindInfo(_E, "check of data failed", "checks of data failed", "sound again"),
-        AlertKind.DEAD_LETTER: AlertKindInfo(_E, "dead letter", "dead letters", "replayed"),
+        AlertKind.SCHEDULE_LAGGING: AlertKindInfo(_E, "schedule lagging", "schedules lagging", "caught up"),
+        AlertKind.WAIT_STUCK: AlertKindInfo(_W, "long wait", "long waits", "resolved"),
+        AlertKind.DATA_STALE: AlertKindInfo(_E, "stale dataset", "stale datasets", "fresh again"),
+        AlertKind.DATA_CHECK: AlertKindInfo(_E, "data check failed", "data checks failed", "passing again"),
+        AlertKind.DEAD_LETTER: AlertKindInfo(_E, "event dead-lettered", "events dead-lettered", "replayed"),
         AlertKind.CIRCUIT_OPEN: AlertKindInfo(_E, "target down", "targets down", "up again"),
-        AlertKind.WATCHER_DOWN: AlertKindInfo(_W, "watcher down", "watchers down", "up again"),
-        AlertKind.RUN_STUCK: AlertKindInfo(_W, "run stuck", "runs stuck", "moving again"),
-        AlertKind.NO_MATCH: AlertKindInfo(_W, "requirement not met", "requirements not met", "over"),
-        AlertKind.RESERVE_BROKEN: AlertKindInfo(_W, "reserve broken", "reserves broken", "restored"),
-        AlertKind.TASK_POISON: AlertKindInfo(_E, "poisonous task", "poisonous tasks", "released"),
-        AlertKind.HOST_QUARANTINED: AlertKindInfo(_W, "host set aside", "hosts set aside", "getting work again"),
+        AlertKind.WATCHER_DOWN: AlertKindInfo(_W, "subscriber down", "subscribers down", "up again"),
+        AlertKind.RUN_STUCK: AlertKindInfo(_W, "run stuck", "runs stuck", "progressing again"),
+        AlertKind.NO_MATCH: AlertKindInfo(_W, "requirement not met", "requirements not met", "resolved"),
+        AlertKind.RESERVE_BROKEN: AlertKindInfo(_W, "slot reserve violated", "slot reserves violated", "restored"),
+        AlertKind.TASK_POISON: AlertKindInfo(_E, "poison task", "poison tasks", "released"),
+        AlertKind.HOST_QUARANTINED: AlertKindInfo(_W, "host quarantined", "hosts quarantined", "released"),
         AlertKind.SITE_SPLIT: AlertKindInfo(
-            _E, "site is several folders", "sites are several folders", "one folder again"
+            _E, "site directory not shared", "site directories not shared", "shared again"
         ),
-        AlertKind.MESSAGE_DEAD_LETTERED: AlertKindInfo(_W, "message parked", "messages parked", "taken care of"),
-        AlertKind.ROW_QUARANTINED: AlertKindInfo(_E, "row left aside", "rows left aside", "over"),
-        AlertKind.CPU_LIMIT: AlertKindInfo(_W, "workflow over the CPU limit", "workflows over the CPU limit", "over"),
-        AlertKind.BACKLOG: AlertKindInfo(_W, "backlog", "backlogs", "worked off"),
-        AlertKind.WORKER_POOL_ERROR: AlertKindInfo(_E, "trouble with workers", "troubles with workers", "over"),
-        AlertKind.BROKER_UNAVAILABLE: AlertKindInfo(_C, "trouble with the broker", "troubles with the broker", "over"),
-        AlertKind.STORE_UNAVAILABLE: AlertKindInfo(
-            _C, "trouble with the database", "troubles with the database", "over"
+        AlertKind.MESSAGE_DEAD_LETTERED: AlertKindInfo(
+            _W, "message dead-lettered", "messages dead-lettered", "handled"
         ),
-        AlertKind.MEMBERSHIP_UNAVAILABLE: AlertKindInfo(_C, "trouble with gossip", "troubles with gossip", "over"),
-        AlertKind.CLOCK_SKEW: AlertKindInfo(_W, "wrong clock", "wrong clocks", "right again"),
-        AlertKind.TEST: AlertKindInfo(_I, "test", "tests", "over"),
-        AlertKind.RUN_ENDED: AlertKindInfo(_I, "run ended", "runs ended", "over"),
-        AlertKind.RUN_FAILED: AlertKindInfo(_E, "run failed", "runs failed", "over"),
+        AlertKind.ROW_QUARANTINED: AlertKindInfo(
+            _E, "database row quarantined", "database rows quarantined", "resolved"
+        ),
+        AlertKind.CPU_LIMIT: AlertKindInfo(
+            _W, "workflow over the CPU limit", "workflows over the CPU limit", "resolved"
+        ),
+        AlertKind.BACKLOG: AlertKindInfo(_W, "backlog", "backlogs", "cleared"),
+        AlertKind.WORKER_POOL_ERROR: AlertKindInfo(_E, "worker pool error", "worker pool errors", "resolved"),
+        AlertKind.BROKER_UNAVAILABLE: AlertKindInfo(_C, "broker outage", "broker outages", "resolved"),
+        AlertKind.STORE_UNAVAILABLE: AlertKindInfo(_C, "database outage", "database outages", "resolved"),
+        AlertKind.MEMBERSHIP_UNAVAILABLE: AlertKindInfo(_C, "gossip outage", "gossip outages", "resolved"),
+        AlertKind.CLOCK_SKEW: AlertKindInfo(_W, "clock error", "clock errors", "corrected"),
+        AlertKind.TEST: AlertKindInfo(_I, "test", "tests", "resolved"),
+        AlertKind.RUN_ENDED: AlertKindInfo(_I, "run ended", "runs ended", "resolved"),
+        AlertKind.RUN_FAILED: AlertKindInfo(_E, "run failed", "runs failed", "resolved"),
     }
 )
 
-_UNKNOWN_KIND_INFO = AlertKindInfo(_E, "alert", "alerts", "over")
+_UNKNOWN_KIND_INFO = AlertKindInfo(_E, "alert", "alerts", "resolved")
 
 
 def get_alert_kind_info(kind: str) -> AlertKindInfo:

@@ -16,7 +16,9 @@ log = structlog.get_logger("warrener.agent")
 
 async def run(settings: Settings) -> None:
     """Log the agent's URL and wait until cancelled. The agent itself is run by `run_service`."""
-    log.info("other programs of this host and user find the agent", WARRENER_GOSSIP=settings.gossip)
+    log.info(
+        "other services of this host and user can use the agent with this setting", WARRENER_GOSSIP=settings.gossip
+    )
     await asyncio.get_running_loop().create_future()
 
 

@@ -26,7 +26,8 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     """
     if settings.elastic is None:
         raise InvalidSettingsError(
-            "WARRENER_ELASTIC is not set: it names the file of rules; docs/elastic.md has an example"
+            "WARRENER_ELASTIC is not set; set it to the autoscaler's configuration file (see docs/elastic.md "
+            "for an example)"
         )
     config = read_autoscaler_config(settings.elastic)
     drivers = {name: create_driver(name, pool, settings) for name, pool in config.pools.items()}

@@ -71,8 +71,8 @@ class CommandDriverConfig(_StrictModel):
     def _require_count_command(self) -> Self:
         if not self.count:
             raise ValueError(
-                "count is missing: name a command that prints how many workers there are, for example"
-                " count: [./count-workers]"
+                "count is missing: add a command that prints the number of workers, for example count: "
+                "[./count-workers]"
             )
         return self
 
@@ -114,18 +114,22 @@ class PoolConfig(_StrictModel):
     def _validate_pool(self) -> Self:
         for number, task_queue in enumerate(self.serves):
             if task_queue in self.serves[:number]:
-                raise ValueError(f"serves: {task_queue[:40]} is there twice; write it once")
+                raise ValueError(f"serves: {task_queue[:40]} is listed twice")
             app = _APP_QUEUE_PATTERN.fullmatch(task_queue)
             if task_queue not in SERVICE_BY_KIND and not (app and is_valid_name(app[1])):
-                raise ValueError(f"serves: there is no lane {task_queue[:40]!r}; {_QUEUE_HINT}")
+                raise ValueError(f"serves: there is no task queue {task_queue[:40]!r}; {_QUEUE_HINT}")
         if self.site is not None and not is_valid_name(self.site):
-            raise ValueError(f"site: {self.site[:40]!r} is no name of a site: 1 to 64 of a-z, 0-9 and -")
+            raise ValueError(
+                f"site: {self.site[:40]!r} is not a valid site name; use 1 to 64 characters from a-z, 0-9 and -"
+            )
         if self.minimum > self.maximum:
             raise ValueError(f"minimum {self.minimum} is more than maximum {self.maximum}; swap them")
         drivers = [name for name in ("processes", "compose", "command") if getattr(self, name) is not None]
         if len(drivers) != 1:
             found = f"it has {' and '.join(drivers)}" if drivers else "it has none"
-            raise ValueError(f"a pool has one of processes, compose and command to start its workers; {found}")
+            raise ValueError(
+                f"a pool needs exactly one of processes, compose and command to start its workers; {found}"
+            )
         if (
             self.processes is not None
             and not self.processes.argv
@@ -164,16 +168,16 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
         text = path.read_text(encoding="utf-8-sig")
     except OSError as error:
         raise InvalidSettingsError(
-            f"{path}: cannot be read: {error.strerror or error}; WARRENER_ELASTIC names it"
+            f"{path}: cannot be read: {error.strerror or error}; check WARRENER_ELASTIC"
         ) from error
     except UnicodeDecodeError as error:
-        raise InvalidSettingsError(f"{path}: is no text in UTF-8 (byte {error.start})") from error
+        raise InvalidSettingsError(f"{path}: is not valid UTF-8 text (byte {error.start})") from error
     try:
         value, lines = parse_yaml(text, str(path))
     except InvalidWorkflowError as error:
         raise InvalidSettingsError(str(error)) from error
     if not isinstance(value, dict):
-        raise InvalidSettingsError(f"{path}: a file of rules is a mapping with pools:")
+        raise InvalidSettingsError(f"{path}: expected a mapping with the key pools")
     locate = _build_locator(path, lines)
     config, problems = _validate_config(value)
     if config is None or problems:
@@ -219,14 +223,16 @@ def _check_across_pools(config: AutoscalerConfig) -> Iterator[Problem]:
         if not is_valid_name(name) or len(name) > _MAX_POOL_NAME_CHARS:
             yield Problem(
                 ("pools", name),
-                f"a pool's name has 1 to {_MAX_POOL_NAME_CHARS} of a-z, 0-9 and -, and no - at its ends",
+                f"a pool's name must have 1 to {_MAX_POOL_NAME_CHARS} characters from a-z, 0-9 and -, "
+                "and must not start or end with -",
             )
         for task_queue in pool.serves:
             other = served.setdefault((task_queue, pool.site), name)
             if other != name:
                 yield Problem(
                     ("pools", name, "serves"),
-                    f"the pool {other} serves {task_queue} at the same site already; two would answer the same backlog",
+                    f"the pool {other} already serves {task_queue} at the same site; "
+                    "both pools would scale for the same backlog",
                 )
 
 

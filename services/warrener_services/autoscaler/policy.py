@@ -93,9 +93,9 @@ def compute_desired_count(policy: ScalingPolicy, metrics: PoolMetrics, running: 
     if late and workers <= running:
         workers, reason = running + 1, f"the oldest ready task has waited for {_format_seconds(metrics.oldest_s)}"
     if workers > policy.maximum:
-        return policy.maximum, f"{reason}: {_format_worker_count(workers)}; at most {policy.maximum}"
+        return policy.maximum, f"{reason}: {_format_worker_count(workers)}; the maximum is {policy.maximum}"
     if workers < policy.minimum:
-        return policy.minimum, f"{reason}; at least {policy.minimum}"
+        return policy.minimum, f"{reason}; the minimum is {policy.minimum}"
     return workers, f"{reason}: {_format_worker_count(workers)}"
 
 
@@ -108,7 +108,7 @@ def decide_scaling(
     """
     if metrics.silent_s is not None:
         count = min(max(running, policy.minimum), policy.maximum)
-        reason = f"no scheduler was heard for {_format_seconds(metrics.silent_s)}: it stays as it is"
+        reason = f"no scheduler has reported for {_format_seconds(metrics.silent_s)}; keeping the current size"
         # The demand during the gap is unknown, so the history starts over.
         return ScalingDecision(count, count, reason), replace(history, started_s=now_s, samples=())
     desired, reason = compute_desired_count(policy, metrics, running)
@@ -149,8 +149,8 @@ def _apply_scale_up_cooldown(
         return (
             running,
             (
-                f"{reason}; it grew {_format_seconds(now_s - history.scaled_up_s)} ago, "
-                f"and grows again after {_format_seconds(policy.up_after_s)}"
+                f"{reason}; scaled up {_format_seconds(now_s - history.scaled_up_s)} ago, "
+                f"and the cooldown is {_format_seconds(policy.up_after_s)}"
             ),
         )
     return desired, reason
@@ -167,8 +167,8 @@ def _apply_scale_down_cooldown(
         return (
             running,
             (
-                f"{reason}; it shrinks {_format_seconds(policy.down_after_s)} after the last change, "
-                f"{_format_seconds(quiet_s)} ago"
+                f"{reason}; scaling down waits until {_format_seconds(policy.down_after_s)} after the last "
+                f"change, which was {_format_seconds(quiet_s)} ago"
             ),
         )
     needed = max(sample.desired for sample in history.samples)
@@ -178,7 +178,7 @@ def _apply_scale_down_cooldown(
         return (
             running,
             (
-                f"{reason}; in the last {_format_seconds(policy.down_after_s)} it needed all "
+                f"{reason}; in the last {_format_seconds(policy.down_after_s)} the pool needed all "
                 f"{_format_worker_count(running)}"
             ),
         )
@@ -188,12 +188,11 @@ def _apply_scale_down_cooldown(
 def _format_reason(policy: ScalingPolicy, metrics: PoolMetrics, work: int, slots: int) -> str:
     if not work:
         return "nothing to do"
-    each = f"{_format_seconds(metrics.mean_s)} each" if metrics.mean_s else "of unknown length"
-    other = f" without the {metrics.other_slots} of others" if metrics.other_slots else ""
+    each = f"{_format_seconds(metrics.mean_s)} each" if metrics.mean_s else "of unknown duration"
+    other = f" (including {metrics.other_slots} outside this pool)" if metrics.other_slots else ""
     return (
-        f"{metrics.queued} queued and {metrics.in_flight} in flight, {each}: "
-        f"{slots} slot{_get_plural_suffix(slots)}{other}"
-        f" drain{'s' if slots == 1 else ''} it within {_format_seconds(policy.drain_within_s)}"
+        f"{metrics.queued} queued and {metrics.in_flight} in flight, {each}; finishing within "
+        f"{_format_seconds(policy.drain_within_s)} needs {slots} slot{_get_plural_suffix(slots)}{other}"
     )
 
 

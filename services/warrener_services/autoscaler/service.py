@@ -75,7 +75,7 @@ class PoolLeaderLock:
 
         def on_unavailable(error: BrokerUnavailableError) -> None:
             self.subscribed.clear()
-            self._log_status(f"it is another program's turn, or the broker is away: {error}")
+            self._log_status(f"another autoscaler is the leader, or the broker is unavailable: {error}")
 
         await consume_forever(
             self._broker,
@@ -90,13 +90,13 @@ class PoolLeaderLock:
         for report in decode_deliveries(deliveries, AutoscalerStatus):
             if (report.who, report.turn) == (self._instance_name, self._lock_name):
                 if not self.is_leader:
-                    self._log_status("it is this program's turn")
+                    self._log_status("this autoscaler is the leader")
                 self._confirmed_s = self._now_s()
 
     def _log_status(self, status: str) -> None:
         if status != self._last_status:
             self._last_status = status
-            log.info("whose turn a pool is", turn=self._lock_name, what=status)
+            log.info("pool leadership changed", lock=self._lock_name, status=status)
 
 
 _PREFETCH = 500
@@ -142,14 +142,16 @@ class AutoscalerService:
     async def run(self) -> None:
         """Run until cancelled. Workers that were started keep running afterwards."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(run_with_restarts("hearing schedulers and workers", self._consume_updates))
+            tasks.create_task(run_with_restarts("demand and heartbeat consumer", self._consume_updates))
             for controller in self._pools:
-                tasks.create_task(run_with_restarts(f"the turn of {controller.name}", controller.leader_lock.hold))
+                tasks.create_task(run_with_restarts(f"leader lock of {controller.name}", controller.leader_lock.hold))
                 tasks.create_task(
-                    run_with_restarts(f"talking of {controller.name}", partial(self._report_forever, controller))
+                    run_with_restarts(
+                        f"status reporter of {controller.name}", partial(self._report_forever, controller)
+                    )
                 )
                 tasks.create_task(
-                    run_with_restarts(f"keeping {controller.name}", partial(self._reconcile_forever, controller))
+                    run_with_restarts(f"reconciler of {controller.name}", partial(self._reconcile_forever, controller))
                 )
 
     async def _reconcile_forever(self, controller: _PoolController) -> None:
@@ -181,7 +183,7 @@ class AutoscalerService:
                     await send_alert(self._broker, alert, self._clock.now(), self._rng)
                     controller.mark_alerted(alert)
         except (BrokerUnavailableError, TimeoutError) as error:
-            log.debug("could not send the report on a pool", pool=controller.name, reason=str(error))
+            log.debug("cannot send pool status", pool=controller.name, reason=str(error))
 
     async def _consume_updates(self) -> None:
         """Consume scheduler demand reports and worker heartbeats until cancelled."""
@@ -236,7 +238,7 @@ class _PoolController:
         self._policy = pool.build_policy(settings.slots)
         self._history: ScalingHistory | None = None
         self._members = PoolMembers()
-        self._decision = ScalingDecision(0, 0, "it has not looked yet")
+        self._decision = ScalingDecision(0, 0, "not evaluated yet")
         self._action = ""
         self._action_at: datetime | None = None
         self._error = ""
@@ -257,7 +259,7 @@ class _PoolController:
                 await self._scale(self._history, now_s)
         except Exception as error:
             if not isinstance(error, PoolDriverError):
-                log.error("the pool cannot be looked at", pool=self.name, exc_info=error)
+                log.error("unexpected error while reconciling pool", pool=self.name, exc_info=error)
             self._failures += 1
             delay_s = compute_backoff_s(self._failures, self._rng, initial_s=_FIRST_BACKOFF_S, max_s=_MAX_BACKOFF_S)
             self._backoff_until_s = now_s + delay_s
@@ -269,7 +271,7 @@ class _PoolController:
 
     async def _scale(self, history: ScalingHistory, now_s: float) -> None:
         before, count, reason = self._members.count, self._decision.count, self._decision.reason
-        log.info("the pool changes", pool=self.name, before=before, after=count, why=reason)
+        log.info("scaling pool", pool=self.name, before=before, after=count, reason=reason)
         await self._driver.scale(count, self._tracker.get_member_load(self._members))
         self._history = record_scaling(history, before, count, now_s)
         self._action, self._action_at = f"{before} → {count}: {reason}", self._clock.now()
@@ -277,9 +279,9 @@ class _PoolController:
 
     def _set_error(self, error: str) -> None:
         if error and error != self._error:
-            log.error("the pool cannot be kept; trying again", pool=self.name, reason=error)
+            log.error("cannot manage pool, retrying", pool=self.name, reason=error)
         elif self._error and not error:
-            log.info("the pool can be kept again", pool=self.name)
+            log.info("pool recovered", pool=self.name)
         self._error = error
 
     def get_pending_alert(self) -> Alert | None:

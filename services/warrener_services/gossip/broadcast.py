@@ -35,7 +35,7 @@ async def serve_discovery_and_config(
     if not isinstance(membership, SerfMembership):
         return
     if not (settings.keys_dir / "orders.key").exists():
-        log.info("no orders.key here: this program tells no addresses and no configuration")
+        log.info("no orders.key, so addresses and configuration are not published")
         return
     signer = read_signer(settings.keys_dir)
     async with asyncio.TaskGroup() as tasks:

@@ -52,7 +52,7 @@ class OutageTracker:
     def record_failure(self, caller: str, error: Exception) -> None:
         """Record that a task could not reach the component."""
         if not self._failing_callers:
-            log.warning("a part is away; trying again until it is back", part=self._component, reason=str(error))
+            log.warning("component unavailable, retrying", component=self._component, reason=str(error))
         self._failing_callers.add(caller)
         self._listener.on_unavailable(self._component, str(error))
 
@@ -61,7 +61,7 @@ class OutageTracker:
         if caller in self._failing_callers:
             self._failing_callers.remove(caller)
             if not self._failing_callers:
-                log.info("a part is back", part=self._component)
+                log.info("component available again", component=self._component)
                 self._listener.on_available(self._component)
         elif not self._was_reached and not self._failing_callers:
             self._listener.on_available(self._component)

@@ -145,7 +145,7 @@ def _to_member_info(member: Member) -> MemberInfo | None:
     try:
         return MemberInfo(name=member.name, status=member.status.value, address=member.address, tags=dict(member.tags))
     except ValidationError:
-        log.warning("left a member out: its name or tags are too long", member=member.name[:80])
+        log.warning("omitted a member whose name or tags are too long", member=member.name[:80])
         return None
 
 
@@ -183,9 +183,9 @@ class MembershipPublisher:
     async def run(self) -> None:
         """Run until cancelled. Unpublished updates are then lost, which is harmless."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(run_with_restarts("hearing gossip", self._watch_membership))
-            group.create_task(run_with_restarts("publishing news", self._publish_updates))
-            group.create_task(run_with_restarts("hearing roll calls", self._consume_snapshot_requests))
+            group.create_task(run_with_restarts("membership watcher", self._watch_membership))
+            group.create_task(run_with_restarts("membership publisher", self._publish_updates))
+            group.create_task(run_with_restarts("snapshot request consumer", self._consume_snapshot_requests))
 
     def list_alive_addresses(self) -> Sequence[str]:
         """Return the addresses of the live members, any of which can be used to join the pool."""
@@ -212,10 +212,10 @@ class MembershipPublisher:
         notices = buffer.apply_change(change)
         self._listener.on_member_changes(notices)
         if was_stale:
-            log.info("gossip is in sight", members=len(buffer.snapshot.members))
+            log.info("received the member list from Serf", members=len(buffer.snapshot.members))
         for notice in notices:
             if knew_members and notice.type is not MembershipEventType.UPDATED:
-                log.info("a member's state changed", member=notice.member.name, news=notice.type.value)
+                log.info("a member's state changed", member=notice.member.name, change=notice.type.value)
 
     async def _publish_updates(self) -> None:
         backoff = self._create_backoff()

@@ -162,7 +162,7 @@ async def _record_results(campaign: Campaign, losses: Sequence[_HostFailure]) ->
 
 def _was_flapping(campaign: Campaign, loss: _HostFailure) -> bool:
     """Tell whether the admins were told of late that the host comes and goes: then its failures get no mail."""
-    mailed_s = campaign.get_mail_delay_s(f"comes and goes: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
+    mailed_s = campaign.get_mail_delay_s(f"flapping: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
     return mailed_s is not None and mailed_s < _STABLE_AFTER_S
 
 

@@ -15,7 +15,7 @@ from warrener_services.autoscaler.drivers import create_driver
 def test_multi_kind_worker_needs_one_slot_per_kind(tmp_path: Path) -> None:
     pool = PoolConfig(serves=("env", "stage", "job"), maximum=3, processes=ProcessDriverConfig())
     with pytest.raises(
-        InvalidSettingsError, match=r"^pools\.work: a worker of 3 kinds needs as many slots, and has 2; "
+        InvalidSettingsError, match=r"^pools\.work: a worker of 3 kinds needs one slot per kind, but has 2; "
     ):
         create_driver("work", pool, Settings(state=tmp_path, slots=2))
     create_driver("work", pool, Settings(state=tmp_path, slots=3))

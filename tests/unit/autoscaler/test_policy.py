@@ -81,11 +81,11 @@ def test_task_waiting_too_long_adds_one_worker() -> None:
 def test_decision_includes_reason() -> None:
     pool = Pool(RULE)
     assert pool.evaluate(PoolMetrics(queued=500, mean_s=1)).reason == (
-        "500 queued and 0 in flight, 1.0 s each: 17 slots drain it within 30 s: 9 workers; at most 4"
+        "500 queued and 0 in flight, 1.0 s each; finishing within 30 s needs 17 slots: 9 workers; the maximum is 4"
     )
     assert (
         pool.evaluate(PoolMetrics(), after_s=20).reason
-        == "nothing to do: 0 workers; it shrinks 60 s after the last change, 20 s ago"
+        == "nothing to do: 0 workers; scaling down waits until 60 s after the last change, which was 20 s ago"
     )
 
 
@@ -111,7 +111,7 @@ def test_pool_size_is_unchanged_without_scheduler_reports() -> None:
     for _ in range(200):
         decision = pool.evaluate(PoolMetrics(silent_s=20))
     assert pool.running == 3
-    assert "no scheduler was heard for 20 s" in decision.reason
+    assert "no scheduler has reported for 20 s" in decision.reason
 
 
 def test_cooldown_restarts_when_scheduler_reports_resume() -> None:

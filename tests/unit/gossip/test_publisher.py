@@ -230,7 +230,7 @@ async def test_changes_during_membership_outage_are_logged(world):
         world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
         world.emit_change(A, B_FAILED, full=True)
         await world.next_message()
-    assert [(line["member"], line["news"]) for line in logs if "news" in line] == [("b", "failed")]
+    assert [(line["member"], line["change"]) for line in logs if "change" in line] == [("b", "failed")]
 
 
 async def test_broker_outage_is_logged_once_and_followed_by_snapshot():

@@ -28,8 +28,8 @@ def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver
     slots = pool.slots or settings.slots
     if not pool.processes.argv and slots < len(pool.serves):
         raise InvalidSettingsError(
-            f"pools.{name}: a worker of {len(pool.serves)} kinds needs as many slots, and has {slots}; write slots:"
-            f" {len(pool.serves)} or more"
+            f"pools.{name}: a worker of {len(pool.serves)} kinds needs one slot per kind, but has {slots}; "
+            f"write slots: {len(pool.serves)} or more"
         )
     return ProcessDriver(
         name, pool.processes.argv or build_worker_argv(pool.serves), settings.state / "elastic" / name,

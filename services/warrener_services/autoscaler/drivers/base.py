@@ -95,14 +95,14 @@ async def run_command(argv: Sequence[str], *, timeout_s: float, directory: Path 
             stdout, stderr = await process.communicate()
         done = True
     except TimeoutError:
-        raise PoolDriverError(f"`{command_text}` did not end within {timeout_s:g} s and was ended") from None
+        raise PoolDriverError(f"`{command_text}` did not finish within {timeout_s:g} s and was killed") from None
     finally:
         if not done:
             await _kill_process_group(process)
     if process.returncode:
         last_lines = stderr.decode(errors="replace").strip().splitlines()[-3:]
         raise PoolDriverError(
-            f"`{command_text}` ended with {process.returncode}: {' / '.join(last_lines)[:_MAX_STDERR_CHARS]}"
+            f"`{command_text}` exited with code {process.returncode}: {' / '.join(last_lines)[:_MAX_STDERR_CHARS]}"
         )
     return stdout.decode(errors="replace")
 

@@ -28,13 +28,13 @@ class CommandDriver:
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `PoolDriver`
         await self._run(self._config.argv, count)
-        log.info("told the command how many workers there should be", pool=self._pool, count=count)
+        log.info("ran the scaling command", pool=self._pool, count=count)
 
     async def _count_workers(self) -> int:
         output = await self._run(self._config.count, 0)
         fields = output.split()
         if len(fields) != 1 or not fields[0].isdecimal():
-            raise PoolDriverError(f"`{self._config.count[0]}` printed {output[:80]!r} and no number of workers")
+            raise PoolDriverError(f"`{self._config.count[0]}` printed {output[:80]!r} instead of the number of workers")
         return int(fields[0])
 
     async def _run(self, argv: Sequence[str], count: int) -> str:

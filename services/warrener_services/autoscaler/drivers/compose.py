@@ -80,7 +80,7 @@ class ComposeDriver:
             total = count + len(members.draining)
             await self._run_compose("up", "-d", "--no-recreate", "--scale", f"{self._config.service}={total}",
                                 self._config.service)  # fmt: skip
-            log.info("compose scales a service", pool=self._pool, service=self._config.service, count=total)
+            log.info("scaled up Compose service", pool=self._pool, service=self._config.service, count=total)
             return
         working = [container for container in await self._list_containers() if container.host in members.active]
         for container in sorted(working, key=lambda container: -container.number)[: members.count - count]:
@@ -88,7 +88,7 @@ class ComposeDriver:
             await self._run_docker("update", "--restart=no", container.id)
             await self._run_docker("kill", "--signal=USR1", container.id)
             self._draining[container.id] = container.started, asyncio.get_running_loop().time()
-            log.info("drains a container", pool=self._pool, container=container.host, number=container.number)
+            log.info("draining container", pool=self._pool, container=container.host, number=container.number)
 
     def _is_draining(self, container: _Container) -> bool:
         """Return whether the container has been sent the drain signal since it last started."""
@@ -102,7 +102,7 @@ class ComposeDriver:
         now_s = asyncio.get_running_loop().time()
         for container in leaving:
             if now_s - self._draining[container.id][1] > self._drain_timeout_s:
-                log.warning("a container drains for too long; it is stopped", pool=self._pool, container=container.host)
+                log.warning("drain timed out, stopping container", pool=self._pool, container=container.host)
                 await self._run_docker("stop", container.id)
 
     async def _list_containers(self) -> list[_Container]:
@@ -133,4 +133,6 @@ def _parse_container(line: str) -> _Container:
         name, running, started, number, one_off = line.split()
         return _Container(name, running == "true", started, int(number), one_off == "true")
     except ValueError as error:
-        raise PoolDriverError(f"docker inspect printed {line[:80]!r}, which is no container of compose") from error
+        raise PoolDriverError(
+            f"docker inspect printed {line[:80]!r}, which does not describe a Compose container"
+        ) from error

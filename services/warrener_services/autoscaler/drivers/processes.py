@@ -115,7 +115,7 @@ class ProcessDriver:
             numbers = list(self._list_live_numbers())
             leaving = [number for number in numbers if self._get_path(number, "leaving").exists()]
         except OSError as error:
-            raise PoolDriverError(f"the folder {self._directory} cannot be used: {error.strerror}") from error
+            raise PoolDriverError(f"the directory {self._directory} cannot be used: {error.strerror}") from error
         self._stop_overdue(leaving)
         working = frozenset(self._get_worker_name(number) for number in numbers if number not in leaving)
         gone = frozenset(self._get_worker_name(number) for number in leaving)
@@ -166,7 +166,7 @@ class ProcessDriver:
 
     def _drain(self, number: int) -> None:
         if self._send_signal_once(number, "leaving", DRAIN_SIGNAL):
-            log.info("drains a worker", pool=self._pool, worker=self._get_worker_name(number))
+            log.info("draining worker", pool=self._pool, worker=self._get_worker_name(number))
 
     def _stop_overdue(self, leaving: Sequence[int]) -> None:
         """Terminate workers that exceed the drain timeout, and kill those that still do not exit.
@@ -178,13 +178,13 @@ class ProcessDriver:
                 if self._get_signal_age_s(number, "leaving") > self._drain_timeout_s and self._send_signal_once(
                     number, "stopped", signal.SIGTERM
                 ):
-                    log.warning("a worker drains for too long; it is stopped", pool=self._pool,
+                    log.warning("drain timed out, stopping worker", pool=self._pool,
                                 worker=self._get_worker_name(number))  # fmt: skip
                 if self._get_signal_age_s(number, "stopped") > _KILL_AFTER_S and self._send_signal_once(
                     number, "killed", signal.SIGKILL
                 ):
                     log.warning(
-                        "a worker does not stop; it is killed", pool=self._pool, worker=self._get_worker_name(number)
+                        "worker did not stop, killing it", pool=self._pool, worker=self._get_worker_name(number)
                     )
 
     def _send_signal_once(self, number: int, marker: str, signal_number: int) -> bool:
@@ -231,8 +231,8 @@ class ProcessDriver:
             return None
         log_path = self._get_path(child.number, "log")
         return (
-            f"{self._get_worker_name(child.number)} ended with {code} {uptime_s:.1f} s after its start; see {log_path}:"
-            f" {_read_last_line(log_path)}"
+            f"{self._get_worker_name(child.number)} exited with code {code} after only {uptime_s:.1f} s; "
+            f"see {log_path}: {_read_last_line(log_path)}"
         )
 
     # Worker files
@@ -307,8 +307,8 @@ def _read_last_line(path: Path) -> str:
             file.seek(max(0, path.stat().st_size - _LOG_TAIL_BYTES))
             lines = file.read().decode(errors="replace").split("\n")
     except OSError as error:
-        return f"it cannot be read: {error.strerror}"
-    return next((line.strip()[-_MAX_LOG_LINE_CHARS:] for line in reversed(lines) if line.strip()), "it is empty")
+        return f"the log cannot be read: {error.strerror}"
+    return next((line.strip()[-_MAX_LOG_LINE_CHARS:] for line in reversed(lines) if line.strip()), "the log is empty")
 
 
 def _read_start_time(pid: int) -> str | None:

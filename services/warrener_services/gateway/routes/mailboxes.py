@@ -117,7 +117,7 @@ def _get_group_key(mailbox: EmailAddressRow) -> tuple[str, str]:
 
 def _build_mailbox_views(tx: Transaction, found: Sequence[EmailAddressRow], now: datetime) -> list[MailboxView]:
     notifications = tx.notifications.get_latest([_get_group_key(mailbox) for mailbox in found if mailbox.wanted])
-    outcomes = {group: notification.outcome or "waits" for group, notification in notifications.items()}
+    outcomes = {group: notification.outcome or "pending" for group, notification in notifications.items()}
     outcomes |= {
         _get_group_key(mailbox): "expired" for mailbox in found if mailbox.wanted and now > mailbox.set_at + _CODE_TTL
     }

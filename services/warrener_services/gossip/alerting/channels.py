@@ -52,7 +52,7 @@ class WebhookSender:
         """Post a notification. Its `id` lets the receiver detect a duplicate, which can follow a lost response."""
         url = self._urls.get(name)
         if url is None:
-            return SendResult("refused", f"{name}: there is no such webhook any more in the settings")
+            return SendResult("refused", f"{name}: this webhook is no longer configured")
         raw = dump_json(body).encode()
         try:
             headers = {"Content-Type": "application/json", **self._build_signature_headers(raw)}
@@ -63,7 +63,7 @@ class WebhookSender:
             never_sent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, InvalidSettingsError))
             return SendResult("again" if never_sent else "unclear", f"{name}: {reason}")
         status = classify_http_status(response.status_code)
-        template = "took it ({})" if status == "sent" else "answered {}"
+        template = "accepted ({})" if status == "sent" else "returned status {}"
         return SendResult(status, f"{name}: {template.format(response.status_code)}")
 
     def _build_signature_headers(self, raw: bytes) -> dict[str, str]:
@@ -92,8 +92,8 @@ class NotificationChannels:
         try:
             return await self._send(notification)
         except Exception as error:
-            log.exception("a letter cannot be sent", letter=notification.row.token)
-            return SendResult("unclear", f"a fault of Warrener's own: {error}")
+            log.exception("cannot send notification", notification=notification.row.token)
+            return SendResult("unclear", f"internal error in Warrener: {error}")
 
     async def _send(self, notification: LoadedNotification) -> SendResult:
         channel, _, to = notification.row.destination.partition(":")

@@ -96,12 +96,15 @@ def _build_prediction_alert(run: RunRow, path: Sequence[RemainingTask], now: dat
         steps[_MAX_PATH_STEPS - 2 : -1] = [f"{len(steps) - _MAX_PATH_STEPS + 1:,} more"]
     late = sum((item.duration for item in path), now - last.deadline_at)
     return Alert(
-        _PREDICTION_ALERT_KIND, run.id,
-        f"{last.name} of {run.workflow} is due at {last.deadline_at:%Y-%m-%d %H:%M:%S} UTC, and will probably be"
-        f" {_format_duration(late)} late or more.",
-        owner=run.owner, project=run.project, cause=f"This path is still ahead: {' → '.join(steps)}.",
+        _PREDICTION_ALERT_KIND,
+        run.id,
+        f"Task {last.name} of {run.workflow} is due at {last.deadline_at:%Y-%m-%d %H:%M:%S} UTC, "
+        f"and will probably be at least {_format_duration(late)} late.",
+        owner=run.owner,
+        project=run.project,
+        cause=f"The remaining critical path is {' → '.join(steps)}.",
         suggested_command=f"warrener why {run.id}",
-    )  # fmt: skip
+    )
 
 
 def _format_duration(length: timedelta) -> str:
@@ -177,7 +180,7 @@ class DelayMonitor:
             return [(_build_backlog_alert(threshold), now)]
         if 2 * number <= threshold and self._backlog_resolved is not True:
             self._backlog_alerted_at, self._backlog_resolved = None, True
-            return [(Alert(AlertKind.BACKLOG, "all", f"{number:,} tasks and runs wait.", resolved=True), now)]
+            return [(Alert(AlertKind.BACKLOG, "all", f"{number:,} tasks and runs are waiting.", resolved=True), now)]
         return []
 
     async def _check_stuck_runs(self, now: datetime) -> TimedAlerts:
@@ -207,7 +210,7 @@ class DelayMonitor:
         for name in (row.alert.subject for row in rows):
             run = open_runs.get(name)
             if run is None or run.moved_at > before:
-                text = "has ended" if run is None else "moves again"
+                text = "has ended" if run is None else "is making progress again"
                 found.append((Alert(AlertKind.RUN_STUCK, name, f"Run {name} {text}.", resolved=True), now))
         return found
 
@@ -216,11 +219,11 @@ def _build_deadline_alert(task: OverdueTask) -> Alert:
     return Alert(
         AlertKind.DEADLINE_MISSED,
         f"{task.run}/{task.name}",
-        f"{task.name} of {task.workflow} has no result, and it was due at {task.deadline_at:%Y-%m-%d %H:%M:%S} UTC;"
-        f" it is {task.state}.",
+        f"Task {task.name} of {task.workflow} was due at {task.deadline_at:%Y-%m-%d %H:%M:%S} UTC and has not "
+        f"finished; it is {task.state}.",
         site=task.site,
         owner=task.owner,
-        cause="The task, or one that it needs, took longer than expected, or waited for workers with room.",
+        cause="The task or one of its dependencies took longer than expected, or waited for a free worker.",
         suggested_command=f"warrener why {quote(f'{task.run}/{task.name}')}",
     )
 
@@ -229,21 +232,22 @@ def _build_backlog_alert(threshold: int) -> Alert:
     return Alert(
         AlertKind.BACKLOG,
         "all",
-        f"More than {threshold:,} tasks are ready, or runs wait to be taken up (WARRENER_ALERT_BACKLOG).",
-        cause="Work comes in faster than the workers do it, too few workers run, or no scheduler does.",
+        f"More than {threshold:,} ready tasks and accepted runs are waiting to start (WARRENER_ALERT_BACKLOG).",
+        cause="Work is arriving faster than the workers finish it, too few workers are running, "
+        "or no scheduler is running.",
         suggested_command="warrener workers",
     )
 
 
 def _build_stuck_alert(run: UnfinishedRun, now: datetime) -> Alert:
     hours = (now - run.moved_at).total_seconds() / 3600
-    done = f"{run.tasks - run.unfinished} of {run.tasks} tasks are done" if run.tasks else "no scheduler took it up"
+    done = f"{run.tasks - run.unfinished} of {run.tasks} tasks are done" if run.tasks else "no scheduler has started it"
     return Alert(
         AlertKind.RUN_STUCK,
         run.run,
-        f"Nothing has happened to run {run.run} of {run.workflow} for {hours:.1f} h; {done}.",
+        f"Run {run.run} of {run.workflow} has made no progress for {hours:.1f} h; {done}.",
         site=run.site,
         owner=run.owner,
-        cause="A task runs or is held for long, or waits for workers that are not there.",
+        cause="A task has been running or held for a long time, or no worker is available for it.",
         suggested_command=f"warrener why {run.run}",
     )

@@ -102,7 +102,7 @@ def classify_alerts(
                 changes.append(IncidentChange(ended, resolved=True))
         elif row.alert.kind in OWNER_ALERT_KINDS:  # These are never repeats, because a retried run can end again.
             done.kept.append(row.id)
-            done.over.append((row.id, row.at, "It was for the owner of the run."))
+            done.over.append((row.id, row.at, "This was a notification for the run's owner."))
             changes.append(IncidentChange(row, resolved=False))
         elif last is not None and (running or (last.over_at is not None and row.at < last.over_at)):
             # The incident is already open, or this alert arrived late, after the incident was resolved.
@@ -112,7 +112,7 @@ def classify_alerts(
             done.kept.append(row.id)
             known[row.episode] = row
             if row.alert.kind == AlertKind.TEST:
-                done.over.append((row.id, row.at, "It was a test."))
+                done.over.append((row.id, row.at, "This was a test."))
             changes.append(IncidentChange(row, resolved=False))
     return done, changes
 

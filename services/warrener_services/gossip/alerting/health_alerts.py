@@ -49,7 +49,7 @@ class MemberAlerts:
                 self._departed[member.name] = change
                 yield from self._handle_failure(member, now)
             case MembershipEventType.LEFT:
-                yield _build_failed_resolution(member, "was taken out of the pool")
+                yield _build_failed_resolution(member, "was removed from the pool")
                 if self._departed.get(member.name) is not MembershipEventType.FAILED:
                     yield _build_left_alert(member)
                 self._departed[member.name] = change
@@ -104,8 +104,8 @@ def _build_member_alert(
 def _build_failed_alert(member: Member) -> Alert:
     return _build_member_alert(
         AlertKind.MEMBER_FAILED, member,
-        "does not answer the other members any more; its attempts are placed anew when their leases run out",
-        cause="The host or its network is down, it is overloaded or frozen, or its Serf agent was killed.",
+        "has stopped responding to the other members; its attempts will be requeued when their leases expire",
+        cause="The host or its network is down, the host is overloaded or frozen, or its Serf agent was killed.",
     )  # fmt: skip
 
 
@@ -115,29 +115,28 @@ def _build_failed_resolution(member: Member, text: str) -> Alert:
 
 def _build_left_alert(member: Member) -> Alert:
     return _build_member_alert(
-        AlertKind.MEMBER_LEFT, member, "left the pool as planned", cause="Its Serf agent was told to leave."
+        AlertKind.MEMBER_LEFT, member, "left the pool gracefully", cause="Its Serf agent was told to leave."
     )
 
 
 def _build_left_resolution(member: Member) -> Alert:
-    return _build_member_alert(AlertKind.MEMBER_LEFT, member, "joined again", resolved=True)
+    return _build_member_alert(AlertKind.MEMBER_LEFT, member, "rejoined the pool", resolved=True)
 
 
 def _build_flapping_alert(member: Member) -> Alert:
     return _build_member_alert(
         AlertKind.MEMBER_FLAPPING,
         member,
-        f"failed {FLAP_THRESHOLD} times within {FLAP_WINDOW.total_seconds() / 60:g} minutes and came back; "
-        "single failures"
-        " are not told until it is stable",
-        cause="A network that loses packets, a host that is overloaded or swaps, or two hosts of one name.",
+        f"failed and recovered {FLAP_THRESHOLD} times within {FLAP_WINDOW.total_seconds() / 60:g} minutes; "
+        "further failures are not reported until it is stable",
+        cause="The network is losing packets, the host is overloaded or swapping, or two hosts have the same name.",
     )
 
 
 def _build_flapping_resolution(member: Member, gone: MembershipEventType | None) -> Alert:
     text = {
-        MembershipEventType.FAILED: "is gone for good, it seems",
-        MembershipEventType.LEFT: "is out of the pool",
+        MembershipEventType.FAILED: "has stopped flapping and remains down",
+        MembershipEventType.LEFT: "has left the pool",
         None: "is stable again",
     }[gone]
     return _build_member_alert(AlertKind.MEMBER_FLAPPING, member, text, resolved=True)
@@ -163,21 +162,21 @@ def get_monitored_components(host: str) -> Mapping[str, _MonitoredComponent]:
     """Return the components whose outages are monitored, each with the texts for its alert."""
     return {
         "gossip": _MonitoredComponent(
-            AlertKind.MEMBERSHIP_UNAVAILABLE, f"serf of {host}",
-            f"The gossip program on {host} cannot reach its Serf agent; so failed hosts are noticed late",
-            "The agent is not running, listens elsewhere than WARRENER_GOSSIP says, or has another key.",
+            AlertKind.MEMBERSHIP_UNAVAILABLE, f"Serf agent on {host}",
+            f"The gossip service on {host} cannot reach its Serf agent, so failed hosts are detected late",
+            "The agent is not running, does not listen at the address in WARRENER_GOSSIP, or uses a different key.",
             "serf members",
         ),
         "broker": _MonitoredComponent(
             AlertKind.BROKER_UNAVAILABLE, "broker",
-            f"The broker cannot be used, as seen from {host}; work that is accepted starts when it is back",
-            "RabbitMQ is down or cut off, its disk or memory is full, or this program's user may not log in.",
+            f"The broker is unavailable from {host}; accepted work will start when it recovers",
+            "RabbitMQ is down or unreachable, its disk or memory is full, or this service's user cannot log in.",
             "rabbitmq-diagnostics status",
         ),
         "store": _MonitoredComponent(
             AlertKind.STORE_UNAVAILABLE, "database",
-            f"The database cannot be used, as seen from {host}; nothing is accepted and nothing is scheduled",
-            "The database is down or cut off, its disk is full, it can only be read, or takes no more connections.",
+            f"The database is unavailable from {host}; no runs are accepted and no tasks are scheduled",
+            "The database is down, unreachable or read-only, its disk is full, or it has reached its connection limit.",
             "pg_isready",
         ),
     }  # fmt: skip

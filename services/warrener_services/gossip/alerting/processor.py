@@ -130,12 +130,12 @@ class AlertProcessor:
         """Raise an alert that this process has observed. `at` is a time on the local clock."""
         # Most resolutions have no open incident, because services report that they are healthy when they start.
         write_log = log.debug if alert.resolved else log.info
-        write_log("alert", kind=alert.kind, subject=alert.subject, over=alert.resolved, text=alert.text)
+        write_log("alert", kind=alert.kind, subject=alert.subject, resolved=alert.resolved, text=alert.text)
         self._buffer_alert(alert, at or self._clock.local_now())
 
     def _buffer_alert(self, alert: Alert, at: datetime) -> None:
         if alert.incident not in self._local_alerts and len(self._local_alerts) >= _MAX_BUFFERED_INCIDENTS:
-            log.error("too many alerts for a store that is away; one is only here", alert=alert.text)
+            log.error("alert buffer full while the database is unavailable, dropping alert", alert=alert.text)
             return
         waiting = self._local_alerts.setdefault(alert.incident, deque(maxlen=2))
         if not waiting or waiting[-1][0].resolved != alert.resolved:
@@ -161,22 +161,22 @@ class AlertProcessor:
     async def run(self) -> None:
         """Run until cancelled. Alerts that are not stored by then are lost, unless another processor saw them too."""
         if not self._routes.destinations:
-            log.info("alerts are listed, and nobody is mailed: WARRENER_MAIL_TO is not set")
+            log.info("alerts are stored but not emailed: WARRENER_MAIL_TO is not set")
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(run_with_restarts("watching the parts", self._watch_components))
-            tasks.create_task(run_with_restarts("telling directly", self._send_store_outage_alerts))
+            tasks.create_task(run_with_restarts("component monitor", self._watch_components))
+            tasks.create_task(run_with_restarts("database outage notifier", self._send_store_outage_alerts))
             tasks.create_task(self._start_after_store_opens(tasks))
 
     async def _start_after_store_opens(self, tasks: asyncio.TaskGroup) -> None:
         await self._store.open(shards=self._config.shards)
         await self._clock.sync_with_retry()
-        tasks.create_task(run_with_restarts("following the database's clock", self._clock.sync_forever))
+        tasks.create_task(run_with_restarts("database clock sync", self._clock.sync_forever))
         for part, work in {
-            "keeping own alerts": self._flush_local_alerts,
-            "hearing alerts": self._consume_alerts,
-            "sorting alerts": self._process_forever,
-            "handing letters over": self._sender.run,
-            "watching delays": self._watch_delays,
+            "local alert writer": self._flush_local_alerts,
+            "alert consumer": self._consume_alerts,
+            "alert processor": self._process_forever,
+            "notification sender": self._sender.run,
+            "delay monitor": self._watch_delays,
         }.items():
             tasks.create_task(run_with_restarts(part, work))
 
@@ -194,7 +194,7 @@ class AlertProcessor:
         try:
             await self._store.write(lambda tx: tx.write(ChangeSet(alerts=[*alerts])))
         except StoreRejectedError as error:
-            log.error("the database does not take alerts", reason=str(error), texts=[alert.text for alert, _ in alerts])
+            log.error("database rejected alerts", reason=str(error), texts=[alert.text for alert, _ in alerts])
         self._has_unprocessed.set()
 
     async def _consume_alerts(self) -> None:
@@ -210,7 +210,7 @@ class AlertProcessor:
         try:
             await self._store.write(receive)
         except StoreRejectedError as error:
-            log.error("dropped alerts that the database does not take", reason=str(error), alerts=len(messages))
+            log.error("dropped alerts that the database rejected", reason=str(error), alerts=len(messages))
         crash_point("gossip.received")
         self._has_unprocessed.set()
 
@@ -224,7 +224,7 @@ class AlertProcessor:
             except InvalidMessageError as error:
                 reasons.append(str(error))
         if reasons:
-            log.warning("dropped alerts that cannot be used", alerts=len(reasons), reason=reasons[0])
+            log.warning("dropped invalid alert messages", alerts=len(reasons), reason=reasons[0])
         return messages
 
     def _parse_delivery(self, delivery: Delivery) -> tuple[Alert, datetime, str]:
@@ -232,9 +232,9 @@ class AlertProcessor:
         message = decode(delivery.kind, delivery.body, AlertMessage)
         # A test alert would go to every address immediately, even during quiet hours.
         if message.alert_kind == AlertKind.TEST:
-            raise InvalidMessageError("a test came by message; use warrener alerts test")
+            raise InvalidMessageError("test alerts are not accepted as messages; use warrener alerts test")
         if message.alert_kind in OWNER_ALERT_KINDS:
-            raise InvalidMessageError("the end of a run came by message; only schedulers tell owners of it")
+            raise InvalidMessageError("run completion alerts are not accepted as messages; only schedulers raise them")
         # A resolution dated in the future would suppress all alerts until then.
         at = min(message.at, self._clock.now())
         return message.to_alert(), at, delivery.message_id.replace("\0", "") or new_token(self._rng)
@@ -259,10 +259,10 @@ class AlertProcessor:
         try:
             number = await self._store.write(self._process_in_transaction)
         except FencedError as error:
-            log.debug("another desk was faster", reason=str(error))
+            log.debug("another alert processor handled the alerts first", reason=str(error))
             return True
         except Exception:
-            log.exception("alerts cannot be sorted together; trying them one by one")
+            log.exception("cannot process alerts as a batch, retrying one by one")
             number = await self._process_individually()
         self._sender.wake()
         return number == _BATCH_SIZE
@@ -278,9 +278,9 @@ class AlertProcessor:
         try:
             await self._store.write(lambda tx: self._process_in_transaction(tx, number))
         except FencedError as error:
-            log.debug("another desk was faster", reason=str(error))
+            log.debug("another alert processor handled the alerts first", reason=str(error))
         except Exception:
-            log.exception("set an alert aside that cannot be sorted", alert=number)
+            log.exception("skipped an alert that cannot be processed", alert=number)
             await self._store.write(lambda tx: tx.alerts.mark_unreadable(number, self._clock.now()))
 
     def _process_in_transaction(self, tx: Transaction, only: int | None = None) -> int:
@@ -348,7 +348,7 @@ async def run_alert_processor(
     embedded = settings.broker.startswith("memory:")
     if not settings.store and not embedded:
         log.warning(
-            "this gossip program tells nobody of alerts: it has no database (WARRENER_STORE), and passes gossip on only"
+            "alerting disabled: WARRENER_STORE is not set, so this gossip service only forwards membership updates"
         )
         yield None
         return

@@ -36,12 +36,12 @@ _COLOURS = {
 }
 _RESOLVED_COLOUR = "#15803d"
 _CONFIRM_TEMPLATE = """\
-An admin wants mails about the runs of {owner} to go to this address.
-To agree, type this within a day:
+An administrator has asked to send emails about the runs of {owner} to this address.
+To confirm, run this command within one day:
 
   warrener notify confirm {code}
 
-Otherwise ignore this mail.
+Otherwise, ignore this email.
 """
 _EMAIL_POLICY = SMTP.clone(max_line_length=76)
 
@@ -119,12 +119,12 @@ def _list_details(row: AlertRow) -> list[tuple[str, str]]:
     alert = row.alert
     details = [
         ("Since", _format_time(row.at)),
-        ("Over since", f"{_format_time(row.over_at)}: {row.over_text}" if row.over_at and _is_resolved(row) else ""),
+        ("Resolved", f"{_format_time(row.over_at)}: {row.over_text}" if row.over_at and _is_resolved(row) else ""),
         ("Site", alert.site),
         ("Owner", alert.owner),
         ("Raised again", f"{row.repeats} times" if row.repeats else ""),
         ("Probable cause", "" if row.over_at else alert.cause),
-        ("Look further", alert.suggested_command),
+        ("Investigate", alert.suggested_command),
         ("Acknowledged", f"by {row.acked_by}: {row.note}" if row.acked_at else ""),
         (
             "Acknowledge",
@@ -136,7 +136,9 @@ def _list_details(row: AlertRow) -> list[tuple[str, str]]:
 
 def _format_label(row: AlertRow) -> str:
     rule = get_alert_kind_info(row.alert.kind)
-    return f"{'OVER' if _is_resolved(row) else str(row.alert.severity).upper()}  {rule.singular}: {row.alert.subject}"
+    return (
+        f"{'RESOLVED' if _is_resolved(row) else str(row.alert.severity).upper()}  {rule.singular}: {row.alert.subject}"
+    )
 
 
 def _format_omitted(notification: LoadedNotification) -> str:
@@ -145,7 +147,7 @@ def _format_omitted(notification: LoadedNotification) -> str:
 
 def _format_footer(notification: LoadedNotification) -> str:
     opened, due = notification.row.opened_at, notification.row.due_at
-    gathered = f", gathered from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
+    gathered = f", with alerts collected from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
     return f"Sent by Warrener{gathered}. All alerts: warrener alerts list"
 
 
@@ -227,7 +229,7 @@ def _render_alert_html(notification: LoadedNotification, row: AlertRow) -> str:
 
 
 def _render_detail_value(name: str, value: str) -> str:
-    return _CODE_TEMPLATE.format(code=escape(value)) if name in ("Look further", "Acknowledge") else escape(value)
+    return _CODE_TEMPLATE.format(code=escape(value)) if name in ("Investigate", "Acknowledge") else escape(value)
 
 
 # Emails and webhook payloads

@@ -52,7 +52,7 @@ class QuietHours(BaseModel):
     @classmethod
     def _validate_time(cls, value: str) -> str:
         if not _TIME_PATTERN.fullmatch(value) or _parse_minutes(value) > 24 * 60:
-            raise ValueError(f"{value[:20]!r} is no time of day; write one as '22:00', in quotes, up to '24:00'")
+            raise ValueError(f"{value[:20]!r} is not a time of day; write it in quotes, such as '22:00', up to '24:00'")
         return value
 
     @field_validator("zone")
@@ -62,8 +62,8 @@ class QuietHours(BaseModel):
             ZoneInfo(value)
         except (ZoneInfoNotFoundError, ValueError, OSError) as error:
             raise ValueError(
-                f"{value[:40]!r} is no time zone that this host knows; write one as 'Europe/Zurich', and install the"
-                " package tzdata if it has none"
+                f"{value[:40]!r} is not a time zone that this host knows; write a name such as 'Europe/Zurich', "
+                "and install the tzdata package if it is missing"
             ) from error
         return value
 
@@ -115,7 +115,9 @@ def validate_webhook_url(url: str) -> str:
         parts = urlsplit(url)
         if (parts.scheme == "https" and parts.hostname) or (parts.scheme == "http" and parts.hostname in _LOOPBACK):
             return url
-    raise ValueError("a webhook is an https:// URL; http:// is for this host only, as in http://127.0.0.1:8080/hook")
+    raise ValueError(
+        "a webhook must be an https:// URL; http:// is allowed only for this host, as in http://127.0.0.1:8080/hook"
+    )
 
 
 def get_webhook_name(url: str) -> str:
@@ -164,7 +166,7 @@ class AlertRoute(BaseModel):
     @model_validator(mode="after")
     def _require_destination(self) -> AlertRoute:
         if not self.to and not self.webhook:
-            raise ValueError("a route leads somewhere: give to: or webhook:")
+            raise ValueError("a route needs a destination; add to: or webhook:")
         return self
 
     def matches(self, alert: Alert) -> bool:
@@ -328,7 +330,7 @@ def _read_routes_file(path: Path) -> tuple[AlertRoute, ...]:
     try:
         text = path.read_text(encoding="utf-8-sig")
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8 text"
         raise InvalidSettingsError(f"WARRENER_ALERT_ROUTES: {path} cannot be read: {reason}") from error
     try:
         value, _ = parse_yaml(text, str(path))

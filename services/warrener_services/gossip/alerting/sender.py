@@ -83,14 +83,14 @@ class RetryingStore:
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 return await self._store.read(work)
         except TimeoutError as error:
-            raise StoreUnavailableError(f"the database has not answered for {_READ_TIMEOUT_S:g} s") from error
+            raise StoreUnavailableError(f"the database did not respond within {_READ_TIMEOUT_S:g} s") from error
 
 
 CRASH_POINTS = {
-    "gossip.received": "alerts that came by message are in the store, their messages are not settled",
-    "gossip.taken": "a letter is taken, nothing of it was sent",
-    "gossip.handed-over": "a letter was handed over, and the store does not know",
-    "gossip.sent": "a letter was handed over, and the store knows",
+    "gossip.received": "received alerts are in the database, but their messages are not acknowledged",
+    "gossip.taken": "a notification is claimed, but has not been sent",
+    "gossip.handed-over": "a notification was sent, but this is not recorded in the database",
+    "gossip.sent": "a notification was sent, and this is recorded in the database",
 }
 """The crash points of the alert processor, which lie between its commits and its external effects."""
 register_crash_points(CRASH_POINTS)
@@ -196,16 +196,16 @@ class NotificationSender:
         await self._store.write(lambda tx: self._write_outcome(tx, loaded, result, now))
         crash_point("gossip.sent")
         write_log = log.info if result.status == "sent" else log.warning
-        write_log("a letter of alerts", to=notification.destination, outcome=result.detail, verdict=result.status)
+        write_log("notification delivery", to=notification.destination, outcome=result.detail, status=result.status)
 
     async def _try_send(self, notification: NotificationRow) -> tuple[LoadedNotification, SendResult]:
         """Try to send a notification. Return as much of its content as could be loaded, and the result."""
         try:
             content = NotificationContent.from_json(notification.content)
         except ValueError as error:
-            log.error("a letter cannot be read", letter=notification.token, reason=str(error))
+            log.error("cannot parse notification", notification=notification.token, reason=str(error))
             return LoadedNotification(notification, NotificationContent(), ()), SendResult(
-                "unclear", "this version cannot read it"
+                "unclear", "this version of Warrener cannot parse the notification"
             )
         loaded = LoadedNotification(notification, content, ())
         try:
@@ -218,7 +218,7 @@ class NotificationSender:
                     return loaded, SendResult("again", "quiet hours")
                 return loaded, await self._channels.send(loaded)
         except TimeoutError:
-            return loaded, SendResult("unclear", f"no end within {_SEND_TIMEOUT_S:g} s")
+            return loaded, SendResult("unclear", f"sending timed out after {_SEND_TIMEOUT_S:g} s")
 
     def _write_outcome(self, tx: Transaction, loaded: LoadedNotification, result: SendResult, now: datetime) -> None:
         notification = loaded.row
@@ -251,7 +251,7 @@ def _format_outcome(result: SendResult) -> str:
     return f"{_STATUS_LABELS[result.status]}: {result.detail}"
 
 
-_STATUS_LABELS = {"sent": "sent", "again": "waits", "unclear": "unclear, sent again", "refused": "refused"}
+_STATUS_LABELS = {"sent": "sent", "again": "pending", "unclear": "unconfirmed, will be resent", "refused": "refused"}
 
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -287,7 +287,7 @@ class FallbackNotificationSender:
         self, state: _DestinationState, destination: AlertDestination, loaded: LoadedNotification, now: datetime
     ) -> None:
         result = await self._channels.send(loaded)
-        log.warning("a letter of alerts, without the database", to=destination.address, outcome=result.detail)
+        log.warning("notification delivery without the database", to=destination.address, outcome=result.detail)
         if result.status == "again":
             state.tries += 1
             state.not_before = now + get_retry_delay(state.tries)

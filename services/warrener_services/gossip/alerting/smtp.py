@@ -75,13 +75,13 @@ def parse_server_url(text: str) -> SmtpServer:
         raise _build_invalid_server_error()
     if parts.password is not None:
         raise InvalidSettingsError(
-            "WARRENER_MAIL_SERVERS: no passwords in here: put it into a file of mode 0600, and that file's name into"
-            " WARRENER_MAIL_SECRET"
+            "WARRENER_MAIL_SERVERS: a URL must not contain a password; "
+            "put the password in a file with mode 0600, and set WARRENER_MAIL_SECRET to that file's path"
         )
     if parts.scheme == "plain" and parts.hostname not in _LOOPBACK:
         raise InvalidSettingsError(
-            f"WARRENER_MAIL_SERVERS: {parts.hostname}: mails travel without TLS on this host only"
-            " (plain://127.0.0.1:25); use smtp:// or smtps://"
+            f"WARRENER_MAIL_SERVERS: {parts.hostname}: "
+            "email without TLS is allowed only to this host (plain://127.0.0.1:25); use smtp:// or smtps://"
         )
     scheme: Literal["smtp", "smtps", "plain"] = parts.scheme  # type: ignore[assignment]
     return SmtpServer(scheme, parts.hostname, port or _PORTS[scheme], unquote(parts.username or ""))
@@ -89,8 +89,8 @@ def parse_server_url(text: str) -> SmtpServer:
 
 def _build_invalid_server_error() -> InvalidSettingsError:
     return InvalidSettingsError(
-        "WARRENER_MAIL_SERVERS: one of them is no mail server; write smtp://user@host:587 (STARTTLS),"
-        " smtps://user@host:465, or plain://127.0.0.1:25"
+        "WARRENER_MAIL_SERVERS: one entry is not a valid mail server URL; "
+        "write smtp://user@host:587 (STARTTLS), smtps://user@host:465, or plain://127.0.0.1:25"
     )
 
 
@@ -102,10 +102,10 @@ def read_secret_file(path: Path, variable: str) -> str:
     """
     try:
         if is_readable_by_others(path):
-            raise InvalidSettingsError(f"{variable}: {path} may be read by others than its owner: chmod 600 {path}")
+            raise InvalidSettingsError(f"{variable}: {path} can be read by others; run: chmod 600 {path}")
         secret = path.read_text().removesuffix("\n")
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is no text"
+        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
         raise InvalidSettingsError(f"{variable}: {path} cannot be read: {reason}") from error
     if not secret:
         raise InvalidSettingsError(f"{variable}: {path} is empty")
@@ -117,7 +117,7 @@ def create_tls_context(ca: Path | None) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=None if ca is None else str(ca))
     except (OSError, ssl.SSLError) as error:
-        raise InvalidSettingsError(f"WARRENER_MAIL_CA: {ca} cannot be read as certificates in PEM: {error}") from error
+        raise InvalidSettingsError(f"WARRENER_MAIL_CA: {ca} cannot be read as PEM certificates: {error}") from error
 
 
 class SmtpSender:
@@ -141,8 +141,8 @@ class SmtpSender:
             read_secret_file(self._secret, "WARRENER_MAIL_SECRET")
         elif users := [str(server) for server in self._servers if server.user]:
             raise InvalidSettingsError(
-                f"WARRENER_MAIL_SERVERS: a user for {users[0]}, and no password: put it into a file of mode 0600, and"
-                " that file's name into WARRENER_MAIL_SECRET"
+                f"WARRENER_MAIL_SERVERS: {users[0]} has a user but no password; "
+                "put the password in a file with mode 0600, and set WARRENER_MAIL_SECRET to that file's path"
             )
 
     async def send(self, mail: EmailMessage, recipient: str) -> SendResult:
@@ -218,7 +218,7 @@ class SmtpSender:
     ) -> str:
         """Send the email, unless `raw` is `None`, and return a description of the server's response."""
         if raw is None:
-            return f"would take mails from {self.sender}"
+            return f"accepts email from {self.sender}"
         progress.step, progress.status = "recipient", "refused"
         await client.rcpt(recipient)
         progress.step, progress.status = "mail", "unclear"
@@ -228,7 +228,7 @@ class SmtpSender:
             # The server responded with an error, so it has not accepted the email.
             progress.status = "refused" if _is_permanent(error) else "again"
             raise
-        return f"took it ({to_single_line(response.message, 80)})"
+        return f"accepted ({to_single_line(response.message, 80)})"
 
 
 @dataclass(slots=True)
@@ -255,28 +255,29 @@ def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpPro
         if isinstance(cause, ssl.SSLCertVerificationError):
             reason = to_single_line(cause.verify_message or str(cause), _MAX_ERROR_CHARS)
             return (
-                f"its certificate is not valid: {reason}; nothing was sent (WARRENER_MAIL_CA gives other authorities)"
+                f"its certificate is not valid: {reason}; "
+                "nothing was sent (set WARRENER_MAIL_CA to trust other certificate authorities)"
             )
         if isinstance(cause, ssl.SSLError):
             return (
-                f"no TLS with it ({cause.reason or to_single_line(str(cause), _MAX_ERROR_CHARS)}); "
-                f"is {server.scheme}:// right for it?"
+                f"the TLS handshake failed ({cause.reason or to_single_line(str(cause), _MAX_ERROR_CHARS)}); "
+                f"is {server.scheme}:// the right scheme for this server?"
             )
     if isinstance(error, aiosmtplib.SMTPAuthenticationError):
         return f"it refused the login of {server.user}: {_format_server_reply(error)}"
     if progress.step == "STARTTLS":
-        return f"it offers no STARTTLS, and without TLS nothing is sent: {_format_server_reply(error)}"
+        return f"it does not support STARTTLS, and email is never sent without TLS: {_format_server_reply(error)}"
     if progress.step in ("sender", "recipient", "mail") and isinstance(error, aiosmtplib.SMTPResponseException):
-        later = "refused" if _is_permanent(error) else "did not take, for now,"
+        later = "refused" if _is_permanent(error) else "temporarily refused"
         return f"it {later} the {progress.step}: {_format_server_reply(error)}"
     if isinstance(error, (TimeoutError, aiosmtplib.SMTPTimeoutError)):
-        return f"it did not answer in time (at the {progress.step})"
+        return f"it did not respond in time (at the {progress.step} step)"
     if progress.step == "connection":
         codes = [cause.errno for cause in _iter_causes(error) if isinstance(cause, OSError) and cause.errno]
         return (
             f"cannot be reached: {os.strerror(codes[-1]) if codes and codes[-1] > 0 else _format_server_reply(error)}"
         )
-    return f"the conversation broke off at the {progress.step}: {_format_server_reply(error)}"
+    return f"the SMTP session failed at the {progress.step} step: {_format_server_reply(error)}"
 
 
 def _format_server_reply(error: BaseException) -> str:

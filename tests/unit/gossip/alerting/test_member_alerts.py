@@ -37,7 +37,7 @@ def test_member_failure_raises_alert_and_recovery_resolves_it() -> None:
     (alert,) = alerts.handle_changes([MembershipEvent(MembershipEventType.FAILED, A_FAILED)], NOW)
 
     assert (alert.kind, alert.subject, alert.site) == (AlertKind.MEMBER_FAILED, "a", "lab")
-    assert alert.text.startswith("a (10.0.0.1:7946) does not answer")
+    assert alert.text.startswith("a (10.0.0.1:7946) has stopped responding")
     assert (AlertKind.MEMBER_FAILED, True) in list_alerts(alerts, MembershipEventType.RECOVERED, 1)
 
 
@@ -104,7 +104,7 @@ def test_flapping_member_that_left_is_not_reported_as_failed() -> None:
 
     (over,) = alerts.collect_stabilized(NOW + timedelta(minutes=6))
     assert (over.kind, over.resolved) == (AlertKind.MEMBER_FLAPPING, True)
-    assert over.text.endswith("is out of the pool.")
+    assert over.text.endswith("has left the pool.")
 
 
 def test_failure_alert_from_before_restart_is_resolved_if_member_left() -> None:

@@ -241,10 +241,10 @@ def test_read_only_database_is_reported() -> None:
             store.sick["transact"] = refuse
             processor.raise_alert(DEAD)
             await asyncio.sleep(30)
-            assert testbed.post.subjects == ["Trouble with the database: database"]
+            assert testbed.post.subjects == ["Database outage: database"]
             store.sick.clear()
             await asyncio.sleep(5)
-            assert testbed.post.subjects[1:] == ["1 trouble with the database (1 over), 1 host failed"]
+            assert testbed.post.subjects[1:] == ["1 database outage (1 resolved), 1 host failed"]
 
     run_in_virtual_time(main)
 
@@ -259,8 +259,8 @@ def test_unresponsive_database_is_reported_quickly_and_logged_once() -> None:
                 await asyncio.sleep(300)
         assert testbed.post.moments[0] <= 25
         body = testbed.post.mails[0][1].get_body(("plain",)).get_content()
-        assert "has not answered for 10 s" in body
-        assert [line["event"] for line in logs].count("a part is away; trying again until it is back") == 1
+        assert "did not respond within 10 s" in body
+        assert [line["event"] for line in logs].count("component unavailable, retrying") == 1
 
     run_in_virtual_time(main)
 
@@ -309,7 +309,7 @@ def test_exception_while_sending_outage_email_does_not_stop_processor() -> None:
             assert len(testbed.post.mails) == 1
             store.sick, testbed.post.act = {}, lambda _: took()
             await asyncio.sleep(60)
-            assert testbed.post.subjects[-1] == "Trouble with the database: database (over)"
+            assert testbed.post.subjects[-1] == "Database outage: database (resolved)"
 
     run_in_virtual_time(main)
 
@@ -472,7 +472,7 @@ def test_unreadable_notification_stays_pending_and_blocks_no_others() -> None:
             await asyncio.sleep(360)
             assert testbed.post.subjects == ["Task failed: run/2"]
             assert [notification.outcome for notification in await testbed.list_unsent()] == [
-                "unclear, sent again: this version cannot read it"
+                "unconfirmed, will be resent: this version of Warrener cannot parse the notification"
             ]
 
     run_in_virtual_time(main)
@@ -500,7 +500,7 @@ def test_exception_while_sending_does_not_block_other_notifications() -> None:
             await asyncio.sleep(60)
             assert testbed.post.subjects[-1] == "Task failed: run/1"
             assert [notification.outcome for notification in await testbed.list_unsent()] == [
-                "unclear, sent again: a fault of Warrener's own: it burns"
+                "unconfirmed, will be resent: internal error in Warrener: it burns"
             ]
 
     run_in_virtual_time(main)

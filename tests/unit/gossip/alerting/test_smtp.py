@@ -15,16 +15,16 @@ from warrener_services.gossip.alerting.smtp import SendResult, SendStatus, SmtpS
 @pytest.mark.parametrize(
     ("url", "description"),
     [
-        ("mail.example.org", "one of them is no mail server; write smtp://"),
-        ("http://mail.example.org", "is no mail server"),
-        ("smtp://ada:hunter2@mail.example.org", "no passwords in here"),
-        ("plain://mail.example.org", "without TLS on this host only"),
-        ("smtp://mail.example.org:x", "is no mail server"),
-        ("smtp://ada:hunter2/x@mail.example.org", "is no mail server"),
-        ("smtp://ada:12/hunter2@mail.example.org", "is no mail server"),
-        ("smtp://ada:12#hunter2@mail.example.org", "is no mail server"),
-        ("smtp://ada:12?hunter2@mail.example.org", "is no mail server"),
-        ("plain://hunter2@mail.example.org", "without TLS on this host only"),
+        ("mail.example.org", "one entry is not a valid mail server URL; write smtp://"),
+        ("http://mail.example.org", "is not a valid mail server"),
+        ("smtp://ada:hunter2@mail.example.org", "must not contain a password"),
+        ("plain://mail.example.org", "without TLS is allowed only to this host"),
+        ("smtp://mail.example.org:x", "is not a valid mail server"),
+        ("smtp://ada:hunter2/x@mail.example.org", "is not a valid mail server"),
+        ("smtp://ada:12/hunter2@mail.example.org", "is not a valid mail server"),
+        ("smtp://ada:12#hunter2@mail.example.org", "is not a valid mail server"),
+        ("smtp://ada:12?hunter2@mail.example.org", "is not a valid mail server"),
+        ("plain://hunter2@mail.example.org", "without TLS is allowed only to this host"),
     ],
 )
 def test_invalid_server_url_is_rejected_without_leaking_password(url: str, description: str) -> None:
