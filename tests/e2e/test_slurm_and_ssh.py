@@ -210,7 +210,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
         checked = terminal.run("targets", "check", "hpc")
         assert checked.returncode == 1
         for description in (
-            "it takes the partition large",
+            "Slurm accepts the partition large",
             "each line succeeds",
             "sim is there",
             "sim/2 cannot be loaded",

@@ -80,7 +80,7 @@ class UpTestbed:
         def poll() -> str:
             if process.poll() is not None:
                 return "ended"
-            return "seen" if "Ctrl-C stops it" in self.screen and seen() else self.screen
+            return "seen" if "Ctrl-C to stop" in self.screen and seen() else self.screen
 
         return (
             wait_until_sync(poll, ("ended", "seen").__contains__, ignore=UnavailableError, timeout_s=WITHIN_S) == "seen"
@@ -114,7 +114,7 @@ def test_function_that_crashes_up_three_times_is_poison_and_other_tasks_succeed(
                 break
         deaths += 1
         assert deaths <= 3, testbed.screen
-    assert "ended without a goodbye" in testbed.screen
+    assert "did not shut down cleanly" in testbed.screen
     assert "/dies" in testbed.screen
     ends = {task.name: (str(task.state), task.cause) for task in seen[0].tasks}
     assert ends == {"dies": ("failed", "poison"), "near": ("succeeded", None), "next": ("succeeded", None)}

@@ -64,12 +64,12 @@ def test_healthy_installation_has_no_faults(
     gossip = f"serf://{serf_agent.rpc_auth}@127.0.0.1:{serf_agent.rpc_port}"
     code, found = doctor(broker=amqp_url, store=postgresql_url, gossip=gossip)
     assert code == 0
-    assert "a message went round" in get_messages(found, "broker", "well")
+    assert "a test message arrived" in get_messages(found, "broker", "well")
     assert "the newest" in get_messages(found, "store", "well")
     assert "agree within" in get_messages(found, "clocks", "well")
     assert "warren-1 sees 1 of 1" in get_messages(found, "gossip", "well")
     # The queues have not been declared yet.
-    assert "no program reads" not in get_messages(found, "broker queues", "warning")
+    assert "no service consumes" not in get_messages(found, "broker queues", "warning")
 
 
 def test_empty_servers_are_healthy_and_are_not_modified(doctor: Doctor, amqp_url: str, postgresql_url: str) -> None:
@@ -91,9 +91,9 @@ def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
         token="sesame",
     )
     assert code == 1
-    assert "refused the user or the password" in get_messages(found, "broker", "fault")
+    assert "rejected the user name or password" in get_messages(found, "broker", "fault")
     assert "password authentication failed" in get_messages(found, "store", "fault")
-    assert "refused the key" in get_messages(found, "gossip", "fault")
+    assert "rejected the key" in get_messages(found, "gossip", "fault")
     assert "127.0.0.1:1" in get_messages(found, "gateway", "fault")
     assert "sesame" not in json.dumps(found)
 
@@ -116,7 +116,7 @@ async def test_documented_broker_permissions_cause_no_fault(
     found = await backends.check_broker(Settings(broker=url, host="hare"))
     about = [finding for finding in found if finding.subject == "broker"]
     assert [finding.status for finding in about] == [may], about
-    assert ("went round" in about[0].message) == (may == "well")
+    assert ("test message arrived" in about[0].message) == (may == "well")
 
 
 def documented(user: str, *, worker: str) -> list[str]:
@@ -141,7 +141,7 @@ def test_dead_letters_cause_warning(doctor: Doctor, amqp_url: str) -> None:
     asyncio.run(_declare(amqp_url, park=True))
     code, found = doctor(broker=amqp_url)
     assert code == 0
-    assert "1 parked messages" in get_messages(found, "broker queues", "warning")
+    assert "1 dead letters" in get_messages(found, "broker queues", "warning")
 
 
 def test_database_with_newer_schema_is_rejected(doctor: Doctor, postgresql_url: str) -> None:

@@ -41,7 +41,7 @@ async def checked(settings: Settings, within_s: float = 60) -> str:
 @pytest.mark.usefixtures("sshd")
 async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
     url = make_ssh_settings(tmp_path).jobs_at
-    assert f"well host of the jobs: {url} answers" in await seen(make_ssh_settings(tmp_path))
+    assert f"well job host: {url} responds" in await seen(make_ssh_settings(tmp_path))
     assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
     assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, jobs_python="no-python"))
     (tmp_path / "file").touch()
@@ -68,9 +68,9 @@ async def test_slurm_version_and_limits_are_checked(
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     found = await seen(Settings(state=tmp_path, batch_system="slurm", slots=20_000))
-    assert re.search(r"Slurm \d+\.\S+ answers; \d+ of our jobs are there", found)
+    assert re.search(r"Slurm \d+\.\S+ responds; \d+ Warrener jobs are queued or running", found)
     assert "MessageTimeout 2," in found
-    assert "warning its limits: our 20,000 jobs would leave no room" in found
+    assert "warning Slurm limits: this worker's 20,000 jobs would exceed MaxJobCount" in found
     monkeypatch.setenv("PATH", "/nowhere")
     assert "squeue cannot be started" in await seen(Settings(state=tmp_path, batch_system="slurm"))
 
@@ -82,17 +82,17 @@ async def test_active_worker_of_target_is_reported(
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     by_ssh = make_ssh_settings(tmp_path, worker="hpc")
     by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
-    assert "no worker hpc has been at work there yet" in await seen(by_ssh)
+    assert "no worker hpc has used this target yet" in await seen(by_ssh)
     active_worker = FailoverCoordinator(
         FailoverLeaseDirectory(tmp_path / "there/keepers/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
     )
     async with active_worker.hold_active_role():
         await active_worker._renew()
         for given in (by_ssh, by_slurm):
-            assert "worker hpc on one looks after the jobs" in await seen(given)
+            assert "worker hpc on one is monitoring the jobs" in await seen(given)
     for given in (by_ssh, by_slurm):
-        assert "nobody has looked after the jobs of hpc for" in await seen(given)
-    assert "keeper" not in await seen(Settings(state=tmp_path))
+        assert "no worker has monitored the jobs of hpc for" in await seen(given)
+    assert "active worker" not in await seen(Settings(state=tmp_path))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -103,8 +103,8 @@ async def test_check_runs_job_with_one_login_on_noisy_single_session_host(slurm:
     )  # fmt: skip
     async with run_server(server):
         found = await checked(make_ssh_settings(tmp_path, server, batch_system="slurm"))
-    assert "warning login shell: its start files print 8 bytes" in found
-    assert "warning sessions: a connection gets only one" in found
+    assert "warning login shell: its startup files print 8 bytes" in found
+    assert "warning sessions: the host allows only one" in found
     assert "well test job: it ran on " in found
     assert (server.directory / "sshd.log").read_text().count("Accepted publickey") == 1
     assert not [*tmp_path.glob("there/attempts/*"), *tmp_path.glob("there/batches/w*")]
@@ -117,16 +117,16 @@ async def test_check_leaves_no_job_in_slurm_queue(
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--partition=none"))
     assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm rejected the job", found)
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
-    assert "warning test job: it has not ended" in found
+    assert "warning test job: it did not finish" in found
     await wait_until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))
 
 
 @pytest.mark.parametrize(("facts", "description"), [
-    ({"free_files": 12}, "warning jobs' folder: /scratch has 50.0 GB free, for 12 more files"),
-    ({"free_bytes": 12}, "warning jobs' folder: /scratch has 12 B free"),
-    ({"has_links": False}, "fault jobs' folder: its file system has no hard links"),
-    ({"is_private": False}, "warning jobs' folder: other accounts there can enter it"),
-    ({"now_s": 700.0}, "warning clock there: it is 300 s behind ours"),
+    ({"free_files": 12}, "warning job directory: /scratch has 50.0 GB free, with room for 12 more files"),
+    ({"free_bytes": 12}, "warning job directory: /scratch has 12 B free"),
+    ({"has_links": False}, "fault job directory: its file system does not support hard links"),
+    ({"is_private": False}, "warning job directory: other users on that host can access it"),
+    ({"now_s": 700.0}, "warning target clock: the target's clock is 300 s behind this host's"),
 ])  # fmt: skip
 def test_each_host_problem_is_reported(facts: dict[str, Any], description: str) -> None:
     sound = HostDiagnostics("ada", 1000, "3.12.1", 1000.0, 50 * 10**9, None, has_links=True, is_private=True)
@@ -136,5 +136,5 @@ def test_each_host_problem_is_reported(facts: dict[str, Any], description: str) 
 
 def test_slurm_without_arrays_or_accounting_is_reported() -> None:
     found = text(evaluate_slurm_config({"MaxArraySize": "0", "MinJobAge": "2"}, 10, "it keeps no accounts"))
-    assert "fault its limits: it takes no arrays" in found
-    assert "warning accounting: it keeps no accounts, and ended jobs are forgotten soon" in found
+    assert "fault Slurm limits: job arrays are disabled" in found
+    assert "warning accounting: it keeps no accounts, and Slurm forgets finished jobs quickly" in found

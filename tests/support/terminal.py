@@ -81,7 +81,7 @@ def wait_until_ready(up: subprocess.Popen[str]) -> str:
     """Wait until `warrener up` is ready, and return its output so far."""
     assert up.stdout is not None
     screen = ""
-    while "Ctrl-C stops it" not in screen:
+    while "Ctrl-C to stop" not in screen:
         line = up.stdout.readline()
         assert line, f"`up` ended: {screen}"
         screen += line

@@ -33,14 +33,12 @@ _QUEUES = (
 async def check_broker(settings: Settings) -> list[Finding]:
     """Check the configured broker."""
     if settings.broker.startswith("memory:"):
-        where = (
-            "gossip has not told where it is" if settings.join else "`warrener up` has its broker in its own process"
-        )
+        where = "gossip has not provided its address" if settings.join else "`warrener up` uses an in-process broker"
         return [skipped(_BROKER_SUBJECT, f"WARRENER_BROKER is not set: {where}")]
     try:
         nodes = await diagnose_broker(settings.broker, _QUEUES, _list_queue_owners(settings))
     except InvalidSettingsError as error:
-        return [fault(_BROKER_SUBJECT, str(error), "correct it: no program starts before")]
+        return [fault(_BROKER_SUBJECT, str(error), "correct it; no service can start until then")]
     return list(evaluate_broker_nodes(nodes))
 
 
@@ -58,7 +56,7 @@ def evaluate_broker_nodes(nodes: Sequence[BrokerDiagnostics | BrokerUnavailableE
     diagnostics = next((node for node in nodes if isinstance(node, BrokerDiagnostics)), None)
     for node in nodes:
         if isinstance(node, BrokerUnavailableError) and diagnostics:
-            yield warning(_BROKER_SUBJECT, str(node), "start it; programs use the other nodes meanwhile")
+            yield warning(_BROKER_SUBJECT, str(node), "start this node; services use the other nodes until then")
         elif isinstance(node, BrokerUnavailableError):
             yield fault(
                 _BROKER_SUBJECT, str(node), "start it, or set WARRENER_BROKER to amqp://user:password@host:port/vhost"
@@ -75,32 +73,34 @@ def evaluate_broker(diagnostics: BrokerDiagnostics) -> Iterator[Finding]:
     if len(diagnostics.missing_exchanges) == len(EXCHANGES):
         yield ok(
             _BROKER_SUBJECT,
-            f"{label}; empty: the first program whose user may configure ^warrener\\. makes the exchanges",
+            f"{label}; no exchanges yet: the first service whose user may configure ^warrener\\. will create them",
         )
     elif diagnostics.missing_exchanges:
         yield fault(
             _BROKER_SUBJECT,
             f"{label}: the exchanges {', '.join(diagnostics.missing_exchanges)} are missing",
-            "let a user who may configure ^warrener\\. start one program once (docs/operating/deploying.md)",
+            "start a service once as a user who may configure ^warrener\\. (docs/operating/deploying.md)",
         )
     elif diagnostics.access_error:
         yield warning(
             _BROKER_SUBJECT,
-            f"{label}; this user may not send itself a message, so none was tried: {diagnostics.access_error}",
-            "well for a client's user; a program's needs the permissions of docs/operating/deploying.md",
+            f"{label}; no test message was sent because this user lacks the permission: {diagnostics.access_error}",
+            "this is fine for a client's user; a service's user needs the permissions in docs/operating/deploying.md",
         )
     elif diagnostics.round_trip_s is None:
         yield fault(
-            _BROKER_SUBJECT, f"{label}: a message did not come round", "look into the broker's log; is it blocked?"
+            _BROKER_SUBJECT,
+            f"{label}: the test message did not arrive",
+            "check the broker's log to see whether it is blocked",
         )
     elif diagnostics.round_trip_s > _SLOW_ROUND_TRIP_S:
         yield warning(
             _BROKER_SUBJECT,
-            f"{label}: a message took {diagnostics.round_trip_s:.1f} s there and back",
-            "look at its load and disk",
+            f"{label}: a test message took {diagnostics.round_trip_s:.1f} s to arrive",
+            "check the broker's load and disk",
         )
     else:
-        yield ok(_BROKER_SUBJECT, f"{label}; a message went round in {diagnostics.round_trip_s * 1000:.0f} ms")
+        yield ok(_BROKER_SUBJECT, f"{label}; a test message arrived in {diagnostics.round_trip_s * 1000:.0f} ms")
     yield from _evaluate_broker_version(diagnostics)
     yield from _evaluate_heartbeat(diagnostics)
     yield from _evaluate_queues(diagnostics)
@@ -116,7 +116,7 @@ def _evaluate_broker_version(diagnostics: BrokerDiagnostics) -> Iterator[Finding
         yield fault(_BROKER_SUBJECT, f"RabbitMQ {diagnostics.version} is too old", "upgrade it to 3.10 or newer")
     elif number > _TESTED_VERSIONS[1]:
         yield warning(
-            _BROKER_SUBJECT, f"RabbitMQ {diagnostics.version} is newer than the tested 4.x", "watch its log at first"
+            _BROKER_SUBJECT, f"RabbitMQ {diagnostics.version} is newer than the tested 4.x", "watch its log for errors"
         )
 
 
@@ -124,16 +124,17 @@ def _evaluate_heartbeat(diagnostics: BrokerDiagnostics) -> Iterator[Finding]:
     minimum, maximum = _HEARTBEAT_RANGE_S
     if not minimum <= diagnostics.heartbeat_s <= maximum:
         yield warning(
-            "broker time-outs",
-            f"the broker agreed to heartbeats of {diagnostics.heartbeat_s} s (0: none): its death is noticed late",
-            "set `heartbeat` in rabbitmq.conf to 5 or more, at most 30",
+            "broker timeouts",
+            f"the broker negotiated a heartbeat interval of {diagnostics.heartbeat_s} s (0 means none), "
+            "so a broker failure is detected late",
+            "set `heartbeat` in rabbitmq.conf to a value from 5 to 30",
         )
     else:
         yield ok(
-            "broker time-outs",
-            f"heartbeats every {diagnostics.heartbeat_s} s, "
-            f"so its death is noticed within {3 * (diagnostics.heartbeat_s + 1)} s;"
-            " messages are settled within seconds, so any consumer_timeout from a minute on will do",
+            "broker timeouts",
+            f"heartbeats every {diagnostics.heartbeat_s} s, so a broker failure is detected within "
+            f"{3 * (diagnostics.heartbeat_s + 1)} s; messages are acknowledged within seconds, "
+            "so any consumer_timeout of a minute or more is enough",
         )
 
 
@@ -142,15 +143,17 @@ def _evaluate_queues(diagnostics: BrokerDiagnostics) -> Iterator[Finding]:
     if dead_letters is not None and dead_letters.messages:
         yield warning(
             "broker queues",
-            f"{dead_letters.messages} parked messages have not been taken by a scheduler yet",
+            f"{dead_letters.messages} dead letters have not been collected by a scheduler yet",
             "start a scheduler; then `warrener parked list` shows them",
         )
     for name in _QUEUES:
         queue = diagnostics.queues.get(name)
         if queue is not None and not queue.consumers and name != DEAD_LETTER_QUEUE.name:
-            waiting = f"{queue.messages} messages wait in" if queue.messages else "no program reads"
+            waiting = f"{queue.messages} messages are waiting in" if queue.messages else "no service consumes"
             consumer = (
-                "a scheduler" if name == SUBMISSIONS_QUEUE.name else f"a worker of {name.removeprefix('orders.')}"
+                "a scheduler"
+                if name == SUBMISSIONS_QUEUE.name
+                else f"a worker for {name.removeprefix('orders.')} tasks"
             )
             yield warning("broker queues", f"{waiting} the queue {name}", f"start {consumer}")
 
@@ -187,7 +190,7 @@ async def check_store(settings: Settings) -> list[Finding]:
             )
         ]
     except StoreRejectedError as error:
-        return [fault(_STORE_SUBJECT, str(error), "look into the database's log")]
+        return [fault(_STORE_SUBJECT, str(error), "check the database's log")]
 
 
 def evaluate_store(diagnostics: StoreDiagnostics) -> Iterator[Finding]:
@@ -202,15 +205,15 @@ def evaluate_store(diagnostics: StoreDiagnostics) -> Iterator[Finding]:
             "use the version of Warrener that last migrated it, or set WARRENER_STORE to a new, empty database",
         )
     elif diagnostics.migration is None:
-        yield ok(_STORE_SUBJECT, f"{label}; empty: the first program that starts makes the tables")
+        yield ok(_STORE_SUBJECT, f"{label}; empty: the first service that starts will create the tables")
     elif diagnostics.migration != diagnostics.latest_migration:
         yield ok(
             _STORE_SUBJECT,
-            f"{label}; at migration {diagnostics.migration}: "
-            f"the next program that starts brings it to {diagnostics.latest_migration}",
+            f"{label}; at schema revision {diagnostics.migration}: "
+            f"the next service that starts will migrate it to {diagnostics.latest_migration}",
         )
     else:
-        yield ok(_STORE_SUBJECT, f"{label}; at migration {diagnostics.migration}, the newest")
+        yield ok(_STORE_SUBJECT, f"{label}; at schema revision {diagnostics.migration}, the newest")
     if diagnostics.product == "PostgreSQL":
         yield from _evaluate_postgresql(diagnostics)
 
@@ -232,9 +235,9 @@ def _evaluate_postgresql(diagnostics: StoreDiagnostics) -> Iterator[Finding]:
         yield warning(
             "clocks",
             f"the database's clock is {abs(diagnostics.clock_skew_s):.1f} s "
-            f"{'ahead of' if diagnostics.clock_skew_s > 0 else 'behind'} this"
-            " host's: schedulers, gateways and alerts go by the database's, but logs and certificates go by this one",
-            "let both hosts follow a time server (chrony, systemd-timesyncd)",
+            f"{'ahead of' if diagnostics.clock_skew_s > 0 else 'behind'} this host's; schedulers, "
+            "gateways and alerts use the database's clock, but logs and certificate checks use the host's",
+            "synchronize both hosts with a time server (chrony, systemd-timesyncd)",
         )
     else:
         yield ok("clocks", f"this host and the database agree within {abs(diagnostics.clock_skew_s) + 0.05:.1f} s")

@@ -76,14 +76,14 @@ async def check_executables(settings: Settings) -> list[Finding]:
 async def check_resource_limits(settings: Settings) -> list[Finding]:
     """Check which of the resources that jobs request can be enforced as limits."""
     if settings.batch_system:
-        return [skipped("resources", "the batch system holds jobs to them")]
+        return [skipped("resources", "the batch system enforces the jobs' resource limits")]
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
 
 
 HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("keys", check_keys),
     ("secrets", check_secrets),
-    *((f"{what} folder", partial(check_directory, what)) for what in ("state", "site", "archive")),
+    *((f"{what} directory", partial(check_directory, what)) for what in ("state", "site", "archive")),
     ("programs", check_executables),
     ("resources", check_resource_limits),
 )
@@ -125,7 +125,7 @@ def _measure_fsync(existing_dir: Path) -> tuple[float | None, str]:
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
-        return None, f"nothing can be written to {existing_dir}: {error.strerror or error}"
+        return None, f"cannot write to {existing_dir}: {error.strerror or error}"
     return time.monotonic() - started_s, ""
 
 
@@ -144,7 +144,7 @@ def _get_file_system_type(existing_dir: Path) -> str:
 
 def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:
     """Yield the findings for a directory."""
-    subject = f"{diagnostics.purpose} folder"
+    subject = f"{diagnostics.purpose} directory"
     space = f"{diagnostics.free_bytes / 1024**3:.1f} GiB free"
     if diagnostics.used_bytes:
         space = f"{diagnostics.used_bytes / 1024**2:,.1f} MiB of files, {space}"
@@ -152,32 +152,31 @@ def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[Finding]:
         yield fault(
             subject,
             f"{diagnostics.path}: {diagnostics.error}",
-            f"let this user write there, or set {_get_setting_variable(diagnostics.purpose)}",
+            f"give this user write access, or set {_get_setting_variable(diagnostics.purpose)}",
         )
         return
     if diagnostics.free_bytes < _DISK_FULL_BYTES:
-        yield fault(subject, f"{diagnostics.path}: {space}", "make room: reports and results cannot be kept without")
+        yield fault(subject, f"{diagnostics.path}: {space}", "free disk space, or reports and results cannot be stored")
     elif diagnostics.free_bytes < _DISK_LOW_BYTES:
-        yield warning(subject, f"{diagnostics.path}: {space}", "make room soon")
+        yield warning(subject, f"{diagnostics.path}: {space}", "free disk space soon")
     elif diagnostics.free_inodes is not None and diagnostics.free_inodes < _MIN_FREE_INODES:
         yield warning(
             subject,
-            f"{diagnostics.path}: only {diagnostics.free_inodes} more files fit",
-            "remove files, or make a larger disk",
+            f"{diagnostics.path}: only {diagnostics.free_inodes} inodes are free",
+            "remove files, or enlarge the file system",
         )
     else:
-        yield ok(subject, f"{diagnostics.path}: {space}, and it can be written to")
+        yield ok(subject, f"{diagnostics.path}: {space}, writable")
     if diagnostics.file_system in _MEMORY_FILE_SYSTEMS:
         yield warning(
             subject,
-            f"{diagnostics.path} is in memory ({diagnostics.file_system}): "
-            "its files are gone after a restart of this host",
-            f"set {_get_setting_variable(diagnostics.purpose)} to a folder on a disk",
+            f"{diagnostics.path} is in memory ({diagnostics.file_system}): its files are lost when this host restarts",
+            f"set {_get_setting_variable(diagnostics.purpose)} to a directory on a disk",
         )
     if diagnostics.fsync_s is not None and diagnostics.fsync_s > _SLOW_FSYNC_S:
         yield warning(
-            subject, f"{diagnostics.path}: to have a little on the disk took {diagnostics.fsync_s * 1000:.0f} ms",
-            "look for other programs that write to this disk: each finished job waits that long",
+            subject, f"{diagnostics.path}: syncing a small file to disk took {diagnostics.fsync_s * 1000:.0f} ms",
+            "look for other processes that write to this disk; each finished job is delayed by that long",
         )  # fmt: skip
 
 
@@ -190,10 +189,10 @@ def _get_setting_variable(purpose: str) -> str:
 
 def _evaluate_keys(directory: Path) -> Iterator[Finding]:
     """Report which kinds of services could start with the keys on this host."""
-    readers = {"schedulers": read_keys, "workers": read_verifier, "clients that submit by message": read_submit_key}
+    readers = {"schedulers": read_keys, "workers": read_verifier, "clients that submit over AMQP": read_submit_key}
     if not directory.is_dir():
         yield skipped(
-            "keys", f"there is no {directory} yet; `warrener keys {directory}` makes the keys of a new deployment"
+            "keys", f"there is no {directory} yet; `warrener keys {directory}` creates the keys for a new installation"
         )
         return
     roles, problems = [], []
@@ -208,11 +207,15 @@ def _evaluate_keys(directory: Path) -> Iterator[Finding]:
         else:
             roles.append(role)
     for problem in dict.fromkeys(problems):
-        yield fault("keys", problem, "then run this again")
+        yield fault("keys", problem, "fix this, then run `warrener doctor` again")
     if roles:
-        yield ok("keys", f"{directory} has the keys of {', '.join(roles)}")
+        yield ok("keys", f"{directory} has the keys for {', '.join(roles)}")
     elif not problems:
-        yield fault("keys", f"{directory} has no key of a deployment", "copy them from the host where they were made")
+        yield fault(
+            "keys",
+            f"{directory} contains none of the installation's keys",
+            "copy them from the host where they were created",
+        )
 
 
 def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
@@ -221,7 +224,7 @@ def _evaluate_secrets(directory: Path) -> Iterator[Finding]:
     try:
         exposed = sorted(path.name for path in directory.iterdir() if path.is_file() and path.stat().st_mode & 0o077)
     except OSError as error:
-        yield fault("secrets", f"{directory} cannot be read: {error.strerror}", "let only this user read it")
+        yield fault("secrets", f"{directory} cannot be read: {error.strerror}", "make it readable by this user only")
         return
     if exposed:
         yield fault("secrets", f"others can read {', '.join(exposed)} in {directory}", f"run: chmod 600 {directory}/*")
@@ -236,9 +239,15 @@ def _evaluate_executables(settings: Settings) -> Iterator[Finding]:
     path = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     uv = shutil.which("uv", path=path)
     if uv is None and settings.env_builder == "uv":
-        yield fault("programs", "WARRENER_ENV_BUILDER is uv, and there is no uv", "install it, or set auto")
+        yield fault(
+            "programs",
+            "WARRENER_ENV_BUILDER is uv, but uv is not installed",
+            "install uv, or change the setting to auto",
+        )
     elif uv is None and settings.env_builder == "auto":
-        yield warning("programs", "there is no uv: environments are built by pip, which is slower", "install uv")
+        yield warning(
+            "programs", "uv is not installed, so environments are built with pip, which is slower", "install uv"
+        )
     else:
         yield ok("programs", f"Python {sys.version.split()[0]}{', uv' if uv else ''}")
 
@@ -252,8 +261,8 @@ def _inspect_cgroups(cgroup: str) -> Finding:
     except OSError as error:
         return fault(
             "resources",
-            f"the control group {cgroup or 'that systemd leaves to us'} cannot hold jobs: {error}",
-            "set WARRENER_CGROUP to one that this user may write, or leave it out",
+            f"the cgroup {cgroup or 'delegated by systemd'} cannot be used for jobs: {error}",
+            "set WARRENER_CGROUP to a cgroup that this user can write to, or unset it",
         )
 
 
@@ -261,14 +270,14 @@ def evaluate_cgroups(groups: CgroupManager | None) -> Finding:
     """Return a finding that describes which job resources are enforced with cgroups."""
     if groups is None:
         message = (
-            "no control group: `memory` bounds each process of a job by itself, `disk` each file; `cpus` and `gpus` are"
-            " counted, but not enforced. docs/operating/resources.md says how to change that"
+            "no cgroup: `memory` limits each process of a job separately, and `disk` each file; `cpus` and "
+            "`gpus` are counted, but not enforced. See docs/operating/resources.md to change this"
         )
         return skipped("resources", message)
     enforced, counted = (
         ("memory and cores", "`gpus`") if "cpu" in groups.directories else ("memory", "`cpus` and `gpus`")
     )
-    message = f"control groups (version {groups.version}) hold jobs to their {enforced}, and `disk` bounds each file"
+    message = f"cgroups (version {groups.version}) enforce the jobs' {enforced}, and `disk` limits each file"
     return ok("resources", f"{message}; counted, but not enforced: {counted}")
 
 
@@ -279,9 +288,9 @@ async def check_site_usage(settings: Settings) -> list[Finding]:
     """Report the disk usage of the site's run and environment directories, and their retention time."""
     root = settings.site_dir
     if not root.is_dir():
-        return [skipped("site's use", f"no worker has been at {root} yet")]
+        return [skipped("site usage", f"no worker has used {root} yet")]
     usage = f"{_format_disk_usage(root, 'runs', 'run')}, {_format_disk_usage(root, 'envs', 'environment')}"
-    return [ok("site's use", f"{usage}; {_format_retention(settings)}")]
+    return [ok("site usage", f"{usage}; {_format_retention(settings)}")]
 
 
 def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
@@ -304,4 +313,7 @@ def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
 
 def _format_retention(settings: Settings) -> str:
     when = settings.keep_folders or "30 days, once the disk is nearly full"
-    return f"unneeded folders go after {when} (WARRENER_KEEP_FOLDERS, unless `warrener config list` has it)"
+    return (
+        f"unneeded directories are removed after {when} (WARRENER_KEEP_FOLDERS, "
+        "unless overridden in `warrener config list`)"
+    )

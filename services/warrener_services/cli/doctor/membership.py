@@ -37,13 +37,13 @@ async def _check_embedded_agent(settings: Settings) -> list[Finding]:
         find_serf_binary()
         plan = await build_agent_config(settings)
     except InvalidSettingsError as error:
-        return [fault(_GOSSIP_SUBJECT, str(error), "a program with these settings does not start")]
+        return [fault(_GOSSIP_SUBJECT, str(error), "correct it; a service cannot start with these settings")]
     if not (plan.directory / "name").exists():
         return [
             warning(
                 _GOSSIP_SUBJECT,
-                f"no program has run its agent in {plan.directory} yet",
-                "start one with these settings",
+                f"no service has run an agent in {plan.directory} yet",
+                "start a service with these settings",
             )
         ]
     return await _check_agent_at(f"agent://{plan.directory}")
@@ -59,16 +59,14 @@ async def _check_agent_at(url: str) -> list[Finding]:
             return [
                 skipped(
                     _GOSSIP_SUBJECT,
-                    "no WARRENER_GOSSIP or WARRENER_AGENT is set: a dead host is noticed after 15 s of silence, and its"
-                    " work starts elsewhere after 35 s",
+                    "neither WARRENER_GOSSIP nor WARRENER_AGENT is set: "
+                    "a dead host is detected after 15 s without heartbeats, and its work is requeued after 35 s",
                 )
             ]
         try:
             return list(evaluate_membership(await membership.list_members(), await membership.get_stats()))
         except MembershipUnavailableError as error:
-            return [
-                fault(_GOSSIP_SUBJECT, str(error), "start an agent beside this program, or correct WARRENER_GOSSIP")
-            ]
+            return [fault(_GOSSIP_SUBJECT, str(error), "start a Serf agent on this host, or correct WARRENER_GOSSIP")]
 
 
 def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
@@ -84,12 +82,12 @@ def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[s
         yield warning(
             _GOSSIP_SUBJECT,
             f"{agent_name} is alone in its pool",
-            "let it join another member: is the seed's address right, and its key?",
+            "join it to another member; check the seed's address and the gossip key",
         )
     if serf.get("encrypted") == "false":
         yield warning(
             _GOSSIP_SUBJECT,
-            "the pool is not encrypted: any program that reaches its port can join, and speak for others",
+            "the pool is not encrypted: any process that reaches its port can join and impersonate other members",
             "give every agent the same encrypt_key (`serf keygen`)",
         )
     if failed:
@@ -98,13 +96,13 @@ def evaluate_membership(members: Sequence[Member], stats: Mapping[str, Mapping[s
         )
         yield warning(
             _GOSSIP_SUBJECT,
-            f"thought dead: {names}",
-            "look at those hosts; `serf force-leave NAME` forgets one for good",
+            f"failed members: {names}",
+            "check those hosts; `serf force-leave NAME` removes a member permanently",
         )
     if serf.get("health_score", "0") not in ("", "0"):
         yield warning(
-            _GOSSIP_SUBJECT, f"{agent_name} is slow to answer the others (health score {serf['health_score']})",
-            "its host is overloaded, or packets get lost: 7946 must be open for TCP and UDP",
+            _GOSSIP_SUBJECT, f"{agent_name} is slow to respond to other members (health score {serf['health_score']})",
+            "its host is overloaded, or packets are being lost; port 7946 must be open for TCP and UDP",
         )  # fmt: skip
 
 
@@ -122,25 +120,25 @@ async def check_discovery(settings: Settings) -> tuple[Settings, list[Finding]]:
     if not settings.join:
         return settings, []
     if not (settings.agent_dir / "url").exists():
-        return settings, [_build_discovery_warning(settings, f"no program runs its agent in {settings.agent_dir}")]
+        return settings, [_build_discovery_warning(settings, f"no service is running an agent in {settings.agent_dir}")]
     with_agent = settings.model_copy(update={"gossip": f"agent://{settings.agent_dir}"})
     try:
         async with asyncio.timeout(_DISCOVERY_TIMEOUT_S):
             discovered = await discover_settings(with_agent)
     except TimeoutError:
-        return settings, [_build_discovery_warning(settings, f"no program answered within {_DISCOVERY_TIMEOUT_S:g} s")]
+        return settings, [_build_discovery_warning(settings, f"no service responded within {_DISCOVERY_TIMEOUT_S:g} s")]
     discovered_names = [
         name for name in ("broker", "store", "gateway") if getattr(discovered, name) != getattr(settings, name)
     ]
     return discovered, [
-        ok(_DISCOVERY_SUBJECT, f"gossip gave the address of: {', '.join(discovered_names) or 'no unset part'}")
+        ok(_DISCOVERY_SUBJECT, f"addresses discovered through gossip: {', '.join(discovered_names) or 'none'}")
     ]
 
 
 def _build_discovery_warning(settings: Settings, reason: str) -> Finding:
     return warning(
         _DISCOVERY_SUBJECT,
-        f"WARRENER_JOIN leaves it to gossip where broker, store and gateway are, and {reason}: unset parts were not"
-        " looked at",
-        f"`warrener find {settings.join}` shows where they are",
+        f"WARRENER_JOIN discovers the broker, database and gateway through gossip, but {reason}; "
+        "components without a configured address were not checked",
+        f"`warrener find {settings.join}` shows their addresses",
     )

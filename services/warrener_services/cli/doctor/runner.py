@@ -26,8 +26,8 @@ from warrener_services.cli.formatting.terminal import print_line, print_rendered
 
 _CHECK_TIMEOUT_S = 30.0
 _MAX_MESSAGE_CHARS = 300
-_SUBJECT_WIDTH = len("broker time-outs")
-_TIMEOUT_REMEDY = "it is there, and hangs: look at its log and its load, or at where its file system is mounted from"
+_SUBJECT_WIDTH = len("archive directory")
+_TIMEOUT_REMEDY = "it seems to hang; check its log and load, or the server from which its file system is mounted"
 _STATUS_SYMBOLS = {
     CheckStatus.OK: ("✓", "green"),
     CheckStatus.WARNING: ("!", "yellow"),
@@ -41,7 +41,7 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     *host.HOST_CHECKS,  # Prerequisites come before the things that depend on them.
     (jobs.TARGET_SUBJECT, jobs.check_target_host),
     ("accounts", jobs.check_accounts),
-    ("site's use", host.check_site_usage),
+    ("site usage", host.check_site_usage),
     ("broker", backends.check_broker),
     ("store", backends.check_store),
     ("gossip", membership.check_membership),
@@ -124,11 +124,15 @@ def _run_in_thread(check: Callable[[Settings], Coroutine[Any, Any, T]], settings
 def _build_error_finding(name: str, error: Exception) -> Finding:
     match error:
         case TimeoutError():
-            return fault(name, f"no answer within {_CHECK_TIMEOUT_S:g} s", _TIMEOUT_REMEDY)
+            return fault(name, f"no response within {_CHECK_TIMEOUT_S:g} s", _TIMEOUT_REMEDY)
         case WarrenerError() | OSError():
-            return fault(name, str(error), "mend this, then run the doctor again")
+            return fault(name, str(error), "fix this, then run `warrener doctor` again")
     message = to_single_line(redact_secrets(f"{type(error).__name__}: {error}"), _MAX_MESSAGE_CHARS)
-    return fault(name, f"the doctor stumbled: {message}", "please report it; the other findings hold all the same")
+    return fault(
+        name,
+        f"this check failed unexpectedly: {message}",
+        "please report this as a bug; the other findings are still valid",
+    )
 
 
 def _print_json(finding: Finding) -> None:
@@ -156,6 +160,6 @@ def _print_summary(findings: Sequence[Finding]) -> None:
     warnings = sum(finding.status is CheckStatus.WARNING for finding in findings)
     print_line()
     if not faults and not warnings:
-        print_line("Everything that was looked at is well.")
+        print_line("No problems found.")
     else:
-        print_line(f"{faults} at fault, {warnings} to look at.")
+        print_line(f"{faults} error{'s' * (faults != 1)}, {warnings} warning{'s' * (warnings != 1)}.")

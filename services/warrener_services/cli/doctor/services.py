@@ -51,8 +51,8 @@ async def check_gateway(settings: Settings) -> list[Finding]:
         return [
             fault(
                 _GATEWAY_SUBJECT,
-                f"nothing runs here: nobody answers at {redact_secrets(settings.gateway_url)}",
-                "start `warrener up`; set WARRENER_STATE for one in another folder, WARRENER_BROKER for a fleet",
+                f"Warrener is not running: no gateway responds at {redact_secrets(settings.gateway_url)}",
+                "start `warrener up`; set WARRENER_STATE if it uses another directory, or WARRENER_BROKER for a fleet",
             )
         ]
     found = evaluate_gateway(
@@ -65,26 +65,31 @@ def evaluate_gateway(health: GatewayHealthView, workers: int, *, where: str, own
     """Yield the findings for a gateway that responded."""
     if not health.store:
         yield fault(
-            _GATEWAY_SUBJECT, f"the gateway at {where} cannot reach its database", "look for the store in its log"
+            _GATEWAY_SUBJECT,
+            f"the gateway at {where} cannot reach its database",
+            "check the gateway's log for database errors",
         )
     if not health.broker:
         yield fault(
-            _GATEWAY_SUBJECT, f"the gateway at {where} cannot use its broker: {health.broker_trouble or 'it is away'}",
-            "accepted runs are safe, and are taken up when the broker is back",
-        )  # fmt: skip
+            _GATEWAY_SUBJECT,
+            f"the gateway at {where} cannot use its broker: {health.broker_trouble or 'it is unavailable'}",
+            "accepted runs are safe, and will start when the broker recovers",
+        )
     if health.version and health.version != own_version:
         yield warning(
-            _GATEWAY_SUBJECT, f"the gateway is version {health.version}, this is {own_version}", "upgrade the older one"
+            _GATEWAY_SUBJECT,
+            f"the gateway is version {health.version}, but this CLI is version {own_version}",
+            "upgrade the older one",
         )
     if health.store and health.broker:
-        worker_summary = f"{workers} worker{'' if workers == 1 else 's'} heard"
+        worker_summary = f"{workers} worker{'' if workers == 1 else 's'} known"
         yield (
-            ok(_GATEWAY_SUBJECT, f"it answers at {where}; {worker_summary}")
+            ok(_GATEWAY_SUBJECT, f"responding at {where}; {worker_summary}")
             if workers
             else warning(
                 _GATEWAY_SUBJECT,
-                f"it answers at {where}, and has heard no worker",
-                "start some: `warrener serve job_submission`",
+                f"responding at {where}, but no worker has sent a heartbeat",
+                "start a worker: `warrener serve job_submission`",
             )
         )
 
@@ -101,14 +106,15 @@ async def check_mail(settings: Settings) -> list[Finding]:
         return [
             skipped(
                 _MAIL_SUBJECT,
-                "WARRENER_MAIL_TO is not set: nobody is mailed alerts; `warrener up` and `gossip` take it",
+                "WARRENER_MAIL_TO is not set, so alerts are not emailed; "
+                "set it for `warrener up` or the gossip service",
             )
         ]
     try:
         routes = load_alert_router(settings)
         results = await SmtpSender(settings).check_servers()
     except InvalidSettingsError as error:
-        return [fault(_MAIL_SUBJECT, str(error), "correct it; `gossip` does not start before")]
+        return [fault(_MAIL_SUBJECT, str(error), "correct it; the gossip service cannot start until then")]
     return [
         *evaluate_mail_servers(results),
         *_evaluate_alert_routes(routes, has_mail_server=bool(settings.mail_servers)),
@@ -122,7 +128,7 @@ def evaluate_mail_servers(results: Sequence[SendResult]) -> Iterator[Finding]:
         if result.status == "sent":
             yield ok(_MAIL_SUBJECT, result.detail)
         elif works:
-            yield warning(_MAIL_SUBJECT, result.detail, "another server takes its place meanwhile")
+            yield warning(_MAIL_SUBJECT, result.detail, "another server is used until this one recovers")
         else:
             yield fault(_MAIL_SUBJECT, result.detail, "correct it; alerts wait in the database until then")
 
@@ -140,4 +146,7 @@ def _evaluate_alert_routes(routes: AlertRouter, *, has_mail_server: bool) -> Ite
             "set it to smtp://host:587",
         )
     for name in routes.webhooks:
-        yield ok(_MAIL_SUBJECT, f"alerts go to the webhook {name}, which was not tried: `warrener alerts test` does")
+        yield ok(
+            _MAIL_SUBJECT,
+            f"alerts go to the webhook {name}, which was not checked; test it with `warrener alerts test`",
+        )

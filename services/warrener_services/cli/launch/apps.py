@@ -28,7 +28,7 @@ def load_apps(references: Sequence[str]) -> list[Worker]:
     apps = [worker.app for worker in workers]
     duplicate = next((app for app in apps if apps.count(app) > 1), None)
     if duplicate is not None:
-        raise InvalidSettingsError(f"--app: two workers are named {duplicate!r}; give each Worker(…) a name of its own")
+        raise InvalidSettingsError(f"--app: two workers are named {duplicate!r}; give each Worker(…) a unique name")
     return workers
 
 
@@ -45,7 +45,7 @@ def _find_workers(text: str) -> list[Worker]:
     found = [value for value in vars(module).values() if isinstance(value, Worker)]
     if not found:
         raise InvalidSettingsError(
-            f"--app {text}: {name} has no worker; it needs one at its top: "
+            f"--app {text}: {name} has no worker; define one at module level: "
             f'worker = warrener.Worker("{_suggest_app_name(name)}")'
         )
     return found
@@ -54,14 +54,14 @@ def _find_workers(text: str) -> list[Worker]:
 def _import_app_module(name: str, text: str) -> ModuleType:
     if name.endswith(".py") or "/" in name:
         raise InvalidSettingsError(
-            f"--app {text}: give the name of a module, as in `import`: {_suggest_app_name(Path(name).stem)}"
+            f"--app {text}: expected a module name, as in `import`: {_suggest_app_name(Path(name).stem)}"
         )
     try:
         return import_module(name)
     except ModuleNotFoundError as error:
         if error.name is not None and (name == error.name or name.startswith(f"{error.name}.")):
             raise InvalidSettingsError(
-                f"--app {text}: there is no module {name} here or among the installed ones"
+                f"--app {text}: there is no module {name} in the current directory or the installed packages"
             ) from error
         raise InvalidSettingsError(f"--app {text}: {name} needs {error.name}, which is not installed") from error
     except SyntaxError as error:

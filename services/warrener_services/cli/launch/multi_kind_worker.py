@@ -41,8 +41,8 @@ def parse_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
         match = _KIND_PATTERN.fullmatch(part)
         if match is None:
             raise InvalidSettingsError(
-                f"--kinds: {part!r} is no kind; write a kind, with its least and most slots if wanted:"
-                " job, job:2, job:2-8"
+                f"--kinds: {part!r} is not valid; write a kind, optionally with its minimum and maximum slots: "
+                "job, job:2, job:2-8"
             )
         kind = match["kind"]
         task_queue = get_app_queue(kind) if kind in apps else kind
@@ -53,11 +53,11 @@ def parse_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
                 f" given with --app{suggest_name(kind, [*SERVICE_BY_KIND, *apps])}"
             )
         if task_queue in task_queues:
-            raise InvalidSettingsError(f"--kinds: {kind} is there twice")
+            raise InvalidSettingsError(f"--kinds: {kind} is listed twice")
         task_queues[task_queue] = _parse_bounds(match["least"], match["most"])
     task_queues |= {get_app_queue(app): SlotBounds() for app in apps if get_app_queue(app) not in task_queues}
     if not task_queues:
-        raise InvalidSettingsError(f"--kinds: name a kind at least, for example --kinds {DEFAULT_KINDS}")
+        raise InvalidSettingsError(f"--kinds: specify at least one kind, for example --kinds {DEFAULT_KINDS}")
     return task_queues
 
 

@@ -44,15 +44,15 @@ def describe_unclean_shutdown(site: SiteLayout) -> list[str]:
     """Return the lines that report that the previous `warrener up` was killed, possibly by one of its own tasks."""
     tasks = _list_interrupted_attempts(site)
     if not tasks:
-        return ["The last `warrener up` here ended without a goodbye; it had nothing in hand."]
+        return ["The previous `warrener up` did not shut down cleanly. No tasks were running."]
     more = f" and {len(tasks) - _MAX_LISTED_ATTEMPTS} more" if len(tasks) > _MAX_LISTED_ATTEMPTS else ""
     return [
         (
-            "The last `warrener up` here ended without a goodbye. "
-            f"In hand were {', '.join(tasks[:_MAX_LISTED_ATTEMPTS])}{more}."
+            "The previous `warrener up` did not shut down cleanly. Interrupted tasks: "
+            f"{', '.join(tasks[:_MAX_LISTED_ATTEMPTS])}{more}."
         ),
-        "Jobs that still run go on, and all else is done again.",
-        "A task that ends this process three times has failed, with the cause poison.",
+        "Jobs that are still running continue, and the other tasks are run again.",
+        "A task that crashes this process three times fails with the cause `poison`.",
     ]
 
 
@@ -117,7 +117,9 @@ def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool
         overrides["state"] = state.absolute()
     for variable in ("WARRENER_BROKER", "WARRENER_STORE", "WARRENER_GOSSIP", "WARRENER_AGENT"):
         if os.environ.get(variable):
-            print_stderr(f"{variable} is not used here: `up` needs no servers; for a fleet there is `warrener serve`.")
+            print_stderr(
+                f"{variable} is ignored, because `warrener up` needs no servers. For a fleet, use `warrener serve`."
+            )
     settings = Settings.read(**overrides)
     if verbose or "log" not in settings.model_fields_set:
         settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
@@ -139,7 +141,7 @@ def _lock_state_dir(state: Path) -> Iterator[bool]:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise InvalidSettingsError(
-            f"cannot write to {state}: {error.strerror}; choose another folder with --state"
+            f"cannot write to {state}: {error.strerror}; choose another directory with --state"
         ) from error
     with close_on_fork(descriptor), os.fdopen(descriptor, "r+", closefd=False) as file:
         try:
@@ -148,9 +150,8 @@ def _lock_state_dir(state: Path) -> Iterator[bool]:
             holder = file.read().strip()
             holder_note = f" (process {holder})" if holder.isdigit() else ""
             raise InvalidSettingsError(
-                f"another `warrener up`{holder_note} already works in {state}; use it, stop it with Ctrl-C, "
-                "or choose another"
-                " folder with --state"
+                f"another `warrener up`{holder_note} is already running in {state}; use it, "
+                "stop it with Ctrl-C, or choose another directory with --state"
             ) from None
         was_clean_shutdown = not file.read().strip()
         _overwrite(file, f"{os.getpid()}\n")
@@ -192,7 +193,10 @@ async def _run_services(
             except asyncio.CancelledError:
                 # Otherwise, a service has failed and its error is printed instead.
                 if not any(task.done() for task in tasks):
-                    print_line("\nStopping; running tasks have a moment to end. Ctrl-C again ends it at once.")
+                    print_line(
+                        "\nStopping; waiting briefly for running tasks to finish. "
+                        "Press Ctrl-C again to exit immediately."
+                    )
                 raise
 
 
@@ -212,7 +216,7 @@ async def _print_banner_when_ready(settings: Settings, apps: Sequence[Worker], e
             while not await _is_ready(client, expected):  # noqa: ASYNC110 - the gateway can only be polled
                 await asyncio.sleep(_READY_POLL_S)
     except TimeoutError:
-        print_stderr("Not everything has started yet; --verbose shows what the programs say.")
+        print_stderr("Not all services have started yet; use --verbose to see their logs.")
     for line in format_banner(settings, apps, external_systems):
         print_line(line)
     sys.stdout.flush()
@@ -240,23 +244,23 @@ def format_banner(settings: Settings, apps: Sequence[Worker], external_systems: 
     return [
         f"Warrener {version('warrener')} is up, with {slots} for each kind of task.",
         "",
-        f"  listens on  {settings.listen_url}",
-        f"  keeps       {settings.state}",
-        f"  stages      {' '.join(str(root) for root in settings.stage_roots) or 'no files of this host'}",
-        *(f"  serves      {app.app}: {_format_functions(app)}" for app in apps),
-        *(f"  serves      the framework {name}" for name in external_systems),
+        f"  gateway     {settings.listen_url}",
+        f"  state       {settings.state}",
+        f"  staging     {' '.join(str(root) for root in settings.stage_roots) or 'no local directories'}",
+        *(f"  app         {app.app}: {_format_functions(app)}" for app in apps),
+        *(f"  framework   {name}" for name in external_systems),
         "",
         "In another terminal:",
         "",
         *([f"  export WARRENER_STATE={shlex.quote(str(settings.state))}"] if is_custom_dir else []),
         "  warrener submit FILE --watch     run a workflow",
-        "  warrener runs                    see what there is",
-        "  warrener --help                  and what else you can do",
+        "  warrener runs                    list runs",
+        "  warrener --help                  list all commands",
         "",
-        "Ctrl-C stops it; accepted runs go on at the next start.",
+        "Press Ctrl-C to stop. Accepted runs continue at the next start.",
     ]
 
 
 def _format_functions(app: Worker) -> str:
     names = [name.partition(".")[2] for name in app.functions]
-    return ", ".join(names) or "no functions yet; mark some with @worker.function"
+    return ", ".join(names) or "no functions yet; register them with @worker.function"

@@ -39,30 +39,30 @@ def test_supported_broker_version_is_ok(version: str) -> None:
         (replace(BROKER, version="3.8.2"), CheckStatus.FAULT, "too old"),
         (replace(BROKER, version="5.1.0"), CheckStatus.WARNING, "newer than the tested"),
         (replace(BROKER, product="LavinMQ"), CheckStatus.WARNING, "is not RabbitMQ"),
-        (replace(BROKER, round_trip_s=None), CheckStatus.FAULT, "did not come round"),
+        (replace(BROKER, round_trip_s=None), CheckStatus.FAULT, "did not arrive"),
         (
             replace(BROKER, round_trip_s=None, access_error="access refused"),
             CheckStatus.WARNING,
-            "may not send itself a message",
+            "lacks the permission",
         ),
-        (replace(BROKER, round_trip_s=2.0), CheckStatus.WARNING, "2.0 s there and back"),
+        (replace(BROKER, round_trip_s=2.0), CheckStatus.WARNING, "2.0 s to arrive"),
         (replace(BROKER, missing_exchanges=["warrener.events"]), CheckStatus.FAULT, "warrener.events are missing"),
         (replace(BROKER, alarm="blocked: memory alarm"), CheckStatus.FAULT, "memory alarm"),
-        (replace(BROKER, heartbeat_s=0), CheckStatus.WARNING, "noticed late"),
+        (replace(BROKER, heartbeat_s=0), CheckStatus.WARNING, "detected late"),
         (
             replace(BROKER, queues={"parked": QueueDiagnostics("parked", 3, 0)}),
             CheckStatus.WARNING,
-            "3 parked messages",
+            "3 dead letters",
         ),
         (
             replace(BROKER, queues={"orders.job": QueueDiagnostics("orders.job", 7, 0)}),
             CheckStatus.WARNING,
-            "7 messages wait",
+            "7 messages are waiting",
         ),
         (
             replace(BROKER, queues={"submissions": QueueDiagnostics("submissions", 0, 0)}),
             CheckStatus.WARNING,
-            "no program reads",
+            "no service consumes",
         ),
     ],
 )
@@ -99,7 +99,7 @@ def test_supported_database_version_is_ok(version: str) -> None:
     ("seen", "health", "description"),
     [
         (replace(STORE, migration=None), CheckStatus.OK, "empty"),
-        (replace(STORE, migration="0004"), CheckStatus.OK, "brings it to 0005"),
+        (replace(STORE, migration="0004"), CheckStatus.OK, "will migrate it to 0005"),
         (replace(STORE, migration="0099", is_migration_known=False), CheckStatus.FAULT, "does not know"),
         (replace(STORE, settings={"fsync": "off"}), CheckStatus.FAULT, "fsync is off"),
         (replace(STORE, settings={"synchronous_commit": "off"}), CheckStatus.FAULT, "may lose accepted runs"),
@@ -120,7 +120,7 @@ def test_database_problem_is_reported(seen: StoreDiagnostics, health: CheckStatu
         ({}, CheckStatus.OK, "50.0 GiB free"),
         ({"free_bytes": 500 * 1024**2}, CheckStatus.WARNING, "0.5 GiB free"),
         ({"free_bytes": 1024**2}, CheckStatus.FAULT, "0.0 GiB free"),
-        ({"free_inodes": 10}, CheckStatus.WARNING, "only 10 more files"),
+        ({"free_inodes": 10}, CheckStatus.WARNING, "only 10 inodes"),
         ({"file_system": "tmpfs"}, CheckStatus.WARNING, "in memory (tmpfs)"),
         ({"fsync_s": 0.5}, CheckStatus.WARNING, "500 ms"),
         ({"trouble": "nothing can be written", "fsync_s": None}, CheckStatus.FAULT, "nothing can be written"),
@@ -138,7 +138,7 @@ def test_directory_problem_is_reported(change: dict[str, object], health: CheckS
         (ALIVE, {}, "2 of 2"),
         (ALIVE[:1], {}, "alone in its pool"),
         (ALIVE, {"encrypted": "false"}, "not encrypted"),
-        (ALIVE, {"health_score": "3"}, "slow to answer"),
+        (ALIVE, {"health_score": "3"}, "slow to respond"),
         ([*ALIVE, *(Member(f"w{n}", MemberStatus.FAILED) for n in range(7))], {}, "w0, w1, w2, w3, w4 and 2 more"),
     ],
 )
@@ -184,11 +184,11 @@ def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("groups", "health", "description"),
     [
-        (None, CheckStatus.SKIPPED, "`memory` bounds each process of a job by itself"),
+        (None, CheckStatus.SKIPPED, "`memory` limits each process of a job separately"),
         (
             CgroupManager({"memory": Path("/m"), "cpu": Path("/c")}, 1),
             CheckStatus.OK,
-            "(version 1) hold jobs to their memory and cores",
+            "(version 1) enforce the jobs' memory and cores",
         ),
         (CgroupManager({"memory": Path("/m")}, 2), CheckStatus.OK, "not enforced: `cpus` and `gpus`"),
     ],

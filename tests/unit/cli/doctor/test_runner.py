@@ -43,7 +43,7 @@ def test_invalid_urls_are_reported_along_with_other_findings(
     found = read_findings(capsys)
     assert "WARRENER_BROKER" in found["broker"]["says"]
     assert "WARRENER_STORE" in found["store"]["says"]
-    assert found["state folder"]["says"]
+    assert found["state directory"]["says"]
     assert found["gateway"]["says"]
     assert "sesame" not in str(found)
 
@@ -55,8 +55,10 @@ def test_check_that_raises_is_reported_as_finding(
     monkeypatch.setattr(runner, "_CHECKS", (("one", stumbles), ("other", sees)))
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert found["one"]["says"] == ("the doctor stumbled: LookupError: postgresql://hare:***@db has no such thing")
-    assert "report it" in found["one"]["do"]
+    assert found["one"]["says"] == (
+        "this check failed unexpectedly: LookupError: postgresql://hare:***@db has no such thing"
+    )
+    assert "report this" in found["one"]["do"]
     assert found["other"]["says"] == "seen"
 
 
@@ -72,7 +74,7 @@ async def test_configured_but_unreachable_gateway_is_fault(variable: str, home: 
 
 async def test_embedded_mode_without_running_gateway_is_fault(home: Path) -> None:
     (finding,) = await services.check_gateway(Settings(state=home))
-    assert (finding.status, finding.message.partition(":")[0]) == (CheckStatus.FAULT, "nothing runs here")
+    assert (finding.status, finding.message.partition(":")[0]) == (CheckStatus.FAULT, "Warrener is not running")
     assert "`warrener up`" in finding.remedy
 
 
@@ -86,17 +88,17 @@ def test_hung_file_system_is_reported_and_does_not_block_other_checks(
     monkeypatch.setattr(host, "_SLOW_FSYNC_S", 60.0)
     assert runner.run_doctor(as_json=True)
     found = read_findings(capsys)
-    assert "no answer within 3 s" in found["mail"]["says"]
+    assert "no response within 3 s" in found["mail"]["says"]
     assert "file system" in found["mail"]["do"]
-    assert "can be written to" in found["state folder"]["says"]
-    assert "nothing runs here" in found["gateway"]["says"]
+    assert "writable" in found["state directory"]["says"]
+    assert "Warrener is not running" in found["gateway"]["says"]
     os.close(os.open(file, os.O_WRONLY))  # Unblock the thread that is still reading the FIFO.
 
 
 async def test_directory_used_for_two_settings_is_reported_once(home: Path) -> None:
     given = Settings(state=home, site_root=home)
     assert [finding.subject for name, poll in host.HOST_CHECKS[2:5] for finding in await poll(given) if name] == [
-        "state folder", "archive folder"
+        "state directory", "archive directory"
     ]  # fmt: skip
 
 
@@ -108,7 +110,7 @@ def test_settings_that_discovery_failed_to_provide_are_reported(
     runner.run_doctor(as_json=True)
     found = read_findings(capsys)
     assert found["deployment"]["health"] == "warning"
-    assert "unset parts were not looked at" in found["deployment"]["says"]
+    assert "components without a configured address were not checked" in found["deployment"]["says"]
     assert "`warrener find meadow:7946`" in found["deployment"]["do"]
-    assert "gossip has not told" in found["broker"]["says"]
+    assert "gossip has not provided" in found["broker"]["says"]
     assert "workers do not" in found["store"]["says"]

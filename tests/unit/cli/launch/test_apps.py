@@ -37,7 +37,7 @@ def test_loads_all_workers_of_module_or_only_named_one() -> None:
         (["my_workers:three"], "no warrener.Worker named 'three'"),
         (["my_broken"], r"ZeroDivisionError: division by zero \(my_broken.py:2\)"),
         (["my_needy"], "needs no_such_module_at_all"),
-        (["my_workers.py"], "name of a module"),
+        (["my_workers.py"], "expected a module name"),
         (["my_workers", "my_twin"], "two workers are named 'one'"),
     ],
 )

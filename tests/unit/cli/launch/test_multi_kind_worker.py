@@ -29,10 +29,10 @@ def test_apps_are_served_even_if_not_listed_in_kinds() -> None:
     ("text", "description"),
     [
         ("jobs", "there is no kind 'jobs', only env"),
-        ("job:", "'job:' is no kind; write a kind, with its least and most slots if wanted"),
-        ("job:4-x", "'job:4-x' is no kind"),
-        ("job,env,job", "job is there twice"),
-        (" , ", "name a kind at least"),
+        ("job:", "'job:' is not valid; write a kind, optionally with its minimum and maximum slots"),
+        ("job:4-x", "'job:4-x' is not valid"),
+        ("job,env,job", "job is listed twice"),
+        (" , ", "specify at least one kind"),
     ],
 )
 def test_invalid_kinds_error_describes_problem(text: str, description: str) -> None:
@@ -42,7 +42,9 @@ def test_invalid_kinds_error_describes_problem(text: str, description: str) -> N
 
 
 def test_fewer_slots_than_kinds_is_rejected_only_if_set_explicitly() -> None:
-    with pytest.raises(InvalidSettingsError, match=r"WARRENER_SLOTS: the lanes have at least 3 slots together, of 2;"):
+    with pytest.raises(
+        InvalidSettingsError, match=r"WARRENER_SLOTS: the kinds' minimums add up to 3 slots, but the worker has 2;"
+    ):
         create_multi_kind_worker("env,stage,job", [], REBALANCE_COOLDOWN, Settings(slots=2))
     create_multi_kind_worker(
         "env,stage,job", [], REBALANCE_COOLDOWN, Settings.model_construct(slots=2, _fields_set=set())

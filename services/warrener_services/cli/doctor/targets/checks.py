@@ -58,32 +58,35 @@ _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is n
 
 def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[Finding]:
     """Yield the findings for the job directory and the clock of the target's host."""
-    subject = "jobs' folder"
-    files = "" if facts.free_files is None else f", for {facts.free_files:,} more files"
+    subject = "job directory"
+    files = "" if facts.free_files is None else f", with room for {facts.free_files:,} more files"
     space = f"{root} has {format_size(facts.free_bytes)} free{files}; a quota may allow less"
     is_tight = facts.free_bytes < _MIN_FREE_BYTES or (
         facts.free_files is not None and facts.free_files < _MIN_FREE_FILES
     )
-    yield warning(subject, space, "make room: `warrener targets clean`") if is_tight else ok(subject, space)
+    yield warning(subject, space, "free disk space: `warrener targets clean`") if is_tight else ok(subject, space)
     if not facts.has_links:
-        message = "its file system has no hard links, which keep a job from running twice"
-        yield fault(subject, message, "choose a folder on another file system")
+        message = "its file system does not support hard links, which prevent a job from running twice"
+        yield fault(subject, message, "choose a directory on another file system")
     if not facts.is_private:
-        yield warning(subject, "other accounts there can enter it", f"chmod 700 {root}")
+        yield warning(subject, "other users on that host can access it", f"chmod 700 {root}")
     if abs(skew_s := facts.now_s - now_s) > _MAX_CLOCK_SKEW_S:
-        message = f"it is {abs(skew_s):,.0f} s {'ahead of' if skew_s > 0 else 'behind'} ours; no decision rests on it"
-        yield warning("clock there", message, "mind that when you compare logs")
+        message = (
+            f"the target's clock is {abs(skew_s):,.0f} s {'ahead of' if skew_s > 0 else 'behind'} this "
+            "host's; Warrener does not depend on it"
+        )
+        yield warning("target clock", message, "allow for this when you compare logs")
 
 
 def evaluate_active_worker(name: str, lease: ActiveWorkerRecord) -> Finding:
     """Report which worker is currently the active one for the target's jobs."""
-    subject = "keeper"
+    subject = "active worker"
     if not lease.token:
-        return skipped(subject, f"no worker {name} has been at work there yet")
+        return skipped(subject, f"no worker {name} has used this target yet")
     holder = ActiveWorkerState.parse(lease.payload)
     if lease.age_s < holder.lease_s and not holder.left:
-        return ok(subject, f"worker {name} on {holder.host} looks after the jobs")
-    silent = f"nobody has looked after the jobs of {name} for {format_duration(lease.age_s)}; they go on"
+        return ok(subject, f"worker {name} on {holder.host} is monitoring the jobs")
+    silent = f"no worker has monitored the jobs of {name} for {format_duration(lease.age_s)}; they keep running"
     return warning(subject, silent, f"start a worker {name}, on {holder.host} or another host")
 
 
@@ -92,13 +95,15 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
     subject = "accounts"
     for name, target in targets_config.targets.items():
         if target.accounts:
-            message = f"jobs on {name} run under their owners' accounts, and owners are only claimed"
-            yield warning(subject, message, "give the gateway's token, and rights to submit by AMQP, to admins only")
+            message = f"jobs on {name} run under their owners' accounts, but owner names are not verified"
+            yield warning(
+                subject, message, "give the gateway's token and the right to submit over AMQP only to administrators"
+            )
         else:
             yield ok(subject, f"all jobs on {name} run under one account, and can read one another's files")
         if name == settings.target and settings.account not in (target.accounts.values() or ("",)):
             remedy = "set WARRENER_ACCOUNT to one of its `accounts`" if target.accounts else "unset WARRENER_ACCOUNT"
-            yield fault(subject, f"a worker with these settings gets no job of {name}", remedy)
+            yield fault(subject, f"a worker with these settings would receive no jobs for {name}", remedy)
 
 
 async def check_applications(
@@ -118,9 +123,12 @@ async def check_applications(
             setup = SetupSpec(init=target.init, modules=installed.modules)
             result = await probe.run(wrap_with_setup(setup, ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]]))
             if result.code == 0:
-                yield ok("program", f"{application} is there")
+                yield ok("program", f"{application} is installed")
             else:
-                remedy = f"correct programs.{application}.{name} in the targets file, unless only the nodes have it"
+                remedy = (
+                    f"correct programs.{application}.{name} in the targets file, "
+                    "unless it is installed only on the compute nodes"
+                )
                 if "module: command not found" in result.stderr:
                     remedy = f"jobs have no login shell: add `source /etc/profile` to targets.{name}.init"
                 yield fault("program", f"{application}: {format_command_error(result)}", remedy)
@@ -147,10 +155,12 @@ async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Call
             return await _evaluate_test_job(target, started, end, time.monotonic() - began_s)
     except TimeoutError:
         return warning(
-            _TEST_JOB_SUBJECT, f"it has not ended within {format_duration(timeout_s)}", "try again with a longer --wait"
+            _TEST_JOB_SUBJECT,
+            f"it did not finish within {format_duration(timeout_s)}",
+            "try again with a longer --wait",
         )
     except TaskFailedError as error:
-        return fault(_TEST_JOB_SUBJECT, str(error), "mend this, then check again")
+        return fault(_TEST_JOB_SUBJECT, str(error), "fix this, then check again")
     finally:
         # `OSError` includes timeouts. The site's periodic cleanup removes anything left behind.
         with suppress(OSError, TaskFailedError):
@@ -181,17 +191,19 @@ async def _evaluate_test_job(
 ) -> Finding:
     if isinstance(state, JobLost):
         return fault(
-            _TEST_JOB_SUBJECT, state.reason, "the nodes need the jobs' folder, and the same Python at the same path"
+            _TEST_JOB_SUBJECT,
+            state.reason,
+            "the compute nodes need the job directory, and the same Python at the same path",
         )
     chunks = await asyncio.to_thread(target.open_output(started).read, _MAX_OUTPUT_CHARS)
     printed = to_single_line(b"".join(chunk.data for chunk in chunks).decode(errors="replace"), _MAX_OUTPUT_CHARS)
     if state.exit_code or state.stop_reason or state.error:
         reason = state.error or state.stop_reason or f"exit code {state.exit_code}: {printed}"
-        return fault(_TEST_JOB_SUBJECT, f"it has failed: {reason}", "mend this, then check again")
-    return ok(_TEST_JOB_SUBJECT, f"it ran on {printed}, and its end was seen after {format_duration(took_s)}")
+        return fault(_TEST_JOB_SUBJECT, f"it failed: {reason}", "fix this, then check again")
+    return ok(_TEST_JOB_SUBJECT, f"it ran on {printed} and finished after {format_duration(took_s)}")
 
 
-TARGET_SUBJECT = "host of the jobs"
+TARGET_SUBJECT = "job host"
 _TEST_JOB_TIMEOUT_S = 60.0
 _SITE_TIMEOUT_S = 25.0
 
@@ -202,7 +214,7 @@ async def check_target_host(settings: Settings) -> list[Finding]:
     """Run the basic checks on the target's host and its batch system."""
     if not settings.jobs_at and not settings.batch_system:
         return [
-            skipped(TARGET_SUBJECT, "it is that of their worker, without a batch system"),
+            skipped(TARGET_SUBJECT, "jobs run on their worker's host, without a batch system"),
             *await _check_other_sites(settings),
         ]
     return [finding async for finding in _run_target_checks(settings, None)]
@@ -239,7 +251,11 @@ async def _run_target_checks(settings: Settings, extra_checks: _ExtraChecks | No
         except UnavailableError as error:
             yield fault(TARGET_SUBJECT, str(error), "see docs/operating/clusters.md")
         except OSError as error:
-            yield fault(TARGET_SUBJECT, str(error), f"let our user write to {place.site.root}, or make room there")
+            yield fault(
+                TARGET_SUBJECT,
+                str(error),
+                f"give the worker's user write access to {place.site.root}, or free disk space there",
+            )
 
 
 async def _check_other_sites(settings: Settings) -> list[Finding]:
@@ -252,11 +268,11 @@ async def _check_other_site(site: RemoteSiteClient, settings: Settings) -> Findi
     try:
         found = await asyncio.wait_for(site.get_site_dir_id(), _SITE_TIMEOUT_S)
     except (WarrenerError, OSError) as error:
-        return fault(subject, str(error) or "it gives no answer", remedy)
+        return fault(subject, str(error) or "no response", remedy)
     with suppress(OSError):
         if read_regular_file(settings.site_dir / SITE_ID_FILE, 100).strip() == found.encode():
-            return fault(subject, "the way leads to this worker's own folder", remedy)
-    return ok(subject, f"the way leads to the folder of a site; its workers must have WARRENER_SITE={site.name}")
+            return fault(subject, "the URL points to this worker's own site directory", remedy)
+    return ok(subject, f"the URL points to a site directory; that site's workers must have WARRENER_SITE={site.name}")
 
 
 async def _run_basic_checks(probe: TargetProbe, noise_bytes: int) -> AsyncIterator[Finding]:
@@ -264,12 +280,14 @@ async def _run_basic_checks(probe: TargetProbe, noise_bytes: int) -> AsyncIterat
     facts, started_s = await probe.get_host_facts(), time.time()
     lease = await probe.get_active_worker_lease()
     where = (
-        f"{settings.jobs_at} answers in {(time.time() - started_s) * 1000:.0f} ms" if settings.jobs_at else "this one"
+        f"{settings.jobs_at} responds in {(time.time() - started_s) * 1000:.0f} ms" if settings.jobs_at else "this host"
     )
     yield ok(TARGET_SUBJECT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")
     if noise_bytes:
-        message = f"its start files print {noise_bytes:,} bytes. Jobs do not mind, but that breaks SFTP on many hosts"
-        yield warning("login shell", message, "let them print only in interactive shells")
+        message = (
+            f"its startup files print {noise_bytes:,} bytes; this does not affect jobs, but breaks SFTP on many hosts"
+        )
+        yield warning("login shell", message, "make them print only in interactive shells")
     for finding in evaluate_host(facts, place.site.root, started_s):
         yield finding
     if settings.jobs_at or settings.batch_system:
@@ -287,9 +305,11 @@ async def _run_extended_checks(probe: TargetProbe, *, job_timeout_s: float | Non
     try:
         targets_config = await _fetch_targets_config(settings)
     except WarrenerError as error:
-        yield skipped("targets file", f"its options and programs were not tried: {error}")
+        yield skipped("targets file", f"its options and programs were not checked: {error}")
     if (target := targets_config.get_target(name)) is None:
-        yield fault("targets file", f"it has no target {name}, so no job can name it", "add it, and apply the file")
+        yield fault(
+            "targets file", f"it has no target {name}, so no job can use that target", "add it, and apply the file"
+        )
         target = TargetSpec()
     for finding in evaluate_accounts(
         TargetsConfig(targets={name: target}) if targets_config else EMPTY_TARGETS_CONFIG, settings
@@ -301,8 +321,8 @@ async def _run_extended_checks(probe: TargetProbe, *, job_timeout_s: float | Non
         async for finding in check_slurm_options(probe, default_job, target.options):
             yield finding
     elif target.options or max(target.largest.nodes or 1, target.largest.tasks or 1) > 1:
-        message = f"it offers options, nodes or tasks on {name}, and this worker has no batch system"
-        yield fault("targets file", message, "set WARRENER_BATCH_SYSTEM, or take them out of the file")
+        message = f"it allows options, or several nodes or tasks, on {name}, but this worker has no batch system"
+        yield fault("targets file", message, "set WARRENER_BATCH_SYSTEM, or remove them from the file")
     async for finding in check_applications(probe, name, target, targets_config):
         yield finding
     if job_timeout_s is not None:
@@ -317,9 +337,16 @@ async def _check_second_session(place: TargetFactory) -> Finding:
     try:
         (await place.build_connector(program=PROBE_MODULE)()).close()
     except UnavailableError:
-        message = "a connection gets only one, so the worker cannot clean up there beside its jobs"
-        return warning("sessions", message, "run `warrener targets clean` now and then, or ask for MaxSessions 2")
-    return ok("sessions", "a connection gets the two that a worker needs")
+        message = (
+            "the host allows only one SSH session per connection, "
+            "so the worker cannot clean up there while it monitors jobs"
+        )
+        return warning(
+            "sessions",
+            message,
+            "run `warrener targets clean` periodically, or ask the host's administrators for MaxSessions 2",
+        )
+    return ok("sessions", "the host allows the two SSH sessions per connection that a worker needs")
 
 
 async def _fetch_targets_config(settings: Settings) -> TargetsConfig:

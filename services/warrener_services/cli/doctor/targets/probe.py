@@ -55,7 +55,7 @@ class TargetProbe:
         try:
             result = await asyncio.wait_for(pending, _REPLY_TIMEOUT_S)
         except TimeoutError:
-            raise UnavailableError(f"it gives no answer within {_REPLY_TIMEOUT_S:g} s") from None
+            raise UnavailableError(f"the host did not respond within {_REPLY_TIMEOUT_S:g} s") from None
         with translate_protocol_errors():
             return TypeAdapter(result_type).validate_python(result)
 
@@ -63,5 +63,5 @@ class TargetProbe:
 def format_command_error(result: CommandResult) -> str:
     """Describe in one line why a command failed."""
     if result.code is None:
-        return f"no answer within {_COMMAND_TIMEOUT_S:g} s"
+        return f"no response within {_COMMAND_TIMEOUT_S:g} s"
     return to_single_line(result.stderr or result.stdout, _MAX_MESSAGE_CHARS) or f"exit code {result.code}"

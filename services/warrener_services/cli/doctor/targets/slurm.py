@@ -25,12 +25,14 @@ async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
     rows = query.parse(await probe.run(query.argv))
     if isinstance(rows, JobStatusUnknown):
         yield fault(
-            _SUBJECT, rows.reason, "`squeue` has to work there without a login shell: look at PATH and SLURM_CONF"
+            _SUBJECT, rows.reason, "`squeue` must work on that host without a login shell; check PATH and SLURM_CONF"
         )
         return
     config = dict(_CONFIG_LINE.findall((await probe.run(("scontrol", "show", "config"))).stdout))
     slurm = f"Slurm {config.get('SLURM_VERSION', '')}".strip()
-    yield ok(_SUBJECT, f"{slurm} answers; {sum(row.phase != 'ended' for row in rows)} of our jobs are there")
+    yield ok(
+        _SUBJECT, f"{slurm} responds; {sum(row.phase != 'ended' for row in rows)} Warrener jobs are queued or running"
+    )
     history = await probe.run(SlurmBatchSystem().build_history_command(["warrener-check"]).argv)
     for finding in evaluate_slurm_config(
         config, probe.place.settings.slots, "" if history.code == 0 else format_command_error(history)
@@ -40,24 +42,35 @@ async def check_slurm(probe: TargetProbe, uid: int) -> AsyncIterator[Finding]:
 
 def evaluate_slurm_config(config: Mapping[str, str], slots: int, sacct_error: str) -> Iterator[Finding]:
     """Evaluate the output of `scontrol show config`. `sacct_error` is why `sacct` failed, or empty if it works."""
-    subject = "its limits"
+    subject = "Slurm limits"
     numbers = {name: int(config[name]) for name in _REPORTED_SETTINGS if config.get(name, "").isdecimal()}
     if numbers:
-        rate = "; it limits requests" if "rl_enable" in config.get("SlurmctldParameters", "") else ""
+        rate = "; RPC rate limiting is enabled" if "rl_enable" in config.get("SlurmctldParameters", "") else ""
         yield ok(subject, ", ".join(f"{name} {number}" for name, number in numbers.items()) + rate)
     if numbers.get("MaxArraySize") == 0:
         yield fault(
-            subject, "it takes no arrays, and each of our jobs is in one", "ask its admins to raise MaxArraySize"
+            subject,
+            "job arrays are disabled, but Warrener submits every job in an array",
+            "ask the cluster's administrators to raise MaxArraySize",
         )
     if numbers.get("MaxJobCount", slots) < slots:
-        yield warning(subject, f"our {slots:,} jobs would leave no room for anybody else", "lower WARRENER_SLOTS")
+        yield warning(
+            subject,
+            f"this worker's {slots:,} jobs would exceed MaxJobCount and leave no room for other users",
+            "lower WARRENER_SLOTS",
+        )
     if not sacct_error:
-        yield ok("accounting", "sacct answers")
+        yield ok("accounting", "sacct works")
     elif 0 < numbers.get("MinJobAge", 0) < 2 * DEFAULT_BATCH_TIMEOUTS.queue_poll_s:
-        message = f"{sacct_error}, and ended jobs are forgotten soon: a job that Slurm kills is lost without a reason"
-        yield warning("accounting", message, "ask its admins for accounting, or for a MinJobAge of 300")
+        message = (
+            f"{sacct_error}, and Slurm forgets finished jobs quickly, "
+            "so a job that it kills is reported as lost without a reason"
+        )
+        yield warning(
+            "accounting", message, "ask the cluster's administrators to enable accounting, or to set MinJobAge to 300"
+        )
     else:
-        yield ok("accounting", f"{sacct_error}; jobs run without it")
+        yield ok("accounting", f"{sacct_error}; jobs can run without accounting")
 
 
 async def check_slurm_options(
@@ -74,13 +87,13 @@ async def check_slurm_options(
 
     if reason := await get_rejection(default_job):
         remedy = "correct WARRENER_BATCH_OPTIONS, or the `defaults` in the targets file"
-        yield fault("options", f"it refuses a job that chooses nothing: {reason}", remedy)
+        yield fault("options", f"Slurm rejects a job with the default options: {reason}", remedy)
     else:
-        yield ok("options", "it takes a job that chooses nothing")
+        yield ok("options", "Slurm accepts a job with the default options")
     for name, value in ((name, value) for name, values in offered.items() for value in values):
         resources = default_job.resources._replace(gpus=1) if name == "gpu" else default_job.resources
         if reason := await get_rejection(replace(default_job, options={name: value}, resources=resources)):
-            remedy = "take it out of the targets file, unless it works together with another option"
-            yield warning("options", f"it refuses the {name} {value}: {reason}", remedy)
+            remedy = "remove it from the targets file, unless it works in combination with another option"
+            yield warning("options", f"Slurm rejects the {name} {value}: {reason}", remedy)
         else:
-            yield ok("options", f"it takes the {name} {value}")
+            yield ok("options", f"Slurm accepts the {name} {value}")
