@@ -45,15 +45,26 @@ class WorkerView(ResponseModel):
     digest: LongString = ""
     attributes: HostAttributes | None = None
     dedicated: list[LongString] = Field(
-        default=[], max_length=MAX_RESPONSE_ITEMS, description="The only tasks that it does."
+        default=[],
+        max_length=MAX_RESPONSE_ITEMS,
+        description="The classes, owners or projects to whose tasks the worker is restricted.",
     )
-    speed: CpuLoad = Field(default=1.0, description="That of its host for its kind, against the fleet's mean.")
-    withheld: Int64 = Field(default=0, description="How many slots it keeps empty for the load of its host.")
-    limit: Int64 | None = Field(default=None, description="How many slots it may fill, if not all; it says so itself.")
+    speed: CpuLoad = Field(
+        default=1.0,
+        description="The speed of the worker's host for this kind of task, relative to the fleet's average.",
+    )
+    withheld: Int64 = Field(
+        default=0, description="The number of slots that the worker leaves unused because its host is busy."
+    )
+    limit: Int64 | None = Field(
+        default=None, description="The number of slots that the worker reports it may use, or null for all."
+    )
     beside: list[LongString] = Field(
-        default=[], max_length=MAX_RESPONSE_ITEMS, description="The hosts of workers with its name that stand by."
+        default=[], max_length=MAX_RESPONSE_ITEMS, description="The hosts of standby workers with the same name."
     )
-    note: LongString = Field(default="", description="Why it gets less work than it could take, or none.")
+    note: LongString = Field(
+        default="", description="Why the worker receives less work than it could take, or none at all."
+    )
 
 
 class ConfigValueView(ResponseModel):
@@ -75,7 +86,9 @@ class AdminFileView(ResponseModel):
     """A version of a configuration file that administrators apply. Version 0 means that none was ever applied."""
 
     version: Int64
-    file: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS, description="Its content.")
+    file: dict[LongString, Json] = Field(
+        default={}, max_length=MAX_RESPONSE_ITEMS, description="The content of the file."
+    )
     by: LongString = ""
     at: UtcDatetime | None = None
 
@@ -84,17 +97,19 @@ class TargetsView(AdminFileView):
     """A version of the targets file, with the targets that are paused."""
 
     paused: dict[LongString, LongString] = Field(
-        default={}, max_length=MAX_RESPONSE_ITEMS, description="By target: who has paused it, and why."
+        default={}, max_length=MAX_RESPONSE_ITEMS, description="For each paused target, who paused it and why."
     )
 
 
 class ApplyFileRequest(RequestModel):
     """A request to apply a new version of the targets file or the scheduling file."""
 
-    file: dict[str, Json] = Field(description="Its content; empty: as without a file.")
-    after: int = Field(ge=0, le=2**31 - 2, description="The version that it follows.")
+    file: dict[str, Json] = Field(
+        description="The content of the file. An empty object has the same effect as having no file."
+    )
+    after: int = Field(ge=0, le=2**31 - 2, description="The current version, which this file replaces.")
     by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The person who applies it."
+        default="somebody", min_length=1, max_length=100, description="The name of the user who applies the file."
     )
 
 
@@ -127,24 +142,33 @@ class DrainView(ResponseModel):
 class DrainRequest(RequestModel):
     """A request to drain workers or to pause tasks."""
 
-    begins_at: UtcDatetime | None = Field(default=None, description="When it begins; default: now.")
-    ends_at: UtcDatetime | None = Field(default=None, description="When it ends by itself.")
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The person who wants it."
+    begins_at: UtcDatetime | None = Field(default=None, description="The start time. The default is now.")
+    ends_at: UtcDatetime | None = Field(
+        default=None, description="The time at which the drain or pause ends automatically."
     )
-    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500, description="Why.")
+    by: Annotated[str, SanitizeForStorage] = Field(
+        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
+    )
+    reason: Annotated[str, SanitizeForStorage] = Field(
+        default="", max_length=500, description="The reason for the request."
+    )
 
 
 class LimitView(ResponseModel):
     """A named limit on the amount of work that may run concurrently."""
 
     name: LongString
-    most: Int64 | None = Field(default=None, description="The most that may go on; null: it was removed.")
-    rate: LongString = Field(default="", description="How many tasks may start in some time, such as 100/1m.")
+    most: Int64 | None = Field(
+        default=None, description="The maximum number of units in use at once, or null if the limit was removed."
+    )
+    rate: LongString = Field(default="", description="The rate limit, as task starts per period, such as 100/1m.")
     burst: Int64 | None = None
     used: Int64 = 0
-    waiting: Int64 = Field(default=0, description="How many ready tasks name it; those with room for them included.")
-    too_heavy: Int64 = Field(default=0, description="How many of them take more than the whole limit.")
+    waiting: Int64 = Field(
+        default=0,
+        description="The number of ready tasks that need this limit, including those that it has capacity for.",
+    )
+    too_heavy: Int64 = Field(default=0, description="The number of waiting tasks that need more than the whole limit.")
     by: LongString = ""
     reason: LongString = ""
     at: UtcDatetime | None = None
@@ -168,18 +192,24 @@ class HoldView(ResponseModel):
     reason: LongString = ""
     at: UtcDatetime
     until: UtcDatetime
-    granted: bool = Field(description="Whether tasks have made room for it; until then it only keeps new ones out.")
+    granted: bool = Field(
+        description="Whether running tasks have released enough units. Until then, the hold only blocks new tasks."
+    )
 
 
 class HoldRequest(RequestModel):
     """A request to hold units of a limit for a period of time."""
 
-    seconds: float = Field(ge=1, le=366 * 86_400, allow_inf_nan=False, description="For how long, from now.")
+    seconds: float = Field(
+        ge=1, le=366 * 86_400, allow_inf_nan=False, description="The duration of the hold in seconds, counted from now."
+    )
     weight: int = Field(default=1, ge=1, le=1_000_000, strict=True)
     by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The person who wants it."
+        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
     )
-    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500, description="Why.")
+    reason: Annotated[str, SanitizeForStorage] = Field(
+        default="", max_length=500, description="The reason for the request."
+    )
 
 
 class LimitDetailView(LimitView):
@@ -193,13 +223,25 @@ class LimitDetailView(LimitView):
 class SetLimitRequest(RequestModel):
     """A request to create or replace a limit."""
 
-    most: int | None = Field(None, ge=0, le=1_000_000, strict=True, description="The most that may go on at a time.")
-    rate: str | None = Field(None, max_length=40, description="How many tasks may start in some time, such as 100/1m.")
-    burst: int | None = Field(None, ge=1, le=1_000_000, strict=True, description="How many at once after a rest.")
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The person who wants it."
+    most: int | None = Field(
+        None, ge=0, le=1_000_000, strict=True, description="The maximum number of units in use at once."
     )
-    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500, description="Why.")
+    rate: str | None = Field(
+        None, max_length=40, description="The rate limit, as task starts per period, such as 100/1m."
+    )
+    burst: int | None = Field(
+        None,
+        ge=1,
+        le=1_000_000,
+        strict=True,
+        description="The number of tasks that may start at once after an idle period.",
+    )
+    by: Annotated[str, SanitizeForStorage] = Field(
+        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
+    )
+    reason: Annotated[str, SanitizeForStorage] = Field(
+        default="", max_length=500, description="The reason for the request."
+    )
 
 
 class PoolView(ResponseModel):
@@ -231,7 +273,9 @@ class GatewayHealthView(ResponseModel):
 
     store: bool
     broker: bool
-    broker_trouble: LongString = Field(default="", description="The trouble of the broker, such as an alarm.")
+    broker_trouble: LongString = Field(
+        default="", description="The broker's current problem, such as a resource alarm."
+    )
     version: LongString = ""
 
 
@@ -256,7 +300,7 @@ class SchedulingPolicyView(AdminFileView):
     broken_reserves: list[LongString] = Field(
         default=[],
         max_length=MAX_RESPONSE_ITEMS,
-        description="The lanes in which other classes fill strictly reserved slots.",
+        description="The task queues in which other classes are using strictly reserved slots.",
     )
 
 
@@ -267,12 +311,16 @@ class PlannedTaskView(ResponseModel):
     task_class: LongString = ""
     priority: Int64
     limits: LongString = ""
-    workers: LongString = Field(default="", description="The workers of its lane, counted by what they lack.")
-    best: LongString = Field(default="", description="The cheapest of those that match.")
+    workers: LongString = Field(
+        default="", description="The workers of the task's queue, counted by the requirement that they do not meet."
+    )
+    best: LongString = Field(default="", description="The matching worker with the lowest placement cost.")
     cost_s: dict[LongString, _FiniteFloat] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
     start_s: _FiniteFloat | None = None
     end_s: _FiniteFloat | None = None
-    attempts: Int64 = Field(description="The most tries, with those of the workflows that it runs.")
+    attempts: Int64 = Field(
+        description="The maximum number of attempts, including those of the task's child workflows."
+    )
 
 
 class PlanView(ResponseModel):
@@ -281,5 +329,5 @@ class PlanView(ResponseModel):
     workflow: LongString
     tasks: list[PlannedTaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
     left_out: Int64 = 0
-    bound: LongString = Field(description="The least time that it takes, and the reason.")
+    bound: LongString = Field(description="A lower bound on the run's duration, and the reason for it.")
     warnings: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)

@@ -78,10 +78,16 @@ class AckAlertRequest(RequestModel):
     """A request to acknowledge an alert. The note describes the action that is being taken."""
 
     by: str = Field(
-        min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]+$", description="The person who acknowledges it."
+        min_length=1,
+        max_length=200,
+        pattern=r"^[^\x00-\x1f\x7f]+$",
+        description="The name of the user who acknowledges the alert.",
     )
     note: str = Field(
-        default="", max_length=2_000, pattern=r"^[^\x00-\x08\x0b-\x1f\x7f]*$", description="The action that is taken."
+        default="",
+        max_length=2_000,
+        pattern=r"^[^\x00-\x08\x0b-\x1f\x7f]*$",
+        description="A description of the action that is being taken.",
     )
 
 
@@ -89,7 +95,9 @@ class SetMailboxRequest(RequestModel):
     """A request to set the address that receives an owner's `notify` emails."""
 
     address: str = Field(max_length=320)
-    owner: NameText | None = Field(default=None, description="Without it: the caller, which is refused for now.")
+    owner: NameText | None = Field(
+        default=None, description="The owner of the address. Omitting it to mean the caller is not supported yet."
+    )
 
 
 class ConfirmMailboxRequest(RequestModel):
@@ -102,6 +110,6 @@ class MailboxView(ResponseModel):
     """An owner's email address, and any new address that awaits confirmation."""
 
     owner: LongString
-    address: LongString | None = Field(default=None, description="The confirmed address, which gets the mails.")
-    wanted: LongString | None = Field(default=None, description="An address that waits for its code.")
-    outcome: LongString = Field(default="", description="How the mail with the code went.")
+    address: LongString | None = Field(default=None, description="The confirmed address, which receives the emails.")
+    wanted: LongString | None = Field(default=None, description="A new address that has not been confirmed yet.")
+    outcome: LongString = Field(default="", description="The delivery status of the confirmation email.")

@@ -13,7 +13,7 @@ class OfferPackageRequest(RequestModel):
     """A request that lists the chunks of a code package for the gateway to store."""
 
     pieces: list[DigestText] = Field(
-        min_length=1, max_length=MAX_PACKAGE_CHUNKS, description="Their SHA-256, in order."
+        min_length=1, max_length=MAX_PACKAGE_CHUNKS, description="The SHA-256 digests of the chunks, in order."
     )
 
 
@@ -22,7 +22,9 @@ class UploadChunkRequest(RequestModel):
 
     model_config = ConfigDict(val_json_bytes="base64")
 
-    content: bytes = Field(min_length=1, max_length=PACKAGE_CHUNK_BYTES, description="In Base64.")
+    content: bytes = Field(
+        min_length=1, max_length=PACKAGE_CHUNK_BYTES, description="The content of the chunk, encoded in Base64."
+    )
 
 
 class OfferPackageResponse(ResponseModel):

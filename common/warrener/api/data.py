@@ -39,11 +39,13 @@ _Names = Annotated[list[ShortString], Field(max_length=MAX_RESPONSE_ITEMS)]
 class AnnouncementRequest(RequestModel):
     """An announcement of a new version of a dataset partition."""
 
-    dataset: PathText = Field(description="The data set and its partition, as in sst/2026-03-01.")
+    dataset: PathText = Field(description="The dataset and its partition, as in sst/2026-03-01.")
     digest: Annotated[ShortString, SanitizeForStorage] = ""
     uri: Annotated[str, Field(max_length=2_000), SanitizeForStorage] = ""
     checks: _Checks = Field(default={})
-    key: KeyText | None = Field(default=None, description="The same partition and key always give the same version.")
+    key: KeyText | None = Field(
+        default=None, description="An idempotency key. The same partition and key always return the same version."
+    )
 
 
 class AnnouncementBatchRequest(ActorRequest):
@@ -54,7 +56,7 @@ class AnnouncementBatchRequest(ActorRequest):
 
 class _DatasetVersionRequest(ActorRequest):
     dataset: PathText
-    version: Count | None = Field(default=None, description="Default: the newest.")
+    version: Count | None = Field(default=None, description="The version number. The default is the newest version.")
 
 
 class RetractionRequest(_DatasetVersionRequest):
@@ -89,7 +91,9 @@ class PartitionView(ResponseModel):
     task: LongString | None = None
     attempt: Int64 | None = None
     reason: LongString = ""
-    taken_by: _Names = Field(default=[], description="The first runs that it has started, or that have awaited it.")
+    taken_by: _Names = Field(
+        default=[], description="The first runs that this version triggered or that waited for it."
+    )
     sources: list[SequenceNumber] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
 
@@ -114,7 +118,7 @@ class DatasetDetailView(DatasetView):
     starts: _Names
     awaited_by: _Names
     lineage: list[PartitionView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    is_cut: bool = Field(default=False, description="Whether the lineage goes on beyond these.")
+    is_cut: bool = Field(default=False, description="Whether the lineage was truncated.")
 
 
 class SignalRequest(RequestModel):
@@ -197,7 +201,9 @@ class DeliveryView(ResponseModel):
     outcome: ShortString
     detail: MessageText
     run: ShortString | None = None
-    event: LongString = Field(description="The version, or the body; of several bodies only their beginnings.")
+    event: LongString = Field(
+        description="The dataset version or the event body. In a list of several, bodies are truncated."
+    )
 
 
 class ConsumerActionRequest(ActorRequest):
@@ -243,16 +249,18 @@ class CacheEntryView(ResponseModel):
 class InvalidateCacheRequest(RequestModel):
     """A request to delete the cached results that match all of the given fields."""
 
-    key: KeyText | None = Field(default=None, description="A key, or its beginning.")
+    key: KeyText | None = Field(default=None, description="A cache key, or a prefix of one.")
     workflow: NameText | None = None
     older_than_s: Seconds | None = None
-    dataset: PathText | None = Field(default=None, description="Results of the runs that have taken this partition.")
+    dataset: PathText | None = Field(
+        default=None, description="Selects the results of the runs that read this partition."
+    )
     version: Count | None = None
 
     @model_validator(mode="after")
     def _require_filter(self) -> Self:
         if all(value is None for value in (self.key, self.workflow, self.older_than_s, self.dataset)):
-            raise ValueError("name a key, a workflow, an age or a data set; the age 0 means all results")
+            raise ValueError("specify a key, a workflow, an age or a dataset; an age of 0 selects all results")
         return self
 
 
@@ -293,9 +301,11 @@ class SubscriptionRequest(RequestModel):
     @model_validator(mode="after")
     def _validate_push_target(self) -> Self:
         if bool(self.webhook) != bool(self.secret):
-            raise ValueError("a webhook is signed: give both webhook and secret, as secret://NAME")
+            raise ValueError("webhook requests are signed, so specify both webhook and secret (as secret://NAME)")
         if self.webhook and self.amqp:
-            raise ValueError("it is pushed to a webhook or by AMQP; make two subscriptions for both")
+            raise ValueError(
+                "a subscription pushes either to a webhook or over AMQP; create two subscriptions to use both"
+            )
         return self
 
 

@@ -22,7 +22,7 @@ class RunCommandRequest(RequestModel):
 
     reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500)
     name: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=100, description="Your name. It is shown as claimed: nothing proves it yet."
+        default="", max_length=100, description="Your name. It is recorded as given, and is not verified."
     )
 
 
@@ -30,38 +30,46 @@ class RerunRequest(RunCommandRequest):
     """A request to run some tasks of a run again."""
 
     tasks: list[TaskNameText] = Field(
-        default=[], max_length=1_000, description="These, and all that follows them; none: those that failed."
+        default=[],
+        max_length=1_000,
+        description="The tasks to rerun, together with their downstream tasks. The default is all failed tasks.",
     )
-    alone: bool = Field(default=False, description="Only the named tasks, and nothing that follows them.")
-    cancel: bool = Field(default=False, description="Cancel the present attempts of these tasks, instead of refusing.")
-    fresh_items: bool = Field(default=False, description="Maps among these tasks find their items anew, and run all.")
+    alone: bool = Field(default=False, description="Rerun only the named tasks, without their downstream tasks.")
+    cancel: bool = Field(
+        default=False, description="Cancel the current attempts of these tasks instead of rejecting the request."
+    )
+    fresh_items: bool = Field(
+        default=False, description="Make maps among these tasks determine their items again and rerun all of them."
+    )
     workflow: dict[str, Json] | None = Field(
-        default=None, description="A mended definition. Tasks that it changes run again, too."
+        default=None, description="A corrected definition. The tasks that it changes are also rerun."
     )
 
 
 class ChangeRunRequest(RunCommandRequest):
     """A request to change a run's parameters, priority or task fields. Only unstarted tasks are affected."""
 
-    params: dict[str, Json] = Field(default={}, description="Other values for some parameters.")
+    params: dict[str, Json] = Field(default={}, description="New values for some of the parameters.")
     priority: int | None = Field(default=None, ge=0, le=9)
     task: TaskNameText | None = Field(default=None, description="The task whose fields change.")
-    fields: dict[str, Json] = Field(default={}, description="Its new fields; null takes one away.")
-    workflow: dict[str, Json] | None = Field(default=None, description="The whole definition anew.")
+    fields: dict[str, Json] = Field(default={}, description="The task's new fields. A null value removes a field.")
+    workflow: dict[str, Json] | None = Field(default=None, description="A complete new definition.")
 
 
 class AddTasksRequest(RunCommandRequest):
     """A request to add tasks to an unfinished run."""
 
-    workflow: dict[str, Json] = Field(description="A definition with the new tasks, and the workflows that they run.")
+    workflow: dict[str, Json] = Field(
+        description="A definition that contains the new tasks and any workflows that they run."
+    )
 
 
 class SkipTaskRequest(RunCommandRequest):
     """A request to skip a task."""
 
     task: TaskNameText
-    succeeded: bool = Field(default=False, description="The run goes on as if the task had succeeded.")
-    output: Json = Field(default=None, description="Its output, if it counts as succeeded.")
+    succeeded: bool = Field(default=False, description="Continue the run as if the task had succeeded.")
+    output: Json = Field(default=None, description="The task's output, if `succeeded` is true.")
 
 
 class ApprovalRequest(RunCommandRequest):
@@ -70,7 +78,7 @@ class ApprovalRequest(RunCommandRequest):
     task: TaskNameText
     rejected: bool = False
     answer: dict[LongString, Json] = Field(
-        default={}, max_length=100, description="Values for the fields that it asks for."
+        default={}, max_length=100, description="The values of the fields that the task requests."
     )
 
 
@@ -85,8 +93,10 @@ class AuditEntryView(ResponseModel):
     who: LongString | None = None
     reason: LongString | None = None
     detail: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
-    problem: LongString | None = Field(default=None, description="Why it had no effect.")
-    ticket: LongString | None = Field(default=None, description="The answer to the request had the same one.")
+    problem: LongString | None = Field(default=None, description="Why the command had no effect.")
+    ticket: LongString | None = Field(
+        default=None, description="The ID of the command, as returned in the response to its request."
+    )
 
 
 MAX_BULK_RUNS = 10_000
@@ -96,24 +106,33 @@ MAX_BULK_RUNS = 10_000
 class RunRequest(RequestModel):
     """The parameters and options of one run in a submission."""
 
-    key: KeyText | None = Field(default=None, description="Idempotency key: the same owner and key, the same run.")
+    key: KeyText | None = Field(
+        default=None, description="An idempotency key. The same owner and key always return the same run."
+    )
     params: dict[str, Json] = Field(default_factory=dict, description="Values of the workflow's parameters.")
     priority: Annotated[int, Field(ge=0, le=9)] | None = Field(
-        default=None, description="0 to 9, 9 goes first; overrides the priority of every task."
+        default=None,
+        description="A priority from 0 to 9, where 9 starts first. It overrides the priority of every task.",
     )
     task_class: NameText | None = Field(default=None, description="The class of every task, such as urgent.")
-    project: ProjectText | None = Field(default=None, description="Its project: a part of its key, and of its folder.")
-    strict: bool = Field(default=False, description="Refuse it if no known worker could do one of its tasks.")
-    logical_time: UtcDatetime | None = Field(default=None, description="The moment that the run is about.")
-    not_before: UtcDatetime | None = Field(default=None, description="It waits until this moment.")
-    expires: UtcDatetime | None = Field(default=None, description="It is cancelled if no task has started by then.")
-    tags: list[TagText] = Field(
-        default_factory=list, max_length=MAX_TAGS, description="Words to find the run again by."
+    project: ProjectText | None = Field(
+        default=None, description="The run's project. It scopes the key, and is part of the run directory's path."
     )
-    note: NoteText = Field(default="", description="For people.")
+    strict: bool = Field(default=False, description="Reject the run if one of its tasks matches no known worker.")
+    logical_time: UtcDatetime | None = Field(
+        default=None, description="The point in time that the run is about, such as the day whose data it processes."
+    )
+    not_before: UtcDatetime | None = Field(default=None, description="The earliest time at which the run may start.")
+    expires: UtcDatetime | None = Field(
+        default=None, description="The run is cancelled if no task has started by this time."
+    )
+    tags: list[TagText] = Field(
+        default_factory=list, max_length=MAX_TAGS, description="Tags by which the run can be found."
+    )
+    note: NoteText = Field(default="", description="A free-text note.")
     rescue: dict[str, Json] | None = Field(
         default=None,
-        description="What an earlier run has done, as GET /runs/{run}/rescue has it; it is not done again.",
+        description="The completed work of an earlier run, from GET /runs/{run}/rescue. This run does not repeat it.",
     )
 
 
@@ -146,7 +165,7 @@ class SubmitRequest(RunRequest):
     workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
     owner: NameText = Field(default="local", description="The owner of the run.")
     runs: list[RunRequest] | None = Field(
-        default=None, min_length=1, max_length=MAX_PAGE_SIZE, description="The batch form."
+        default=None, min_length=1, max_length=MAX_PAGE_SIZE, description="The runs of a batch submission."
     )
 
 
@@ -156,7 +175,9 @@ class SubmittedRun(ResponseModel):
     id: LongString
     key: LongString
     new: bool = True
-    note: LongString = Field(default="", description="How the request differs from the run of its key; or a warning.")
+    note: LongString = Field(
+        default="", description="How the request differs from the existing run with the same key, or a warning."
+    )
 
 
 class SubmitResponse(ResponseModel):
@@ -169,7 +190,7 @@ class BulkRunsRequest(RequestModel):
     """The IDs of runs to cancel, retry or look up in one transaction."""
 
     runs: list[Annotated[str, Field(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]] = Field(
-        min_length=1, max_length=MAX_BULK_RUNS, description="Whole ids; beginnings are for one run."
+        min_length=1, max_length=MAX_BULK_RUNS, description="Full run IDs. Prefixes are not accepted here."
     )
 
 
@@ -177,7 +198,11 @@ class PollResultsRequest(BulkRunsRequest):
     """A long-poll request for the results of runs. It returns as soon as any of them has finished."""
 
     wait: float = Field(
-        default=0, ge=0, le=60, allow_inf_nan=False, description="Wait up to so many seconds for the first."
+        default=0,
+        ge=0,
+        le=60,
+        allow_inf_nan=False,
+        description="The maximum number of seconds to wait for the first result.",
     )
 
 
@@ -185,7 +210,7 @@ class BulkCancelRequest(BulkRunsRequest):
     """A request to cancel several runs, with a reason."""
 
     reason: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=500, description="Why; their tasks show it."
+        default="", max_length=500, description="The reason, which is shown on the cancelled tasks."
     )
 
 
@@ -194,7 +219,7 @@ class BulkCommandResult(ResponseModel):
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request had no effect on this run.")
-    pending: LongString = Field(default="", description="Why a stored retry is not carried out yet; empty if it is.")
+    pending: LongString = Field(default="", description="Why the retry has not been executed yet. Empty if it has.")
 
 
 class RunResult(ResponseModel):
@@ -202,7 +227,7 @@ class RunResult(ResponseModel):
 
     run: LongString
     state: LongString | None = Field(
-        default=None, description="Where the run ended; null if the store does not have it."
+        default=None, description="The run's final state, or null if the run is not in the database."
     )
     output: Json = None
     cause: LongString | None = None
@@ -221,19 +246,27 @@ class RunView(ResponseModel):
     state: LongString
     priority: Int64 | None = None
     logical_time: UtcDatetime | None = None
-    not_before: UtcDatetime | None = Field(default=None, description="While it waits for this moment.")
+    not_before: UtcDatetime | None = Field(
+        default=None, description="The earliest start time, while the run is waiting for it."
+    )
     site: LongString | None = None
-    parent: LongString | None = Field(default=None, description="Of an inner run: the run that it works for.")
+    parent: LongString | None = Field(default=None, description="The ID of the parent run, if this is a child run.")
     accepted_at: UtcDatetime
     finished_at: UtcDatetime | None = None
-    task_count: Int64 = Field(default=0, description="0 until a scheduler has taken the run up. Replaced items count.")
+    task_count: Int64 = Field(
+        default=0,
+        description="The number of tasks, including replaced map items. It is 0 until a scheduler starts the run.",
+    )
     unfinished: Int64 = 0
     failed: Int64 = 0
     cancelled: Int64 = 0
-    paused_at: UtcDatetime | None = Field(default=None, description="If the run has ended, it is about to go on.")
+    paused_at: UtcDatetime | None = Field(
+        default=None, description="When the run was paused. On a finished run, it means that the run is being reopened."
+    )
     goes_on: bool = Field(
         default=False,
-        description="The run has ended, but a retry, rerun or skip waits for its scheduler. Lists do not tell this.",
+        description="The run has finished, but a retry, rerun or skip is waiting for its scheduler. "
+        "Not set in lists of runs.",
     )
 
     @property
@@ -245,8 +278,8 @@ class RunView(ResponseModel):
 class RunCommandResponse(RunView):
     """A run after a command was executed or, if `pending` is set, before it is executed."""
 
-    pending: LongString = Field(default="", description="Why the stored intent is not carried out yet; empty if it is.")
-    ticket: LongString = Field(default="", description="The intervention has this ticket among those of the run.")
+    pending: LongString = Field(default="", description="Why the command has not been executed yet. Empty if it has.")
+    ticket: LongString = Field(default="", description="The ID of the command in the run's audit log.")
 
 
 class RunDetailView(RunView):
@@ -256,12 +289,14 @@ class RunDetailView(RunView):
     tags: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     note: LongString = ""
     counts: dict[LongString, Int64] = Field(
-        default={}, max_length=MAX_RESPONSE_ITEMS, description="How many tasks are in each state."
+        default={}, max_length=MAX_RESPONSE_ITEMS, description="The number of tasks in each state."
     )
     tasks: list[TaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    left_out: Int64 = Field(default=0, description="How many further tasks the run has: fewer were asked for.")
+    left_out: Int64 = Field(
+        default=0, description="The number of tasks that were omitted because of the requested limit."
+    )
     interventions: list[AuditEntryView] = Field(
-        default=[], max_length=MAX_RESPONSE_ITEMS, description="What people did to the run, oldest first."
+        default=[], max_length=MAX_RESPONSE_ITEMS, description="The run's audit log of user commands, oldest first."
     )
     seen: LongString = ""
 

@@ -27,7 +27,7 @@ class ActorRequest(RequestModel):
     """The base of requests that are recorded with the name of the user who made them."""
 
     by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The person."
+        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
     )
 
 
@@ -35,39 +35,63 @@ class DeployRequest(ActorRequest):
     """A request to deploy a workflow under its name."""
 
     workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
-    owner: NameText | None = Field(default=None, description="The owner of its runs; default: as before, else `by`.")
-    after: int | None = Field(default=None, ge=0, le=MAX_INT32 - 1, description="The version that it must follow.")
-    dry_run: bool = Field(default=False, description="Only tell what would change.")
+    owner: NameText | None = Field(
+        default=None, description="The owner of the workflow's runs. The default is the previous owner, or else `by`."
+    )
+    after: int | None = Field(
+        default=None,
+        ge=0,
+        le=MAX_INT32 - 1,
+        description="The expected current version. The request fails if the version differs.",
+    )
+    dry_run: bool = Field(default=False, description="Only report what would change.")
 
 
 class PauseScheduleRequest(ActorRequest):
     """A request to pause a schedule."""
 
-    reason: Annotated[str, SanitizeForStorage] = Field(default="", max_length=500, description="Why.")
+    reason: Annotated[str, SanitizeForStorage] = Field(
+        default="", max_length=500, description="The reason for the request."
+    )
 
 
 class TriggerRequest(ActorRequest):
     """A request to start a run of a deployed workflow immediately."""
 
-    key: KeyText | None = Field(default=None, description="Idempotency key: the same key, the same run.")
-    params: dict[str, Json] = Field(default_factory=dict, description="They override those of the schedule.")
+    key: KeyText | None = Field(
+        default=None, description="An idempotency key. The same key always returns the same run."
+    )
+    params: dict[str, Json] = Field(
+        default_factory=dict, description="Parameter values that override those of the schedule."
+    )
 
 
 class BackfillRequest(ActorRequest):
     """A request to run a workflow for past logical times. Times without a UTC offset use the schedule's time zone."""
 
-    id: NameText | None = Field(default=None, description="The same id, the same backfill.")
-    begins: ShortString = Field(alias="from", description="A date or a moment; included.")
-    ends: ShortString = Field(alias="to", description="A moment, which is not included; or a date, which is.")
-    parallel: int = Field(default=1, ge=1, le=1_000, description="How many of its runs go on at once.")
-    newest_first: bool = False
-    again: bool = Field(default=False, description="Also run the logical times that have a run.")
-    failed: bool = Field(default=False, description="Only the logical times whose latest run failed or was cancelled.")
-    task_class: NameText | None = Field(
-        default=None, description="The class of every task. Default: batch, but with the workflow's own retries."
+    id: NameText | None = Field(
+        default=None, description="An idempotency key. The same ID always returns the same backfill."
     )
-    confirmed: bool = Field(default=False, description=f"Needed for more than {MAX_UNCONFIRMED_RUNS:,} runs.")
-    dry_run: bool = Field(default=False, description="Only tell what would run.")
+    begins: ShortString = Field(
+        alias="from", description="The start of the range, as a date or a timestamp (inclusive)."
+    )
+    ends: ShortString = Field(
+        alias="to", description="The end of the range, as a date (inclusive) or a timestamp (exclusive)."
+    )
+    parallel: int = Field(default=1, ge=1, le=1_000, description="The maximum number of concurrent runs.")
+    newest_first: bool = False
+    again: bool = Field(default=False, description="Also run the logical times that already have a run.")
+    failed: bool = Field(
+        default=False, description="Run only the logical times whose latest run failed or was cancelled."
+    )
+    task_class: NameText | None = Field(
+        default=None,
+        description="The class of every task. The default is batch, but with the workflow's own retry settings.",
+    )
+    confirmed: bool = Field(
+        default=False, description=f"Must be true to start more than {MAX_UNCONFIRMED_RUNS:,} runs."
+    )
+    dry_run: bool = Field(default=False, description="Only report what would run.")
 
 
 class UpcomingOccurrenceView(ResponseModel):
@@ -85,13 +109,15 @@ class ScheduleView(ResponseModel):
     version: Int64
     owner: LongString
     state: LongString = Field(description="active, paused, ended, unscheduled, removed, or damaged.")
-    schedule: Json = Field(default=None, description="Its schedule, as it was written.")
+    schedule: Json = Field(default=None, description="The schedule, as written in the workflow.")
     zone: LongString = "UTC"
     next: list[UpcomingOccurrenceView] = Field(default=[], max_length=MAX_PAGE_SIZE)
-    waiting: Int64 = Field(default=0, description="How many fires wait for their turn.")
-    overdue_since: UtcDatetime | None = Field(default=None, description="Since when it waits for a scheduler.")
+    waiting: Int64 = Field(default=0, description="The number of due occurrences that are waiting to start.")
+    overdue_since: UtcDatetime | None = Field(
+        default=None, description="The time since which a due occurrence has been waiting for a scheduler."
+    )
     held_back_since: UtcDatetime | None = Field(
-        default=None, description="The oldest time that `max_waiting` holds back."
+        default=None, description="The oldest logical time that is held back by `max_waiting`."
     )
     paused_at: UtcDatetime | None = None
     paused_for: LongString = ""
@@ -100,7 +126,9 @@ class ScheduleView(ResponseModel):
 class DeployResponse(ScheduleView):
     """A workflow after it was deployed or, for a dry run, as it would be."""
 
-    changes: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE, description="Empty: it keeps its version.")
+    changes: list[LongString] = Field(
+        default=[], max_length=MAX_PAGE_SIZE, description="The changes. If there are none, no new version is created."
+    )
     warnings: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
@@ -126,12 +154,14 @@ class BackfillView(ResponseModel):
     total: Int64
     started: Int64 = 0
     existing: Int64 = 0
-    only_failed: bool = Field(default=False, description="Then `existing` counts the times without a failed run.")
+    only_failed: bool = Field(
+        default=False, description="If true, `existing` counts the logical times that have no failed run."
+    )
     refused: Int64 = 0
-    going: Int64 = Field(default=0, description="Its unfinished runs.")
-    failed: Int64 = Field(default=0, description="Its runs that have failed, or were cancelled.")
+    going: Int64 = Field(default=0, description="The number of unfinished runs.")
+    failed: Int64 = Field(default=0, description="The number of runs that failed or were cancelled.")
     times: list[UtcDatetime] = Field(
-        default=[], max_length=MAX_PAGE_SIZE, description="Of a dry run: the first that would run."
+        default=[], max_length=MAX_PAGE_SIZE, description="In a dry run, the first logical times that would run."
     )
 
 
@@ -148,16 +178,18 @@ class OccurrenceView(ResponseModel):
     """One scheduled time of a workflow, which is waiting, was started or was skipped."""
 
     logical_time: UtcDatetime
-    offset_s: Int64 = Field(description="Of the schedule's zone at that time.")
+    offset_s: Int64 = Field(description="The UTC offset of the schedule's time zone at that time, in seconds.")
     tz: LongString = Field(description="The version of the tz database.")
-    origin: LongString = Field(description="clock, hand, or backfill:ID.")
+    origin: LongString = Field(
+        description="What created the occurrence: clock (the schedule), hand (a manual trigger), or backfill:ID."
+    )
     version: Int64
     state: LongString
     reason: LongString | None = None
     detail: LongString | None = None
     run: LongString | None = None
     run_state: LongString | None = None
-    at: UtcDatetime = Field(description="When it was decided.")
+    at: UtcDatetime = Field(description="When the scheduler processed the occurrence.")
 
 
 class CompactedDayView(ResponseModel):
@@ -173,4 +205,4 @@ class OccurrencePage(ResponseModel):
 
     fires: list[OccurrenceView] = Field(max_length=MAX_RESPONSE_ITEMS)
     folded: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)
-    next: UtcDatetime | None = Field(default=None, description="`before` of the next page.")
+    next: UtcDatetime | None = Field(default=None, description="Pass this value as `before` to get the next page.")

@@ -33,9 +33,11 @@ class TaskView(ResponseModel):
     priority: Int64
     weight: Int64 = 1
     project: LongString = DEFAULT_PROJECT
-    attempt: Int64 = Field(default=0, description="The number of the latest attempt, from 1; 0 before the first.")
+    attempt: Int64 = Field(
+        default=0, description="The number of the latest attempt, starting at 1. It is 0 before the first attempt."
+    )
     tries: Int64 = Field(
-        default=0, description="How many tries have failed, of those that `retry` allows. A lost attempt is none."
+        default=0, description="The number of failed attempts that count against `retry`. Lost attempts do not count."
     )
     worker: LongString | None = None
     ready_at: UtcDatetime | None = None
@@ -46,9 +48,9 @@ class TaskView(ResponseModel):
     cause: LongString | None = None
     message: LongString | None = None
     exit_code: Int64 | None = None
-    items: MapItemsView | None = Field(default=None, description="Its items, if it runs once for each.")
+    items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(
-        default=None, description="How far a running attempt is by its own words, and when it will probably end."
+        default=None, description="The progress that the running attempt has reported, and its estimated end time."
     )
 
 
@@ -56,18 +58,21 @@ class TaskPage(ResponseModel):
     """A page of a run's tasks, sorted by task number."""
 
     tasks: list[TaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
-    next: Int64 | None = Field(default=None, description="Give it as `after` for the following page; null at the end.")
+    next: Int64 | None = Field(
+        default=None, description="Pass this value as `after` to get the next page. It is null on the last page."
+    )
     changed: LongString | None = Field(
-        default=None, description="Only on a first page. Give it as `since` later, for the tasks that have changed."
+        default=None,
+        description="Set only on the first page. Pass it as `since` later to get the tasks that have changed.",
     )
 
 
 class TaskGroupView(ResponseModel):
     """A summary of the tasks in one group of a run, or of the items of a map that have started."""
 
-    name: LongString = Field(description="That of the group or of the map; empty for all tasks of the run.")
+    name: LongString = Field(description="The name of the group or map. It is empty for the summary of all tasks.")
     counts: dict[LongString, Int64] = Field(
-        max_length=MAX_RESPONSE_ITEMS, description="How many tasks are in each state."
+        max_length=MAX_RESPONSE_ITEMS, description="The number of tasks in each state."
     )
     first_start: UtcDatetime | None = None
     last_end: UtcDatetime | None = None
@@ -92,8 +97,8 @@ class AttemptView(ResponseModel):
     cause: LongString | None = None
     message: LongString | None = None
     exit_code: Int64 | None = None
-    used: ResourceUsage | None = Field(default=None, description="What it used, beside what it asked for.")
-    progress: ProgressSnapshot | None = Field(default=None, description="How far it came, by its own words.")
+    used: ResourceUsage | None = Field(default=None, description="The resources that the attempt used and requested.")
+    progress: ProgressSnapshot | None = Field(default=None, description="The last progress that the attempt reported.")
 
 
 class StaleReportView(ResponseModel):
@@ -112,16 +117,20 @@ class TaskDetailView(TaskView):
     needs: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     output: Json = None
     output_length: Int64 | None = Field(
-        default=None, description="How long the outputs of its items are, in characters, if that is too long to show."
+        default=None,
+        description="The total length of the items' outputs in characters, if they are too long to return.",
     )
-    section: Json = Field(default=None, description="What an attempt was told to do; only if `attempt` asks for one.")
+    section: Json = Field(
+        default=None, description="The spec that was sent to the attempt. Set only if the request specifies `attempt`."
+    )
     used: ResourceUsage | None = Field(
-        default=None, description="What the latest attempt used, beside what it asked for, once it has ended."
+        default=None, description="The resources that the latest attempt used and requested, once it has ended."
     )
     attempts: list[AttemptView] = Field(
         default=[],
         max_length=MAX_RESPONSE_ITEMS,
-        description="Those that ended without ending the task. Of the latest the task itself tells.",
+        description="The attempts that ended without finishing the task. "
+        "The task's own fields describe the latest attempt.",
     )
     strays: list[StaleReportView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
@@ -170,8 +179,9 @@ class DependencyView(ResponseModel):
     needs: LongString
     condition: LongString = Field(
         default="succeeded",
-        description="What lets it run: `succeeded`, `failed`, `done`, `skipped`, or `case:many,few`; `each`: item by"
-        " item; `well` links two such items; `began` and `over` are the conditions of cleanup tasks.",
+        description="The condition under which the task runs: `succeeded`, `failed`, `done`, `skipped`, or "
+        "`case:many,few`. `each` is an item-by-item dependency between maps, and `well` links two such items. "
+        "`began` and `over` are the conditions of cleanup tasks.",
     )
 
 
