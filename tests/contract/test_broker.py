@@ -250,7 +250,7 @@ async def test_full_rejecting_queue_raises_immediately_and_keeps_its_messages(br
     inbox = QueueDeclaration("inbox", [(REPORTS_EXCHANGE, "inbox")], max_length=3, rejects_when_full=True)
     await broker.declare([inbox])
     await publish(broker, *"abc", key="inbox", exchange=REPORTS_EXCHANGE)
-    with pytest.raises(QueueFullError, match=r"the queue inbox is full: it holds at most 3 messages.*try again"):
+    with pytest.raises(QueueFullError, match=r"the queue inbox is full \(limit: 3 messages.*retry"):
         await publish(broker, "d", key="inbox", exchange=REPORTS_EXCHANGE)
     subscription = await broker.subscribe([inbox], prefetch=10)
     got = await take(subscription, 3)
@@ -541,7 +541,7 @@ async def test_conflicting_queue_arguments_raise_error_naming_difference(broker)
     await broker.declare([JOBS])
     other = QueueDeclaration(JOBS.name, JOBS.bindings, max_length=5)
     for call in (broker.declare([other]), broker.subscribe([other], prefetch=1)):
-        with pytest.raises(BrokerUnavailableError, match=r"orders.job exists with other arguments.*max.length"):
+        with pytest.raises(BrokerUnavailableError, match=r"orders.job exists with different arguments.*max.length"):
             await call
     await publish(broker, "a")  # The connection is still usable.
     assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]

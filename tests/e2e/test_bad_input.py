@@ -203,7 +203,7 @@ def test_app_that_cannot_be_loaded_reports_reason(
 def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
     assert "did you mean WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOT="3")
     assert "WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOTS="many")
-    assert "is no address to listen on" in offline.refused("up", WARRENER_LISTEN="ftp://x")
+    assert "is not a valid listen address" in offline.refused("up", WARRENER_LISTEN="ftp://x")
     assert "needs a token" in offline.refused("up", WARRENER_LISTEN="http://127.0.0.1:1")
     assert "warrener keys" in offline.refused(
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
@@ -216,7 +216,7 @@ def test_port_in_use_is_reported(offline: MistakeTerminal) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
         reported = offline.refused("up", WARRENER_LISTEN=url, WARRENER_TOKEN="t" * 64)
-    assert "another program listens there" in reported
+    assert "the address is already in use" in reported
 
 
 def test_unreachable_gateway_is_reported(offline: MistakeTerminal) -> None:

@@ -330,7 +330,7 @@ def test_client_commands_do_not_import_server_modules(terminal: Terminal) -> Non
 def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
     second = terminal.run("up")
     assert second.returncode == 2
-    assert re.search(r"another `warrener up` \(process \d+\) already works in", second.stderr)
+    assert re.search(r"another `warrener up` \(process \d+\) is already running in", second.stderr)
 
 
 @pytest.mark.parametrize(
@@ -387,7 +387,7 @@ def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tup
         (("import", "executed.json", "--time-scale", "nan"), "--time-scale nan: "),
         (("import", "executed.json", "--name", "My Run"), "warrener: --name: 'My Run' is no name"),
         (("import", "executed.json", "-o", "/dev/null/x"), "--output /dev/null/x: cannot be written: Not a directory"),
-        (("import", "executed.json", "--time-scale", "1e9"), "a duration lies between 0 and 3650 days"),
+        (("import", "executed.json", "--time-scale", "1e9"), "a duration must be between 0 and 3650 days"),
         (("import", "nope.dag"), "there is no file 'nope.dag' in "),
         (("import", "nope.xml"), "there is no file 'nope.xml' in "),
         (("import", "nope.xml", "--rescue-of", "x"), "--rescue and --rescue-of are for DAGs"),

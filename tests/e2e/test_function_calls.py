@@ -81,7 +81,7 @@ class UpProcess:
                 cwd=self.directory, stdout=file, stderr=subprocess.STDOUT,
                 env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_HONOUR_LOAD": "false"},
             )  # fmt: skip
-        wait_until_sync(lambda: "Ctrl-C stops it" in screen.read_text(), timeout_s=240)
+        wait_until_sync(lambda: "Ctrl-C to stop" in screen.read_text(), timeout_s=240)
 
     def kill(self) -> None:
         assert self._process is not None
@@ -129,7 +129,7 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
     assert raised.value.cause is FailureCause.TIMEOUT
     with pytest.raises(InvalidWorkflowError, match=r"'add' is no function such as images\.thumbnail"):
         client.call("add", a=1).result(60)
-    with pytest.raises(InvalidWorkflowError, match="JSON cannot hold it"):
+    with pytest.raises(InvalidWorkflowError, match="cannot be serialized as JSON"):
         client.call("sums.add", a=object()).result(60)
 
 
@@ -151,7 +151,7 @@ def test_closing_client_sends_pending_cancellations_and_leaves_other_calls(up: U
         unwanted.cancel()
     with pytest.raises(RuntimeError, match="the client is closed"):
         client.call("sums.add", a=1)
-    with pytest.raises(GatewayUnavailableError, match=r"the client was closed; run \w{16} goes on") as raised:
+    with pytest.raises(GatewayUnavailableError, match=r"the client was closed, but run \w{16} continues") as raised:
         wanted.result(1)
     wait_until_sync((up.directory / "unwanted.stopped").exists)
     (up.directory / "wanted").touch()

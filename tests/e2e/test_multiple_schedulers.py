@@ -115,7 +115,7 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInsta
         took_s = await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
         text = testbed.fleet.read_log("scheduler@3")[begins:]
         (reported,) = [line for line in text.splitlines() if "reloading state from the database" in line][:1]
-        assert "belong to another scheduler by now" in reported or "is not available" in reported, reported
+        assert "another scheduler has taken over" in reported or "is not available" in reported, reported
         print(f"back within {took_s:.1f} s: {reported}")  # noqa: T201
 
 

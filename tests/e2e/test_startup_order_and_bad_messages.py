@@ -39,12 +39,12 @@ def _late_servers(directory: Path) -> Iterator[LocalInstallation]:
         fleet.postgresql.stop()
         fleet.start(*PROGRAMS)
         for name in PROGRAMS:
-            fleet.wait_until(name, lambda name=name: "broker is away" in fleet.read_log(name))
-        fleet.wait_until("scheduler", lambda: "waiting for the store" in fleet.read_log("scheduler"))
+            fleet.wait_until(name, lambda name=name: "broker unreachable" in fleet.read_log(name))
+        fleet.wait_until("scheduler", lambda: "waiting for the database" in fleet.read_log("scheduler"))
         fleet.postgresql.start()
         fleet.rabbitmq.start()
         for name in PROGRAMS:
-            fleet.wait_until(name, lambda name=name: fleet.read_log(name).count("broker is back") == 2)
+            fleet.wait_until(name, lambda name=name: fleet.read_log(name).count("broker connection restored") == 2)
         yield fleet
 
 
@@ -61,7 +61,7 @@ def test_services_started_before_their_servers_recover(fleet: LocalInstallation)
     assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)
     for name in PROGRAMS:
         log = fleet.read_log(name)
-        assert log.count('"broker is away, retrying"') <= 4, log  # Logged once per outage and connection.
+        assert log.count('"broker unreachable, retrying"') <= 4, log  # Logged once per outage and connection.
         assert "rabbits" not in log
         assert "burrows" not in log
 
@@ -81,7 +81,7 @@ async def test_malformed_messages_are_dead_lettered_without_side_effects(
         await dispatches.publish(aio_pika.Message(b"{}", type="orders/1", headers={"signature": "00"}), "job")
     fleet.wait_until("scheduler", lambda: len(json.loads(types(fleet, "parked", "list", "--json"))) >= 7)
     listed = types(fleet, "parked", "list")
-    for reason in ("malformed", "this program reads submit/1", "n�ul/1", "???", "(none)", "at most", "signed"):
+    for reason in ("malformed", "this service supports submit/1", "n�ul/1", "???", "(none)", "at most", "signed"):
         assert reason in listed
     assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)
     assert fleet.is_running("scheduler")

@@ -133,7 +133,7 @@ async def test_unreachable_seed_is_logged_once_and_joined_later(tmp_path):
     seed = plan(tmp_path / "seed", "late")
     with capture_logs() as logs:
         async with run_agent(plan(tmp_path / "1", seeds=(str(seed.bind),)), timeouts=QUICK) as agent:
-            await wait_until(lambda: f"the seed {seed.bind} does not answer (connection refused)" in str(logs))
+            await wait_until(lambda: f"the seed {seed.bind} does not respond (connection refused)" in str(logs))
             async with run_agent(seed, timeouts=QUICK) as late, gossip_at(agent.url) as gossip:
                 await until_seen(gossip, late.name, MemberStatus.ALIVE)
     text = [line for line in logs if line.get("problem") == "seed"]
@@ -158,7 +158,7 @@ async def test_port_in_use_is_logged_and_bound_once_free(tmp_path):
         holder.bind((wanted.bind.host, wanted.bind.port))
         holder.listen()
         starting = asyncio.create_task(run_until_ready(wanted))
-        await wait_until(lambda: f"another program listens on {wanted.bind}" in str(logs))
+        await wait_until(lambda: f"another process is listening on {wanted.bind}" in str(logs))
         assert not starting.done()
         holder.close()
         async with asyncio.timeout(20):
@@ -183,7 +183,7 @@ async def test_name_conflict_makes_members_choose_new_names(tmp_path):
             gossip = await stack.enter_async_context(gossip_at(two.url))
             # Both agents choose new names, but not at the same time.
             await wait_until(lambda: living(gossip), lambda names: len({one.name, two.name} & names) == 2, timeout_s=60)
-    assert "has this one's name" in str(logs)
+    assert "has the same name as this one, perhaps" in str(logs)
 
 
 async def test_agent_dies_with_its_parent_process(tmp_path):
@@ -191,7 +191,8 @@ async def test_agent_dies_with_its_parent_process(tmp_path):
         "import asyncio, sys; from pathlib import Path\n"
         "from warrener.membership.serf.agent import *; from warrener.membership.serf.agent_config import *\n"
         "async def main():\n"
-        "    there = SerfAgentConfig(GossipAddress('127.0.0.1', int(sys.argv[2])), 'hare', Path(sys.argv[1]), b'k' * 32)\n"
+        "    there = SerfAgentConfig(GossipAddress('127.0.0.1', int(sys.argv[2])), 'hare', Path(sys.argv[1]), "
+        "b'k' * 32)\n"
         "    async with run_agent(there):\n"
         "        print('ready', flush=True)\n"
         "        await asyncio.sleep(60)\n"
@@ -259,10 +260,13 @@ async def test_agent_is_started_from_settings(tmp_path):
     ("wrong", "part"),
     [
         ({"gossip": "serf://127.0.0.1:7373"}, "WARRENER_AGENT and WARRENER_GOSSIP are both set"),
-        ({"agent": "127.0.0.1:99999"}, "WARRENER_AGENT: '127.0.0.1:99999' is no address"),
-        ({"agent": "no-such-host.invalid:1"}, "WARRENER_AGENT: there is no address for no-such-host.invalid"),
-        ({"seeds": (":1",)}, "WARRENER_SEEDS: ':1' is no address"),
-        ({"gossip_key": Path("/nowhere/gossip.key")}, "there is no /nowhere/gossip.key; make the keys"),
+        ({"agent": "127.0.0.1:99999"}, "WARRENER_AGENT: '127.0.0.1:99999' is not a valid address"),
+        ({"agent": "no-such-host.invalid:1"}, "WARRENER_AGENT: cannot resolve no-such-host.invalid"),
+        ({"seeds": (":1",)}, "WARRENER_SEEDS: ':1' is not a valid address"),
+        (
+            {"gossip_key": Path("/nowhere/gossip.key")},
+            "there is no /nowhere/gossip.key; create the installation's keys",
+        ),
     ],
 )
 async def test_invalid_settings_are_reported(tmp_path, wrong, part):
@@ -304,7 +308,7 @@ async def test_doctor_checks_supervised_agent(tmp_path, monkeypatch):
     assert "gossip.key" in unready.message
     create_keys(tmp_path / "keys")
     (not_yet,) = await doctor.check_membership(reported)
-    assert "no program has run its agent" in not_yet.message
+    assert "no service has run an agent" in not_yet.message
     async with run_configured_agent(reported):
         well, *_ = await doctor.check_membership(reported)
         assert well.status is CheckStatus.OK

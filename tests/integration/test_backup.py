@@ -109,7 +109,7 @@ async def test_restore_is_rejected_while_services_are_running(settings: Settings
 
 
 async def test_backup_of_other_database_type_is_rejected_with_setting_hint(settings: Settings, tmp_path: Path) -> None:
-    with pytest.raises(InvalidRequestError, match=r"has a copy of .*; set (it|WARRENER_STORE) to"):
+    with pytest.raises(InvalidRequestError, match=r"contains an? .* backup.*; set (it|WARRENER_STORE) to"):
         await restore_store(settings.store_url, tmp_path)
 
 

@@ -55,7 +55,7 @@ async def publish_until_taken(broker: RabbitMQBroker, text: str, within_s: float
 
 def _has_noticed_outage(fleet: LocalInstallation, since: int) -> bool:
     """Return whether the scheduler has logged a broker outage after offset `since` of its log."""
-    return "broker is away" in fleet.read_log("scheduler")[since:]
+    return "broker unreachable" in fleet.read_log("scheduler")[since:]
 
 
 async def seconds_until(condition: Callable[[], Awaitable[bool]]) -> float:
@@ -165,7 +165,9 @@ async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):
     async with connected(amqp_url) as broker:
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.declare_queue(JOBS.name, durable=True, arguments={"x-max-priority": 3})
-        with pytest.raises(BrokerUnavailableError, match=r"orders\.job exists with other arguments.*x-max-priority"):
+        with pytest.raises(
+            BrokerUnavailableError, match=r"orders\.job exists with different arguments.*x-max-priority"
+        ):
             await broker.subscribe([JOBS], prefetch=10)
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.queue_delete(JOBS.name)
@@ -277,7 +279,7 @@ async def test_partitioned_worker_is_used_again_after_partition_heals(tmp_path: 
         assert await flow_again_s(client) < 5  # The other services are not affected.
 
         async def noticed() -> bool:
-            return "broker is away" in fleet.read_log("job_submission")
+            return "broker unreachable" in fleet.read_log("job_submission")
 
         took_s = await seconds_until(noticed)
         print(f"cut off: noticed after {took_s:.1f} s")  # noqa: T201

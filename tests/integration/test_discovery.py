@@ -81,7 +81,7 @@ def test_reply_is_size_limited_and_signed(tmp_path: Path) -> None:
     dispatch = b'{"kind":"orders/1"}'
     with pytest.raises(InvalidMessageError):
         decode_signed(signer.sign(dispatch).encode() + b"\n" + dispatch, verifier, InstallationAddresses)
-    with pytest.raises(InvalidSettingsError, match="more than"):
+    with pytest.raises(InvalidSettingsError, match="exceed the limit"):
         encode_discovery_reply(InstallationAddresses(broker="amqp://" + "x" * 900), signer)
 
 
@@ -95,7 +95,7 @@ def test_explicit_settings_win_and_logins_are_added_to_discovered_urls() -> None
     assert apply_discovered_addresses(Settings(), FOUND).store == "", (
         "a program without a login for it is no program with a store"
     )
-    with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER_LOGIN: give user:password"):
+    with pytest.raises(InvalidSettingsError, match="WARRENER_BROKER_LOGIN: expected user:password"):
         apply_discovered_addresses(Settings(broker_login="hare"), FOUND)
 
 
@@ -128,7 +128,7 @@ async def test_service_discovers_installation_and_ignores_forged_replies(tmp_pat
         with capture_logs() as logs:
             async with run_configured_agent(requester) as reported, asyncio.timeout(60):
                 finding = asyncio.create_task(discover_settings(reported))
-                await wait_until(lambda: "passed over" in str(logs))
+                await wait_until(lambda: "ignored a discovery reply" in str(logs))
                 assert not finding.done()
                 answers(
                     first, encode_discovery_reply(get_installation_addresses(known), read_signer(tmp_path / "keys"))
@@ -159,7 +159,7 @@ async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.Monke
         monkeypatch.setattr(doctor, "_DISCOVERY_TIMEOUT_S", 0.5)
         given, (untold,) = await doctor.check_discovery(requester)
         assert (given, untold.status) == (requester, "warning")
-        assert "no program answered within 0.5 s" in untold.message
+        assert "no service responded within 0.5 s" in untold.message
         monkeypatch.undo()
         async with asyncio.TaskGroup() as group:
             gossip = open_membership(first.gossip)
@@ -170,12 +170,12 @@ async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.Monke
             answering.cancel()
         await gossip.close()
     assert given.broker == "amqp://job:carrot@broker:5672/warrener"
-    assert (reported.status, reported.message) == ("well", "gossip gave the address of: broker, gateway")
+    assert (reported.status, reported.message) == ("well", "addresses discovered through gossip: broker, gateway")
 
 
 @pytest.mark.serf
 async def test_discovery_requires_serf_agent(tmp_path: Path) -> None:
     create_keys(tmp_path)
-    with pytest.raises(InvalidSettingsError, match="no member to ask"):
+    with pytest.raises(InvalidSettingsError, match="requires a Serf agent"):
         await discover_installation(open_membership("static://"), read_verifier(tmp_path))
     assert len(DISCOVERY_QUERY) < 32

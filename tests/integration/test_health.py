@@ -83,7 +83,7 @@ async def test_stalled_connection_is_reconnected_and_service_continues() -> None
         watching = asyncio.create_task(dog.run())
         await wait_until(lambda: not dog.get_error())
     assert len(broker.renewed) == 2
-    assert [line["event"] for line in logs] == ["nothing comes through the broker; connecting anew"] * 2
+    assert [line["event"] for line in logs] == ["no messages from the broker, reconnecting"] * 2
     assert not watching.done()
     watching.cancel()
     await asyncio.wait([watching])
@@ -96,7 +96,7 @@ async def test_service_fails_if_reconnecting_does_not_help() -> None:
             await BrokerWatchdog(broker, "me", Random(1), QUICK).run()
     [error] = caught.value.exceptions
     assert isinstance(error, BrokerUnavailableError)
-    assert "2 new connections did not help" in str(error)
+    assert "reconnecting 2 times did not help" in str(error)
     assert len(broker.renewed) == 2
 
 

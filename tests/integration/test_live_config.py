@@ -107,7 +107,7 @@ async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, mon
                 await beside_worker.broadcast_event(
                     CONFIG_EVENT_NAME, encode_signed(forged, read_signer(tmp_path / "stolen"))
                 )
-                await wait_until(lambda: "not signed with the orders.key" in str(logs))
+                await wait_until(lambda: "not signed with this installation" in str(logs))
             await beside_worker.broadcast_event(
                 CONFIG_EVENT_NAME, encode_signed(ConfigBroadcast(version=1), read_signer(keys))
             )

@@ -144,7 +144,7 @@ async def test_frozen_broker_is_detected_and_used_again_after_resuming(node, amq
     await jobs.receive(1)
     node.pause()
     try:
-        with pytest.raises(BrokerUnavailableError, match="no answer in time"):
+        with pytest.raises(BrokerUnavailableError, match="timed out"):
             await broker.publish(order("b"))
 
         async def noticed() -> bool:  # Each of the two connections detects the outage separately.
@@ -171,7 +171,7 @@ async def test_broker_down_at_startup_is_retried_and_logged_once(node, amqp_url,
             assert not await broker.is_ready()
     finally:
         await asyncio.to_thread(node.start)
-    reported = [line for line in logs if line["event"] == "broker is away, retrying"]
+    reported = [line for line in logs if line["event"] == "broker unreachable, retrying"]
     assert sorted(line["connection"] for line in reported) == ["test consume", "test publish"]
     assert reported[0]["broker"] == f"127.0.0.1:{node.port}"
     assert "rabbits" not in str(logs)
@@ -216,7 +216,7 @@ async def test_subscription_recovers_after_queue_is_redeclared_with_other_argume
             await channel.declare_queue(JOBS.name, durable=True)
 
             async def reported() -> bool:
-                return any("exists with other arguments" in str(line.get("why")) for line in logs)
+                return any("exists with different arguments" in str(line.get("reason")) for line in logs)
 
             with suppress(TimeoutError):  # The subscription may have redeclared its queue before this test did.
                 await wait_until(reported, timeout_s=3)
@@ -229,7 +229,7 @@ async def test_wrong_password_error_hides_password(amqp_url, connect):
     broker = connect(amqp_url.replace("rabbits", "hares"), timeout_s=1.0)
     for call in (broker.publish(order("a")), broker.declare([JOBS])):
         with pytest.raises(
-            BrokerUnavailableError, match="refused the user or the password; check WARRENER_BROKER"
+            BrokerUnavailableError, match="rejected the user name or password; check WARRENER_BROKER"
         ) as caught:
             await call
         assert "hares" not in str(caught.value)
@@ -238,7 +238,7 @@ async def test_wrong_password_error_hides_password(amqp_url, connect):
 
 async def test_wrong_virtual_host_is_reported(node, connect):
     broker = connect(node.url + "burrow", timeout_s=1.0)
-    with pytest.raises(BrokerUnavailableError, match="refused the virtual host"):
+    with pytest.raises(BrokerUnavailableError, match="rejected the virtual host"):
         await broker.publish(order("a"))
 
 

@@ -226,9 +226,9 @@ async def test_close_fails_pending_reads_and_later_requests(serf_agent):
     waiting = asyncio.create_task(anext(stream))
     await asyncio.sleep(0)
     await client.close()
-    with pytest.raises(SerfConnectionError, match="closed here"):
+    with pytest.raises(SerfConnectionError, match="closed by this client"):
         await waiting
-    with pytest.raises(SerfConnectionError, match="closed here"):
+    with pytest.raises(SerfConnectionError, match="closed by this client"):
         await client.list_members()
     await client.close()
 
@@ -285,7 +285,7 @@ async def test_slow_reader_gets_buffered_events_then_overflow_error(monkeypatch)
         stream.put(OtherEvent(f"e{n}"))
     assert [await anext(stream), await anext(stream)] == [OtherEvent("e0"), OtherEvent("e1")]
     for _ in range(2):
-        with pytest.raises(StreamOverflowError, match="take a full picture"):
+        with pytest.raises(StreamOverflowError, match="fetch the full state"):
             await anext(stream)
 
 
@@ -437,7 +437,7 @@ async def test_frozen_agent_fails_watch_at_next_snapshot(tmp_path):
 async def test_wrong_key_error_names_setting(serf_agent):
     gossip = SerfMembership("127.0.0.1", serf_agent.rpc_port, auth_key="wrong")
     for requester in (gossip.list_members(), gossip.set_tags({"a": "b"}), anext(gossip.watch_changes())):
-        with pytest.raises(MembershipUnavailableError, match=r"refused the key: .*WARRENER_GOSSIP") as caught:
+        with pytest.raises(MembershipUnavailableError, match=r"rejected the key: .*WARRENER_GOSSIP") as caught:
             await requester
         assert "wrong" not in str(caught.value)
     await gossip.close()

@@ -96,7 +96,7 @@ def test_second_signal_forces_exit_unless_it_immediately_follows_first() -> None
     program.send_signal(signal.SIGTERM)
     code, errors = ended(program)
     assert code == 1
-    assert "a second signal came" in errors
+    assert "received a second signal" in errors
 
 
 def test_service_exits_when_stop_timeout_expires() -> None:
@@ -104,7 +104,7 @@ def test_service_exits_when_stop_timeout_expires() -> None:
     program.send_signal(signal.SIGTERM)
     code, errors = ended(program)
     assert code == 1
-    assert "did not stop in time" in errors
+    assert "the stop timeout expired" in errors
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_unexpected_error_is_logged_as_json_with_traceback_without_passwords() -
     assert code == 1
     [line] = errors.splitlines()
     record = json.loads(line)
-    assert record["event"] == "the program failed"
+    assert record["event"] == "service failed"
     assert "ZeroDivisionError" in record["exception"]
     assert "secret" not in line
 

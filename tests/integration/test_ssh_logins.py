@@ -95,7 +95,7 @@ async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart
 
 @pytest.mark.parametrize("key", ["secret://key", "secret://./key", "secret://a/../key", "/etc/key", "secret://a/"])
 def test_key_path_accessible_to_jobs_is_rejected(key: str) -> None:
-    with pytest.raises(ValidationError, match="write secret://FOLDER/NAME"):
+    with pytest.raises(ValidationError, match="write secret://DIRECTORY/NAME"):
         Settings(ssh_key=key)
 
 

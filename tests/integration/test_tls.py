@@ -57,7 +57,7 @@ async def test_database_connection_uses_tls_and_verifies_certificate(
 
 
 def test_unsupported_url_parameter_is_rejected() -> None:
-    with pytest.raises(InvalidSettingsError, match="no parameter 'ssl'; for an encrypted"):
+    with pytest.raises(InvalidSettingsError, match="unknown parameter 'ssl'; for an encrypted"):
         open_store("postgresql://hare@db/warrener?ssl=require")
 
 

@@ -108,7 +108,7 @@ def test_heartbeat_is_accepted_only_from_control_queue(
     harness.deliver(harness.make_delivery(ghost.heartbeat(), queue=queue))
     assert harness.engine.state.fleet.get("ghost") is None
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
-    assert "does not belong here" in dead_letters.reason
+    assert "unexpected message kind" in dead_letters.reason
     harness.deliver(harness.make_delivery(ghost.heartbeat(), queue="control.one"))
     assert harness.engine.state.fleet.get("ghost") is not None
 

@@ -179,6 +179,6 @@ def test_human_readable_text_is_truncated_not_rejected() -> None:
 
 def test_oversized_body_is_rejected_before_parsing() -> None:
     with pytest.raises(
-        InvalidMessageError, match=r"^a heartbeat/1 message of 900,000 bytes: at most 524,288 are read$"
+        InvalidMessageError, match=r"^the heartbeat/1 message is too large: 900,000 bytes \(limit: 524,288\)$"
     ):
         decode("heartbeat/1", b"{" * 900_000, Heartbeat)

@@ -54,5 +54,5 @@ def test_read_only_command_does_not_import_yaml_or_jinja(args: list[str], tmp_pa
     command = [sys.executable, "-c", f"{poll}\nfrom warrener_services.cli.__main__ import main; main()", *args]
     environment = {**os.environ, "WARRENER_STATE": str(tmp_path)}
     loaded = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert "no gateway answers" in loaded.stderr
+    assert "cannot reach the gateway" in loaded.stderr
     assert loaded.stdout.strip() == "False False"

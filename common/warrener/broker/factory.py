@@ -29,8 +29,7 @@ def open_broker(url: str, *, name: str) -> Broker:
 
         return RabbitMQBroker.connect(url, name=name)
     raise InvalidSettingsError(
-        "WARRENER_BROKER: no broker has a URL like this; give amqp://user:password@host:port/vhost, amqps://… or"
-        " memory://"
+        "WARRENER_BROKER: unsupported broker URL; use amqp://user:password@host:port/vhost, amqps://… or memory://"
     )
 
 

@@ -243,8 +243,8 @@ def _check_same_arguments(existing: MemoryQueue, queue: QueueDeclaration, owner:
     differences = list(_iter_differences(existing, queue))
     if differences:
         raise BrokerUnavailableError(
-            f"the queue {queue.name} exists with other arguments: {'; '.join(differences)}; "
-            "delete it, or upgrade the other programs"
+            f"the queue {queue.name} exists with different arguments: {'; '.join(differences)}; delete it, "
+            "or upgrade the other services"
         )
 
 

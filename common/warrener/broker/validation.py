@@ -13,15 +13,17 @@ def check_publishable(message: Message) -> None:
     """Raise `InvalidRequestError` if the message's size, exchange, routing key or priority is invalid."""
     if len(message.body) > MAX_BODY_BYTES:
         raise InvalidRequestError(
-            f"a {message.kind} message of {len(message.body)} bytes; at most {MAX_BODY_BYTES} are published: "
-            "stage the data and send a reference"
+            f"the {message.kind} message is too large to publish: {len(message.body)} bytes (limit: "
+            f"{MAX_BODY_BYTES}); stage the data and send a reference"
         )
     if message.exchange and message.exchange not in EXCHANGES:
-        raise InvalidRequestError(f"there is no exchange {message.exchange!r}; it is one of {', '.join(EXCHANGES)}")
+        raise InvalidRequestError(f"there is no exchange {message.exchange!r}; expected one of {', '.join(EXCHANGES)}")
     if len(message.routing_key.encode()) > _MAX_KEY_BYTES:
         raise InvalidRequestError(f"the routing key {message.routing_key[:40]!r}… has more than {_MAX_KEY_BYTES} bytes")
     if not 0 <= message.priority <= MAX_PRIORITY:
-        raise InvalidRequestError(f"a {message.kind} message of priority {message.priority}; it is 0 to {MAX_PRIORITY}")
+        raise InvalidRequestError(
+            f"the {message.kind} message has priority {message.priority}; expected 0 to {MAX_PRIORITY}"
+        )
 
 
 def is_publishable(message: Message) -> bool:
@@ -36,7 +38,9 @@ def is_publishable(message: Message) -> bool:
 def build_unroutable_error(message: Message) -> UnroutableError:
     """Build the error for a mandatory message that matches no queue."""
     where = message.exchange or "the default exchange"
-    return UnroutableError(f"no queue takes a {message.kind} message from {where} with the key {message.routing_key!r}")
+    return UnroutableError(
+        f"no queue is bound to receive a {message.kind} message from {where} with the key {message.routing_key!r}"
+    )
 
 
 def build_nack_error(message: Message, queue: QueueDeclaration | None) -> BrokerUnavailableError:
@@ -49,7 +53,7 @@ def build_nack_error(message: Message, queue: QueueDeclaration | None) -> Broker
         return build_queue_full_error(queue)
     where = message.exchange or "the default exchange"
     return BrokerUnavailableError(
-        f"the broker did not take a {message.kind} message for {where}, key {message.routing_key!r}; see its log"
+        f"the broker rejected a {message.kind} message for {where}, key {message.routing_key!r}; see the broker's log"
     )
 
 
@@ -59,6 +63,6 @@ def build_queue_full_error(queue: QueueDeclaration) -> QueueFullError:
     if queue.max_bytes is not None:
         limits.append(f"{queue.max_bytes:,} bytes")
     return QueueFullError(
-        f"the queue {queue.name} is full: it holds at most {' or '.join(limits)}, and its readers are behind; "
-        "nothing was kept, try again in some seconds and more slowly"
+        f"the queue {queue.name} is full (limit: {' or '.join(limits)}) because its consumers are behind; "
+        "the message was not stored, retry in a few seconds at a lower rate"
     )

@@ -65,14 +65,15 @@ def resolve_gateway_address(gateway: str | None, token: str | None) -> GatewayAd
         return GatewayAddress(path, "http://warrener", path, token, is_distributed=is_distributed)
     if not url.startswith(("http://", "https://")):
         raise InvalidRequestError(
-            f"WARRENER_GATEWAY is {_format_invalid_url(url)}, no address of a gateway; give unix:/path or http(s)://host:port"
+            f"WARRENER_GATEWAY is not a valid gateway address (got {_format_invalid_url(url)}); "
+            "use unix:/path or http(s)://host:port"
         )
     return GatewayAddress(redact_secrets(url), url.rstrip("/"), None, token, is_distributed=is_distributed)
 
 
 def _format_invalid_url(url: str) -> str:
     """Quote an invalid URL for an error message, unless it may contain a password."""
-    return "a text with @" if "@" in url else repr(url)
+    return "a value that contains @" if "@" in url else repr(url)
 
 
 def get_default_owner() -> str:

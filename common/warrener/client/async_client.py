@@ -616,7 +616,7 @@ class AsyncRun:
             if detail.is_finished:
                 return detail
             if remaining_s <= 0:
-                raise TimeoutError(f"run {self.id} is still {detail.state}; it goes on")
+                raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
             etag = detail.seen
 
     async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109

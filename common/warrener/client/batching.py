@@ -132,8 +132,8 @@ def _fail_batch(batch: Sequence[_PendingRun], error: Exception) -> None:
 
 def _build_closed_error() -> GatewayUnavailableError:
     return GatewayUnavailableError(
-        "the client was closed before the gateway had answered, so the run may be accepted or not; submit it again with"
-        " its key"
+        "the client was closed before the gateway responded, so the run may or may not have been accepted; "
+        "submit it again with the same key"
     )
 
 

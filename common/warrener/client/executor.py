@@ -124,18 +124,20 @@ def _bind_arguments(
     if isinstance(function, str):
         if args:
             raise TypeError(
-                f"arguments of {function} go by name: submit({function!r}, path=…); by position they need the function"
-                " itself, imported from the module of its worker"
+                f"pass the arguments of {function} by name, as in submit({function!r}, path=…); to use "
+                "positional arguments, import the function from its worker's module and pass the function itself"
             )
         return function, kwargs
     name, registered = getattr(function, REGISTRATION_ATTRIBUTE, ("", None))
     if registered is not function:
-        raise TypeError(f"{function!r} is no function of a worker: register it with @worker.function, or give its name")
+        raise TypeError(f"{function!r} is not a worker function; register it with @worker.function, or pass its name")
     signature = inspect.signature(function)
     bound = signature.bind(*args, **kwargs).arguments
     for parameter in signature.parameters.values():
         if parameter.kind is parameter.VAR_KEYWORD:
             bound |= bound.pop(parameter.name, {})
         elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL) and parameter.name in bound:
-            raise TypeError(f"{name} takes {parameter.name} by position only, and arguments of calls go by name")
+            raise TypeError(
+                f"{name} takes {parameter.name} by position only, but remote calls pass all arguments by name"
+            )
     return name, bound

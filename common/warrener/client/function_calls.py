@@ -59,7 +59,9 @@ class RemoteFunction:
             TypeError: If there are no arguments, an argument is not an iterable of values, or `in_flight` is below 1.
         """
         if not arguments or in_flight < 1:
-            raise TypeError(f"map of {self.name} needs an argument to go over, and room for a call in flight")
+            raise TypeError(
+                f"map of {self.name} needs at least one iterable argument, and in_flight must be at least 1"
+            )
         for name, values in arguments.items():
             if isinstance(values, (str, bytes, Mapping)) or not isinstance(values, Iterable):
                 raise TypeError(
@@ -79,8 +81,8 @@ class RemoteFunction:
             return result.output
         if result.state is None:
             raise NotFoundError(
-                f"{self.name}: run {result.run} has left the store, and its result with it; `warrener archive list` has"
-                " the runs of the past"
+                f"{self.name}: run {result.run} and its result are no longer in the database; "
+                "`warrener archive list` shows archived runs"
             )
         cancelled = result.state == RunState.CANCELLED
         cause = (
@@ -90,7 +92,7 @@ class RemoteFunction:
             if cancelled
             else FailureCause.ERROR
         )
-        message = result.message or f"it has {'been ' * cancelled}{result.state}"
+        message = result.message or f"the run {'was ' * cancelled}{result.state}"
         raise TaskFailedError(cause, f"{self.name} (run {result.run}): {message}", exit_code=result.exit_code)
 
 
@@ -257,7 +259,7 @@ class FunctionCallManager:
 
 
 def _build_closed_error(run: str) -> GatewayUnavailableError:
-    return GatewayUnavailableError(f"the client was closed; run {run} goes on, see `warrener status {run}`")
+    return GatewayUnavailableError(f"the client was closed, but run {run} continues; see `warrener status {run}`")
 
 
 class AsyncFunctionCallApi:

@@ -123,7 +123,7 @@ def serialize_run(run: RunRequest) -> str:
         from_json(_encode_body(f"[[{text}]]"))
     except ValueError as error:
         problems = format_problems(find_non_json(fields)) or [
-            f"params: the gateway could not read this as JSON: {error}"
+            f"params: the gateway would not be able to parse this as JSON: {error}"
         ]
         raise InvalidWorkflowError(problems) from None
     return text
@@ -133,9 +133,9 @@ def _dump_json(value: Json, label: str) -> str:
     try:
         return dump_json_unicode(value)
     except RecursionError:
-        raise InvalidWorkflowError([f"{label}: it is nested too deeply for JSON"]) from None
+        raise InvalidWorkflowError([f"{label}: nested too deeply for JSON"]) from None
     except (TypeError, ValueError) as error:
-        raise InvalidWorkflowError([f"{label}: JSON cannot hold it: {error}"]) from None
+        raise InvalidWorkflowError([f"{label}: cannot be serialized as JSON: {error}"]) from None
 
 
 def _encode_body(text: str) -> bytes:
@@ -252,7 +252,7 @@ def build_path(*segments: object) -> str:
         if segment in ("", ".", "..") or (
             "/" in segment and not (previous == "tasks" and re.fullmatch(ITEM_NAME_PATTERN, segment))
         ):
-            hint = "; name a run alone, without a task" if "/" in segment else ""
+            hint = "; specify only the run, without a task" if "/" in segment else ""
             raise NotFoundError(f"there is nothing with the name {segment[:40]!r}{hint}")
     return "/" + "/".join(quote(str(segment), safe="") for segment in segments)
 

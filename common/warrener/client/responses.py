@@ -63,19 +63,19 @@ def build_unavailable_error(address: GatewayAddress, error: Exception) -> Gatewa
     import httpx
 
     reason = (
-        "another program answers there"
+        "the server at this address is not a gateway"
         if isinstance(error, ValueError)
         else explain_connection_error(describe_error(error))
     )
     if isinstance(error, httpx.ConnectError) and (pid := address.up_pid) is not None:
         return GatewayStartingError(
-            f"no gateway answers at {address.display_name} ({reason}), though `warrener up` (process {pid}) is there;"
-            " see what it says"
+            f"cannot reach the gateway at {address.display_name} ({reason}), "
+            f"although `warrener up` is running (process {pid}); check its output"
         )
     command = "warrener serve gateway" if address.is_distributed else "warrener up"
     return (GatewayNotRunningError if isinstance(error, httpx.ConnectError) else GatewayUnavailableError)(
-        f"no gateway answers at {address.display_name} ({reason}); is `{command}` running? Start it, or say with"
-        " WARRENER_GATEWAY where the gateway is"
+        f"cannot reach the gateway at {address.display_name} ({reason}); is `{command}` running? Start it, "
+        "or set WARRENER_GATEWAY to the gateway's address"
     )
 
 
@@ -159,7 +159,7 @@ def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:
         case 503:
             raise GatewayUnavailableError(text)
         case status:
-            raise GatewayUnavailableError(f"the gateway at {address.display_name} answered {status}: {text}")
+            raise GatewayUnavailableError(f"the gateway at {address.display_name} returned status {status}: {text}")
 
 
 def _parse_retry_after_s(response: httpx.Response) -> float:
@@ -172,8 +172,13 @@ def _parse_problems(response: httpx.Response, address: GatewayAddress) -> list[s
     try:
         problems = response.json()["problems"]
     except (ValueError, KeyError, TypeError):
-        message = f"an answer that is not the gateway's came from {address.display_name}"
-        return [f"{message} ({response.status_code} {response.reason_phrase}); say with WARRENER_GATEWAY where it is"]
+        message = f"the response from {address.display_name} is not from a gateway"
+        return [
+            (
+                f"{message} ({response.status_code} {response.reason_phrase}); "
+                "set WARRENER_GATEWAY to the gateway's address"
+            )
+        ]
     return [str(problem) for problem in problems]
 
 
@@ -187,5 +192,5 @@ def parse_view(view: type[V], value: Json) -> V:
         return view.model_validate(value)
     except ValidationError as error:
         raise GatewayUnavailableError(
-            f"the answer is not a gateway's: {format_error_detail(error.errors()[0])}"
+            f"the response is not a valid gateway response: {format_error_detail(error.errors()[0])}"
         ) from None

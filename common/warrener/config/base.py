@@ -53,7 +53,7 @@ def _parse_comma_list(value: object) -> object:
 
 def _validate_name(value: str) -> str:
     if value and not is_valid_name(value):
-        raise ValueError("a name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -")
+        raise ValueError("a name must have 1 to 64 characters from a-z, 0-9 and -, and must not start or end with -")
     return value
 
 
@@ -142,7 +142,7 @@ class CommonSettings(BaseModel):
     @classmethod
     def _validate_state_dir(cls, value: object) -> object:
         if value == "":
-            raise ValueError("must not be empty; without the variable it is the default")
+            raise ValueError("must not be empty; unset the variable to use the default")
         return Path(value).absolute() if isinstance(value, (str, Path)) else value
 
     @property

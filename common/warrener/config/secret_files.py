@@ -39,7 +39,7 @@ def read_setting_files(environ: Mapping[str, str], variables: Iterable[str]) -> 
             except InvalidSettingsError as error:
                 problems.append(f"{variable}{FILE_SUFFIX}: {error}")
             if environ.get(variable):
-                problems.append(f"{variable}{FILE_SUFFIX}: {variable} is set too, and only one of the two can count")
+                problems.append(f"{variable}{FILE_SUFFIX}: {variable} is also set; use only one of the two")
     if problems:
         raise InvalidSettingsError("\n".join(problems))
     return found
@@ -68,15 +68,17 @@ def _read_setting_file(path: Path) -> str:
     except FileNotFoundError:
         raise InvalidSettingsError(f"there is no file {path}") from None
     except IsADirectoryError:
-        raise InvalidSettingsError(f"{path} is a folder; a mount of a file that is missing makes one") from None
+        raise InvalidSettingsError(
+            f"{path} is a directory; a container engine creates one if the mounted file does not exist"
+        ) from None
     except UnicodeDecodeError:
-        raise InvalidSettingsError(f"{path} is no text in UTF-8") from None
+        raise InvalidSettingsError(f"{path} is not valid UTF-8 text") from None
     except OSError as error:
         raise InvalidSettingsError(f"cannot read {path}: {error.strerror}") from error
     if not text:
         raise InvalidSettingsError(f"{path} is empty")
     if len(content) > _MAX_FILE_BYTES or len(text.splitlines()) > 1:
-        raise InvalidSettingsError(f"{path} has more than one line; the setting alone belongs into it")
+        raise InvalidSettingsError(f"{path} has more than one line; it must contain only the setting's value")
     return text
 
 

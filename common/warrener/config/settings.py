@@ -153,7 +153,9 @@ class WorkerSettings(CommonSettings):
         if len(urls) < len(entries) or not all(
             is_valid_name(name) and _is_ssh_dir_url(url) for name, url in urls.items()
         ):
-            raise ValueError("write SITE=ssh://USER@HOST/FOLDER once for each site, with its WARRENER_SITE_ROOT")
+            raise ValueError(
+                "write SITE=ssh://USER@HOST/DIRECTORY once for each site, where DIRECTORY is its WARRENER_SITE_ROOT"
+            )
         return entries
 
     @field_validator("dedicated")
@@ -161,7 +163,7 @@ class WorkerSettings(CommonSettings):
     def _validate_dedicated(cls, entries: tuple[str, ...]) -> tuple[str, ...]:
         pairs = [entry.partition("=")[::2] for entry in entries]
         if pairs[16:] or not all(key in ("class", "owner", "project") and is_valid_name(name) for key, name in pairs):
-            raise ValueError("write up to 16 of class=NAME, owner=NAME and project=NAME")
+            raise ValueError("write up to 16 entries of the form class=NAME, owner=NAME or project=NAME")
         return entries
 
     @field_validator("gpus")
@@ -170,14 +172,14 @@ class WorkerSettings(CommonSettings):
         if len({*names}) < len(names) or not all(
             re.fullmatch(r"[0-9]{1,3}|(GPU|MIG)-\S{1,80}", name) for name in names
         ):
-            raise ValueError("name each device once, as in CUDA_VISIBLE_DEVICES: 0,1")
+            raise ValueError("list each device once, as in CUDA_VISIBLE_DEVICES: 0,1")
         return names
 
     @field_validator("target")
     @classmethod
     def _validate_target(cls, text: str) -> str:
         if text and not is_target_name(text):
-            raise ValueError("the name of a target has no --; WARRENER_ACCOUNT names an account")
+            raise ValueError("a target name must not contain --; use WARRENER_ACCOUNT to select an account")
         return text
 
     @field_validator("account")
@@ -186,7 +188,7 @@ class WorkerSettings(CommonSettings):
         target = info.data.get("target", "")
         if text and (target in ("", LOCAL_TARGET) or not is_valid_name(qualify_with_account(target, text))):
             raise ValueError(
-                "an account belongs to a target: set WARRENER_TARGET, and both as the targets file has them"
+                "an account belongs to a target; set WARRENER_TARGET too, and use the names from the targets file"
             )
         return text
 
@@ -195,7 +197,7 @@ class WorkerSettings(CommonSettings):
     def _validate_target_url(cls, text: str) -> str:
         if text and not _is_ssh_dir_url(text):
             raise ValueError(
-                "write ssh://HOST/FOLDER or ssh://USER@HOST:PORT/FOLDER, with the whole path of the folder"
+                "write ssh://HOST/DIRECTORY or ssh://USER@HOST:PORT/DIRECTORY, with an absolute directory path"
             )
         return text
 
@@ -204,7 +206,9 @@ class WorkerSettings(CommonSettings):
     def _validate_batch_options(cls, text: str) -> str:
         args = shlex.split(text)  # This raises a descriptive ValueError if the quoting is invalid.
         if args and not args[0].startswith("-"):
-            raise ValueError(f"{args[0]!r} is no option: write them as on a command line, such as --partition=long")
+            raise ValueError(
+                f"{args[0]!r} is not an option; write options as on a command line, such as --partition=long"
+            )
         return text
 
 
@@ -222,7 +226,9 @@ def _parse_stage_roots(value: object) -> object:
 def _validate_ssh_key_reference(text: str) -> str:
     directory, _, name = text.rpartition("/")
     if text and not (is_secret_reference(directory) and SECRET_NAME_PATTERN.fullmatch(name)):
-        raise ValueError("write secret://FOLDER/NAME, such as secret://hpc/key: any job could ask for secret://NAME")
+        raise ValueError(
+            "write secret://DIRECTORY/NAME, such as secret://hpc/key, because any job could read secret://NAME"
+        )
     return text
 
 
@@ -498,14 +504,14 @@ class SchedulerSettings(CommonSettings):
     @classmethod
     def _validate_dispatch_timeout(cls, value: timedelta) -> timedelta:
         if value < timedelta(seconds=1):
-            raise ValueError("must be 1s or more, or orders expire before a worker can claim them")
+            raise ValueError("must be 1s or more, or dispatches expire before a worker can claim them")
         return value
 
     @field_validator("site_lost_after")
     @classmethod
     def _validate_site_lost_after(cls, value: timedelta) -> timedelta:
         if value < timedelta(seconds=30):
-            raise ValueError("must be 30s or more, or a site is lost between two heartbeats")
+            raise ValueError("must be 30s or more, or a site would be considered lost between two heartbeats")
         return value
 
     @property

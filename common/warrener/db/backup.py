@@ -61,8 +61,9 @@ async def back_up_store(url: str, directory: Path) -> BackupInfo:
         )
     if migration != newest:
         raise InvalidRequestError(
-            f"the tables are at migration {migration}, and this version of Warrener knows those of {newest}: start a"
-            " program of this version first, or use the command of the version that runs"
+            f"the database has schema revision {migration}, but this version of Warrener needs revision "
+            f"{newest}; start a service of this version to migrate it, "
+            "or make the backup with the version that is running"
         )
     if is_file:
         _back_up_sqlite(Path(parsed.database or ""), directory / "store.db")
@@ -79,7 +80,7 @@ async def require_store_unused(url: str) -> None:
     if parsed.get_backend_name() == "sqlite":
         path = Path(parsed.database or "")
         if (user := next(_find_processes_using(path), None)) is not None:
-            raise InvalidRequestError(f"process {user} uses {path}: stop it first")
+            raise InvalidRequestError(f"process {user} is using {path}; stop it first")
         return
     async with open_store(url) as store:
         for _ in range(_MAX_POLLS):  # The server may still list a connection that was just closed.
@@ -87,8 +88,8 @@ async def require_store_unused(url: str) -> None:
                 return
             await asyncio.sleep(0.1)
     raise InvalidRequestError(
-        f"{users} connections of Warrener's programs use this database: stop schedulers, gateways and gossip"
-        " programs first; workers may go on"
+        f"Warrener's services still have {users} connections to this database; stop the schedulers, "
+        "gateways and gossip services first (workers can keep running)"
     )
 
 
@@ -104,12 +105,13 @@ async def restore_store(url: str, directory: Path) -> int:
     if parsed.get_backend_name() == "sqlite":
         if not (directory / "store.db").is_file():
             raise InvalidRequestError(
-                f"{directory} has a copy of PostgreSQL, and WARRENER_STORE is a file; set it to a PostgreSQL server"
+                f"{directory} contains a PostgreSQL backup, but WARRENER_STORE is an SQLite file; "
+                "set it to a PostgreSQL URL"
             )
         return _restore_sqlite(Path(parsed.database or ""), directory / "store.db", now)
     if not (directory / "store.dump").is_file():
         raise InvalidRequestError(
-            f"{directory} has a copy of SQLite; set WARRENER_STORE to sqlite:///path, or leave it out"
+            f"{directory} contains an SQLite backup; set WARRENER_STORE to sqlite:///path, or unset it"
         )
     async with open_store(url) as store:
         version, known = await store.read_raw(
@@ -132,7 +134,7 @@ def _back_up_sqlite(path: Path, copy: Path) -> None:
     except sqlite3.Error as error:
         raise StoreUnavailableError(f"the database {path} cannot be copied: {error}") from error
     if found != "ok":
-        raise InvalidRequestError(f"the database {path} is damaged: {found}")
+        raise InvalidRequestError(f"the database {path} is corrupt: {found}")
 
 
 def _restore_sqlite(path: Path, copy: Path, now: datetime) -> int:
@@ -230,8 +232,8 @@ class _PostgresqlTools:
         compatible = [number for number in found if number >= self._version]
         if not compatible:
             raise InvalidRequestError(
-                f"this needs {name} of PostgreSQL {self._version} or newer on this host; on Debian:"
-                f" apt-get install postgresql-client-{self._version}"
+                f"{name} from PostgreSQL {self._version} or newer is required on this host; on Debian, run: "
+                f"apt-get install postgresql-client-{self._version}"
             )
         return found[min(compatible)]
 

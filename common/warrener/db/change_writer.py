@@ -402,7 +402,7 @@ def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
         if getattr(error.orig, "sqlstate", None) != _DIVISION_BY_ZERO:
             raise
         raise FencedError(
-            "shards belong to another scheduler by now, or tasks were changed by another program"
+            "another scheduler has taken over the shards, or another process has changed the tasks"
         ) from None
 
 
@@ -541,7 +541,7 @@ def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
         written = connection.exec_driver_sql(_build_sqlite_statement(edit), list(zip(*columns, strict=True)))
         if edit.field == _GUARDED_FIELD and written.rowcount != len(changes.tasks):
             missed = len(changes.tasks) - written.rowcount
-            raise FencedError(f"{missed} of {len(changes.tasks)} tasks were changed by another program")
+            raise FencedError(f"{missed} of {len(changes.tasks)} tasks were changed by another process")
 
 
 @lru_cache

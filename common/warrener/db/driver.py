@@ -33,7 +33,7 @@ class PendingWrite:
         """Wait until this write has finished, and raise `DependentWriteError` if it failed."""
         await self._ended.wait()
         if self._failed:
-            raise DependentWriteError("an earlier change, on which this one was built, could not be written")
+            raise DependentWriteError("this write depends on an earlier write that failed")
 
     def __enter__(self) -> Self:
         self._started = True

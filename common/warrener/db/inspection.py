@@ -43,7 +43,7 @@ async def inspect_store(url: str) -> StoreDiagnostics:
     parsed = parse_database_url(url)
     # a single stat call
     if parsed.get_backend_name() == "sqlite" and not Path(parsed.database or "").exists():  # noqa: ASYNC240
-        raise StoreUnavailableError(f"there is no {parsed.database} yet; the first program that starts makes it")
+        raise StoreUnavailableError(f"there is no {parsed.database} yet; the first service that starts will create it")
     migrations.import_alembic()  # The import is slow, so it must not happen inside a transaction.
     newest, known = migrations.get_known_revisions()
     async with open_store(url) as store:

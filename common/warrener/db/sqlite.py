@@ -46,8 +46,8 @@ class DatabaseFileGuard:
             return
         change = "was deleted or moved" if identity is None else "was replaced by another file"
         raise StoreUnavailableError(
-            f"the database {self._path} {change} while Warrener has it open; runs are refused, as they would be lost:"
-            " stop Warrener, put the right file there, and start again"
+            f"the database {self._path} {change} while Warrener had it open; new runs are rejected because they "
+            "would be lost. Stop Warrener, restore the correct file, and start Warrener again"
         )
 
     def _read_identity(self) -> tuple[int, int] | None:
@@ -63,9 +63,8 @@ def raise_if_corrupt(description: str, error: StoreUnavailableError) -> None:
     cause = getattr(error.__cause__, "orig", None)
     if getattr(cause, "sqlite_errorcode", 0) & 0xFF in _CORRUPTION_CODES:
         raise StoreRejectedError(
-            f"{description} is damaged or no database ({cause}): put a backup in its place, "
-            "together with none of the files"
-            " that end in -wal and -shm; or move it away to begin with an empty one"
+            f"{description} is corrupt or is not a database ({cause}); replace it with a backup and delete its "
+            "-wal and -shm files, or move it away to start with an empty database"
         ) from error
 
 
@@ -123,7 +122,7 @@ class SqliteDriver:
 class InlineSqliteDriver:
     """A `DatabaseDriver` for simulations. It runs SQLite without a thread, and therefore blocks the event loop."""
 
-    description = "the database in memory"
+    description = "the in-memory database"
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

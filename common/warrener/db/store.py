@@ -66,8 +66,8 @@ def parse_database_url(text: str) -> URL:
     except (ValueError, ArgumentError):
         pass  # The exception's message may contain the password, so it is not chained.
     raise InvalidSettingsError(
-        "WARRENER_STORE is no URL of a database; give postgresql://user:password@host:port/database or"
-        " sqlite:///path/to/file"
+        "WARRENER_STORE is not a valid database URL; "
+        "use postgresql://user:password@host:port/database or sqlite:///path/to/file"
     )
 
 
@@ -75,8 +75,8 @@ def _reject_unknown_parameters(url: URL) -> None:
     unknown = sorted(url.query.keys() - _URL_PARAMETERS)
     if unknown:
         raise InvalidSettingsError(
-            f"WARRENER_STORE has no parameter {unknown[0][:40]!r}; for an encrypted connection end it with"
-            " ?sslmode=verify-full&sslrootcert=/path/to/ca.crt"
+            f"WARRENER_STORE has an unknown parameter {unknown[0][:40]!r}; for an encrypted connection, "
+            "end the URL with ?sslmode=verify-full&sslrootcert=/path/to/ca.crt"
         )
 
 
@@ -133,7 +133,7 @@ class SqlStore(AsyncCloseable):
         except (DBAPIError, DisconnectionError, ResourceClosedError, PoolTimeoutError, OSError) as error:
             if _is_data_error(error):
                 raise StoreRejectedError(
-                    f"{self._database.description} refused the data: {_describe_cause(error)}"
+                    f"{self._database.description} rejected the data: {_describe_cause(error)}"
                 ) from error
             raise StoreUnavailableError(
                 f"{self._database.description} is not available: {_describe_cause(error)}"

@@ -59,7 +59,7 @@ def to_microseconds(moment: datetime) -> int:
         StoreRejectedError: If the value is so close to either end of the calendar that it could not be read back.
     """
     if not MIN_DATETIME <= moment <= MAX_DATETIME and moment != NEVER:
-        raise StoreRejectedError(f"the moment {moment.isoformat()} is too near to an end of the calendar to be kept")
+        raise StoreRejectedError(f"the timestamp {moment.isoformat()} is outside the range that can be stored")
     return (moment - _EPOCH) // _MICROSECOND
 
 
@@ -95,7 +95,9 @@ class Timestamp(TypeDecorator[datetime]):
         except TypeError:  # SQLite allows text in any column.
             nearest = MIN_DATETIME
         if nearest != NEVER:
-            log.warning("a row has an impossible moment; reading the nearest one", kept=str(value)[:40], read=nearest)
+            log.warning(
+                "stored timestamp is out of range, using the nearest valid one", stored=str(value)[:40], used=nearest
+            )
         return nearest
 
 

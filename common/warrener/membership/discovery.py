@@ -73,7 +73,9 @@ def encode_discovery_reply(addresses: InstallationAddresses, signer: DispatchSig
         if len(reply) <= MAX_REPLY_BYTES:
             return reply
         if not addresses.seeds:
-            raise InvalidSettingsError(f"the addresses of this deployment take more than {MAX_REPLY_BYTES} bytes")
+            raise InvalidSettingsError(
+                f"the installation's addresses exceed the limit of {MAX_REPLY_BYTES} bytes for a discovery reply"
+            )
         addresses = addresses.model_copy(update={"seeds": addresses.seeds[:-1]})
 
 
@@ -84,7 +86,7 @@ async def serve_discovery(membership: SerfMembership, build_reply: Callable[[], 
         try:
             await membership.serve_queries(DISCOVERY_QUERY, build_reply)
         except MembershipUnavailableError as error:
-            log.debug("questions for the deployment cannot be answered", reason=str(error))
+            log.debug("cannot serve discovery queries", reason=str(error))
         await backoff.wait()
 
 
@@ -94,9 +96,7 @@ async def discover_installation(membership: Membership, verifier: DispatchVerifi
     The wait is logged once, and so is each member whose reply cannot be verified.
     """
     if not isinstance(membership, SerfMembership):
-        raise InvalidSettingsError(
-            "WARRENER_GOSSIP: without a Serf agent there is no member to ask where the deployment is"
-        )
+        raise InvalidSettingsError("WARRENER_GOSSIP: discovering the installation's addresses requires a Serf agent")
     unverified: set[str] = set()
     backoff, logged = Backoff(max_s=_MAX_BACKOFF_S), False
     while True:
@@ -107,13 +107,13 @@ async def discover_installation(membership: Membership, verifier: DispatchVerifi
                 except (ForgedMessageError, InvalidMessageError) as error:
                     if member not in unverified:
                         log.warning(
-                            "passed over a member that names no proved deployment", member=member, reason=str(error)
+                            "ignored a discovery reply that cannot be verified", member=member, reason=str(error)
                         )
                     unverified.add(member)
         except MembershipUnavailableError as error:
-            log.debug("gossip cannot be asked", reason=str(error))
+            log.debug("discovery query failed", reason=str(error))
         if not logged:
-            log.info("waiting for a program `gossip` that says where broker and store are")
+            log.info("waiting for a gossip service to provide the broker and database addresses")
             logged = True
         await backoff.wait()
 
@@ -130,7 +130,7 @@ async def discover_settings(settings: Settings) -> Settings:
     async with open_membership(settings.gossip) as membership:
         addresses = await discover_installation(membership, verifier)
     log.info(
-        "gossip told where the deployment is", broker=addresses.broker, store=addresses.store, gateway=addresses.gateway
+        "discovered addresses through gossip", broker=addresses.broker, store=addresses.store, gateway=addresses.gateway
     )
     return apply_discovered_addresses(settings, addresses)
 
@@ -162,7 +162,7 @@ def _add_credentials(url: str, login: str, variable: str) -> str:
         return url
     user, colon, password = login.partition(":")
     if not user or not colon:
-        raise InvalidSettingsError(f"{variable}: give user:password")
+        raise InvalidSettingsError(f"{variable}: expected user:password")
     parts = urlsplit(url)
     netloc = f"{quote(user, safe='')}:{quote(password, safe='')}@{parts.netloc}"
     return urlunsplit(parts._replace(netloc=netloc))

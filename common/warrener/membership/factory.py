@@ -10,9 +10,9 @@ from warrener.membership.base import Membership
 
 _AGENT_SCHEME = "agent://"
 _URL_FORMAT_HINT = (
-    "give serf://[key@]host:port, the RPC address of the Serf agent beside this program "
-    "(special characters of the key as %XX), agent:///folder, the folder of `warrener serve agent`, "
-    "or static:// for no gossip"
+    "use serf://[key@]host:port for the RPC address of the local Serf agent (percent-encode special "
+    "characters in the key), agent:///directory for the directory of `warrener serve agent`, "
+    "or static:// to disable gossip"
 )
 
 
@@ -31,7 +31,7 @@ def open_membership(url: str) -> Membership:
         parts = urlsplit(url)
     except ValueError:
         # The original exception is discarded because its message may contain the key.
-        raise InvalidSettingsError(f"WARRENER_GOSSIP: this is no URL; {_URL_FORMAT_HINT}") from None
+        raise InvalidSettingsError(f"WARRENER_GOSSIP: not a valid URL; {_URL_FORMAT_HINT}") from None
     if parts.scheme == "static" and not parts.netloc and not parts.path:
         from warrener.membership.static import StaticMembership
 
@@ -41,7 +41,7 @@ def open_membership(url: str) -> Membership:
 
         host, port, key = _parse_agent_address(parts)
         return SerfMembership(host, port, auth_key=key)
-    raise InvalidSettingsError(f"WARRENER_GOSSIP: no gossip has a URL like this; {_URL_FORMAT_HINT}")
+    raise InvalidSettingsError(f"WARRENER_GOSSIP: unsupported gossip URL; {_URL_FORMAT_HINT}")
 
 
 def _locate_agent(directory: Path) -> tuple[str, int, str | None]:

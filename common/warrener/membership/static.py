@@ -77,7 +77,7 @@ class StaticMembership(AsyncCloseable):
 
     def _check_open(self) -> None:
         if self._closed:
-            raise MembershipUnavailableError("this gossip was closed")
+            raise MembershipUnavailableError("the membership client was closed")
 
 
 async def _iter_until_deadline(
@@ -100,5 +100,5 @@ def _check_size(name: str, tags: Mapping[str, str]) -> None:
     size = 1 + len(msgpack.packb(dict(tags), use_bin_type=False))  # Serf prefixes the encoded tags with one byte.
     if size > MAX_TAGS_BYTES:
         raise InvalidRequestError(
-            f"the tags of {name} take {size} bytes; gossip carries at most {MAX_TAGS_BYTES}: tell less"
+            f"the tags of {name} take {size} bytes, but the gossip limit is {MAX_TAGS_BYTES}; use fewer or shorter tags"
         )

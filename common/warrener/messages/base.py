@@ -33,7 +33,7 @@ MAX_HELD_ATTEMPTS = 5_000
 
 def _validate_project_name(name: str) -> str:
     if not is_project_name(name):
-        raise ValueError("it looks like the id of a run; give the project another name")
+        raise ValueError("looks like a run ID; choose another project name")
     return name
 
 
@@ -113,7 +113,7 @@ def decode(kind: str, raw: bytes, *expected: type[B]) -> B:
         if kind == body.KIND:
             if len(raw) > body.MAX_BYTES:
                 raise InvalidMessageError(
-                    f"a {kind} message of {len(raw):,} bytes: at most {body.MAX_BYTES:,} are read"
+                    f"the {kind} message is too large: {len(raw):,} bytes (limit: {body.MAX_BYTES:,})"
                 )
             try:
                 return body.model_validate_json(raw)
@@ -132,5 +132,8 @@ def _format_unknown_kind(kind: str, expected: tuple[type[MessageBody], ...]) -> 
     name, _, version = kind.partition("/")
     known = {body.KIND.partition("/")[0]: body.KIND for body in expected}
     if name in known and version.isdigit():
-        return f"a {kind} message: this program reads {known[name]}; upgrade it, then replay the message"
-    return f"a message of kind {kind or '(none)'} does not belong here; expected {', '.join(sorted(known.values()))}"
+        return (
+            f"received a {kind} message, but this service supports {known[name]}; upgrade the service, "
+            "then replay the message"
+        )
+    return f"unexpected message kind {kind or '(none)'}; expected {', '.join(sorted(known.values()))}"

@@ -154,7 +154,7 @@ class AutoscalerStatus(MessageBody):
 
 def _validate_tag_size(tags: dict[str, str]) -> dict[str, str]:
     if sum(len(name) + len(value) for name, value in tags.items()) > _MAX_TAG_BYTES:
-        raise ValueError(f"the tags of a member have at most {_MAX_TAG_BYTES} characters together")
+        raise ValueError(f"a member's tags must not exceed {_MAX_TAG_BYTES} characters in total")
     return tags
 
 

@@ -57,7 +57,7 @@ class SubmitKey:
         """Raise `ForgedMessageError` unless the signature matches this body and key."""
         if not hmac.compare_digest(self.sign(body).encode(), signature.encode()):
             raise ForgedMessageError(
-                "a submission whose signature does not fit: was it signed with this deployment's submit.key?"
+                "the submission has an invalid signature; check that it was signed with this installation's submit.key"
             )
 
 
@@ -119,7 +119,8 @@ class DispatchVerifier:
             self._public.verify(bytes.fromhex(signature), body)
         except (InvalidSignature, ValueError):
             raise ForgedMessageError(
-                "an order that no scheduler of this deployment signed: is orders.pub the right one?"
+                "the dispatch was not signed by a scheduler of this installation; "
+                "check that orders.pub is the right key"
             ) from None
 
 
@@ -214,8 +215,8 @@ def _read_hex(path: Path) -> bytes:
         content = bytes.fromhex(read_text_limited(path, MAX_KEY_FILE_BYTES).strip())
     except FileNotFoundError:
         raise InvalidSettingsError(
-            f"there is no {path}; make the keys of a deployment with `warrener keys {path.parent}`, or"
-            " point WARRENER_KEYS to the folder that has them"
+            f"there is no {path}; create the installation's keys with `warrener keys {path.parent}`, "
+            "or set WARRENER_KEYS to the directory that contains them"
         ) from None
     except (OSError, ValueError) as error:
         raise InvalidSettingsError(f"cannot read the key {path}: {error}") from error
@@ -247,5 +248,5 @@ def decode_signed(payload: bytes, verifier: DispatchVerifier, expected: type[B])
     try:
         verifier.verify(raw, signature.decode())
     except (ForgedMessageError, UnicodeDecodeError):
-        raise ForgedMessageError("it is not signed with the orders.key of this deployment") from None
+        raise ForgedMessageError("the message is not signed with this installation's orders.key") from None
     return decode(expected.KIND, raw, expected)

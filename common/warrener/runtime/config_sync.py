@@ -32,7 +32,7 @@ async def sync_dynamic_config(settings: Settings) -> AsyncIterator[None]:
         try:
             verifier = read_verifier(settings.keys_dir)
         except InvalidSettingsError as error:
-            log.debug("no configuration is followed", reason=str(error))
+            log.debug("configuration sync disabled", reason=str(error))
             verifier = None
         if verifier is None or not isinstance(membership, SerfMembership):
             yield
@@ -46,7 +46,7 @@ async def sync_dynamic_config(settings: Settings) -> AsyncIterator[None]:
             sync_task.cancel()
             await asyncio.wait([sync_task])
             if not sync_task.cancelled() and (failure := sync_task.exception()) is not None:
-                log.error("following the configuration broke", exc_info=failure)
+                log.error("configuration sync failed", exc_info=failure)
 
 
 def apply_dynamic_config(settings: CommonSettings, values: Mapping[str, str]) -> None:
@@ -55,9 +55,9 @@ def apply_dynamic_config(settings: CommonSettings, values: Mapping[str, str]) ->
     changed = set_overrides(accepted)
     set_level(get_effective_settings(settings).log)
     if changed:
-        log.warning("took over the configuration", configured=accepted)
+        log.warning("applied configuration change", configured=accepted)
     for name in sorted(values.keys() - accepted.keys()):
-        log.warning("this program cannot take over a configured setting; upgrade and restart it", setting=name)
+        log.warning("cannot apply a configured setting, upgrade and restart this service", setting=name)
 
 
 def _is_valid_override(settings: CommonSettings, name: str, value: str) -> bool:

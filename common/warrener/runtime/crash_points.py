@@ -14,21 +14,22 @@ from warrener.core.errors import InvalidSettingsError
 CRASH_AT_VARIABLE = "WARRENER_CRASH_AT"
 
 CRASH_POINTS: dict[str, str] = {
-    "worker.ordered": "an order was received and checked, nothing was done about it",
-    "worker.claimed": "a claim was sent, its answer is not there",
-    "worker.granted": "an attempt was granted, its order is not settled",
-    "worker.settled-order": "the order is settled, the work has not begun",
-    "worker.filled": "the inputs of a job are in its own folder, the job has not begun",
-    "worker.started": "a runner has the job, with `before`, `after` and its checkpoint; the worker does not follow it",
-    "worker.moved-output": "an output of a job is in the run's folder, others are perhaps not",
-    "worker.performed": "the work of a claimed attempt has ended, its report is not in the spool",
-    "worker.spooled": "the report is in the spool, not sent",
-    "worker.reported": "the report was confirmed by the broker, no receipt is there",
-    "worker.receipt": "the receipt came, the report is still in the spool",
-    "worker.unspooled": "the report left the spool, the performer still keeps its part",
-    "worker.direct-performed": "a direct call has ended, its report is not sent",
-    "worker.direct-reported": "the report of a direct call was confirmed, its order is not settled",
-    "worker.parked": "a copy of an unreadable order is parked, the order is not settled",
+    "worker.ordered": "a dispatch was received and verified, but not acted on",
+    "worker.claimed": "a claim was sent, but no reply has arrived",
+    "worker.granted": "an attempt was granted, but its dispatch is not acknowledged",
+    "worker.settled-order": "the dispatch is acknowledged, but the work has not started",
+    "worker.filled": "a job's inputs are in its own directory, but the job has not started",
+    "worker.started": "a runner has the job, with `before`, `after` and its checkpoint, "
+    "but the worker is not monitoring it yet",
+    "worker.moved-output": "one output of a job is in the run directory, but others may not be",
+    "worker.performed": "a claimed attempt has ended, but its report is not in the spool",
+    "worker.spooled": "the report is in the spool, but has not been sent",
+    "worker.reported": "the broker has confirmed the report, but no receipt has arrived",
+    "worker.receipt": "the receipt has arrived, but the report is still in the spool",
+    "worker.unspooled": "the report was removed from the spool, but the executor has not cleaned up",
+    "worker.direct-performed": "a direct call has ended, but its report has not been sent",
+    "worker.direct-reported": "the report of a direct call is confirmed, but its dispatch is not acknowledged",
+    "worker.parked": "an unreadable dispatch was dead-lettered, but is not acknowledged",
 }
 """All crash points in the library, each with a description of the state at that point."""
 
@@ -69,7 +70,7 @@ def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
             f"{CRASH_AT_VARIABLE}: there is no crash point {name!r}; known: {', '.join(CRASH_POINTS)}"
         )
     if count and (not count.isdecimal() or int(count) < 1):
-        raise InvalidSettingsError(f"{CRASH_AT_VARIABLE}: {count!r} should be the number of a pass, from 1")
+        raise InvalidSettingsError(f"{CRASH_AT_VARIABLE}: the count {count!r} must be a positive integer")
     _armed, _hits_left, _crash_action = name, int(count or 1), action
 
 

@@ -19,10 +19,10 @@ async def migrate_when_available(store: Store, *, shards: int) -> Installation:
             installation = await store.migrate(shards=shards)
         except StoreUnavailableError as error:
             if not warned:
-                log.warning("waiting for the store", reason=str(error))
+                log.warning("waiting for the database", reason=str(error))
                 warned = True
             await backoff.wait()
         else:
             if warned:
-                log.info("the store is there")
+                log.info("database available")
             return installation

@@ -46,8 +46,8 @@ class _HealthModel(BaseModel):
 class DependencyHealth(_HealthModel):
     """The health of one dependency of a service, such as the broker or the database."""
 
-    trouble: str = Field(default="", description="What is wrong with it; empty: nothing.")
-    needed: bool = Field(default=True, description="Whether the program is unwell without it.")
+    trouble: str = Field(default="", description="The error message. Empty if the dependency is healthy.")
+    needed: bool = Field(default=True, description="Whether the service is unhealthy without this dependency.")
 
 
 class HealthReport(_HealthModel):
@@ -59,8 +59,12 @@ class HealthReport(_HealthModel):
     pid: int
     well: bool
     up_since: datetime
-    probe_age_s: float | None = Field(description="How long ago the broker last brought a probe back; null: not yet.")
-    parts: Mapping[str, DependencyHealth] = Field(description="The broker, and the store and gossip where it has them.")
+    probe_age_s: float | None = Field(
+        description="The seconds since the last broker probe arrived, or null if none has arrived yet."
+    )
+    parts: Mapping[str, DependencyHealth] = Field(
+        description="The health of the broker, and of the database and gossip if the service uses them."
+    )
 
 
 class HealthChecker:
@@ -110,7 +114,7 @@ async def _run_check(check: HealthCheck) -> str:
         async with asyncio.timeout(_CHECK_TIMEOUT_S):
             return await check()
     except TimeoutError:
-        return f"no answer within {_CHECK_TIMEOUT_S:g} s"
+        return f"no response within {_CHECK_TIMEOUT_S:g} s"
     except Exception as error:  # noqa: BLE001 - any exception is reported as the check's error
         return describe_error(error)
 
@@ -127,7 +131,7 @@ def open_health_socket(settings: Settings, name: str) -> Iterator[socket.socket 
         yield None
     elif configured.startswith("unix:"):
         with open_unix_socket(
-            Path(configured.removeprefix("unix:").replace("//", "/")), setting=SETTING, listener="program"
+            Path(configured.removeprefix("unix:").replace("//", "/")), setting=SETTING, listener="process"
         ) as sock:
             yield sock
     elif configured:
@@ -143,13 +147,13 @@ def open_health_socket(settings: Settings, name: str) -> Iterator[socket.socket 
 def _open_default_socket(directory: Path, name: str) -> Iterator[socket.socket | None]:
     """Open a socket that is named after the service. If that fails, yield `None`, because it is optional."""
     for file in (f"{name}.sock", f"{name}-{os.getpid()}.sock"):
-        opened = open_unix_socket(directory / file, setting=SETTING, listener="program")
+        opened = open_unix_socket(directory / file, setting=SETTING, listener="process")
         try:
             sock = opened.__enter__()
         except AddressInUseError:  # Another process with this name runs on this host, or is about to exit.
             continue
         except InvalidSettingsError as error:
-            log.warning("this program does not tell of its health", reason=str(error))
+            log.warning("health endpoint disabled", reason=str(error))
             break
         try:
             yield sock
@@ -198,10 +202,10 @@ async def _handle_connection(health: HealthChecker, reader: asyncio.StreamReader
 async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, str]:
     # a request line has a method, a target and a version
     if len(line) != 3 or not line[2].startswith("HTTP/1."):  # noqa: PLR2004
-        return 400, '{"problems":["this is no request of HTTP/1"]}'
+        return 400, '{"problems":["not a valid HTTP/1 request"]}'
     method, target, _ = line
     if method not in ("GET", "HEAD"):
-        return 405, '{"problems":["there is only GET here"]}'
+        return 405, '{"problems":["only GET and HEAD are supported"]}'
     match target.partition("?")[0]:
         case "/health":
             report = await health.get_report()
@@ -209,7 +213,7 @@ async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, s
         case "/live":
             return 200, '{"live":true}'
         case _:
-            return 404, '{"problems":["there is /health and /live"]}'
+            return 404, '{"problems":["unknown path; use /health or /live"]}'
 
 
 def _format_response(status: int, body: str, *, with_body: bool) -> bytes:

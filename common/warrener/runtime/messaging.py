@@ -73,7 +73,7 @@ async def consume_forever(
             finally:
                 await subscription.close()
         except BrokerUnavailableError as error:
-            log.debug("hearing nothing", queues=[queue.name for queue in queues], reason=str(error))
+            log.debug("subscription unavailable, retrying", queues=[queue.name for queue in queues], reason=str(error))
             if on_unavailable is not None:
                 on_unavailable(error)
         await backoff.wait()

@@ -104,16 +104,16 @@ async def _supervise(main: Callable[[], Coroutine[Any, Any, None]], name: str, s
         if loop.time() < stopping_s + _SIGNAL_DEBOUNCE_S:
             return  # `timeout` and some terminals send a signal twice: to the process and to its process group.
         if stopping_s > 0:
-            _force_exit(name, "a second signal came")
+            _force_exit(name, "received a second signal")
         stopping_s = loop.time()
-        log.info("stopping", program=name, signal=signum.name, seconds=stop_timeout.total_seconds())
+        log.info("stopping", service=name, signal=signum.name, seconds=stop_timeout.total_seconds())
         task.cancel()
-        loop.call_later(stop_timeout.total_seconds(), _force_exit, name, "it did not stop in time")
+        loop.call_later(stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired")
 
     _reset_signals_after_fork()
     for signum in _SIGNALS:
         loop.add_signal_handler(signum, on_signal, signum)
-    gc_task = asyncio.create_task(collect_garbage_periodically(), name="tidying")
+    gc_task = asyncio.create_task(collect_garbage_periodically(), name="garbage collection")
     try:
         await asyncio.wait([task])
     finally:
@@ -172,7 +172,7 @@ def _get_exit_code(name: str, error: BaseException | None) -> int:
         return _report_error(
             name, next((cause for cause in expected if isinstance(cause, InvalidRequestError)), expected[0])
         )
-    log.error("the program failed", program=name, exc_info=error)
+    log.error("service failed", service=name, exc_info=error)
     return EXIT_TRY_AGAIN
 
 
@@ -192,11 +192,11 @@ def _report_error(name: str, error: WarrenerError) -> int:
 def schedule_forced_exit(stop_timeout: timedelta, name: str) -> None:
     """Force the process to exit after the stop timeout, for a shutdown that no signal has triggered."""
     asyncio.get_running_loop().call_later(
-        stop_timeout.total_seconds(), _force_exit, name, "it did not stop in time"
+        stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired"
     )  # fmt: skip
 
 
 def _force_exit(name: str, reason: str) -> None:
-    log.error("ended at once", program=name, reason=reason)
+    log.error("forcing exit", service=name, reason=reason)
     sys.stderr.flush()
     os._exit(EXIT_TRY_AGAIN)

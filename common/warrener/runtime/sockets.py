@@ -41,12 +41,12 @@ def open_unix_socket(path: Path, *, setting: str, listener: str) -> Iterator[soc
     """
     if not path.is_absolute():
         raise InvalidSettingsError(
-            f"{setting}: unix:{path} is no absolute path; give unix:/path/to/socket or http://127.0.0.1:port"
+            f"{setting}: unix:{path} is not an absolute path; use unix:/path/to/socket or http://127.0.0.1:port"
         )
     if len(os.fsencode(path)) > MAX_PATH_BYTES:
         raise InvalidSettingsError(
-            f"{setting}: the path of the socket {path} is longer than {MAX_PATH_BYTES} bytes, which no"
-            f" system takes; choose a shorter WARRENER_STATE or {setting}"
+            f"{setting}: the socket path {path} is longer than the system's limit of {MAX_PATH_BYTES} bytes; "
+            f"choose a shorter WARRENER_STATE or {setting}"
         )
     _remove_stale_socket(path, setting, listener)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -69,9 +69,9 @@ def _remove_stale_socket(path: Path, setting: str, listener: str) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        raise InvalidSettingsError(f"{setting}: cannot make {path.parent}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{setting}: cannot create {path.parent}: {error.strerror}") from error
     if not stat.S_ISSOCK(mode):
-        raise InvalidSettingsError(f"{setting}: {path} is there and is no socket; move it away or choose another path")
+        raise InvalidSettingsError(f"{setting}: {path} exists and is not a socket; move it away or choose another path")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(2)
         try:
@@ -80,7 +80,7 @@ def _remove_stale_socket(path: Path, setting: str, listener: str) -> None:
             path.unlink(missing_ok=True)
             return
         except OSError as error:
-            raise InvalidSettingsError(f"{setting}: cannot tell whether {path} is in use: {error}") from error
+            raise InvalidSettingsError(f"{setting}: cannot determine whether {path} is in use: {error}") from error
     raise AddressInUseError(
         f"another {listener} already listens on {path}; stop it, or choose another WARRENER_STATE or {setting}"
     )
@@ -108,16 +108,18 @@ def _remove_own_socket(path: Path, inode: int) -> None:
 
 def parse_http_address(url: str, *, setting: str) -> tuple[str, int]:
     """Return the host and port of an `http://host:port` URL, or raise `InvalidSettingsError`."""
-    hint = "give unix:/path/to/socket or http://127.0.0.1:port"
+    hint = "use unix:/path/to/socket or http://127.0.0.1:port"
     try:
         parts = urlsplit(url)
         port = parts.port
     except ValueError as error:
-        raise InvalidSettingsError(f"{setting}: {url!r} is no address to listen on: {error}; {hint}") from error
+        raise InvalidSettingsError(f"{setting}: {url!r} is not a valid listen address: {error}; {hint}") from error
     if parts.scheme == "https":
-        raise InvalidSettingsError(f"{setting}: Warrener speaks no TLS here; let a proxy stand in front, and {hint}")
+        raise InvalidSettingsError(
+            f"{setting}: this listener does not support TLS; put a TLS proxy in front of it, and {hint}"
+        )
     if parts.scheme != "http" or not parts.hostname or port is None or parts.path not in ("", "/"):
-        raise InvalidSettingsError(f"{setting}: {url!r} is no address to listen on; {hint}")
+        raise InvalidSettingsError(f"{setting}: {url!r} is not a valid listen address; {hint}")
     return parts.hostname, port
 
 
@@ -127,7 +129,7 @@ def resolve_bind_address(url: str, *, setting: str) -> tuple[socket.AddressFamil
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     except OSError as error:
-        raise InvalidSettingsError(f"{setting}: there is no address for {host}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{setting}: cannot resolve {host}: {error.strerror}") from error
     return family, address
 
 
@@ -145,7 +147,7 @@ def open_tcp_socket(
         try:
             sock.bind(address)
         except OSError as error:
-            reason = "another program listens there" if error.errno == errno.EADDRINUSE else error.strerror
+            reason = "the address is already in use" if error.errno == errno.EADDRINUSE else error.strerror
             raise InvalidSettingsError(f"{setting}: cannot listen on {url}: {reason}") from error
         sock.listen(_BACKLOG)
         yield sock

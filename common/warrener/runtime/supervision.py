@@ -42,5 +42,5 @@ async def run_with_restarts(component: str, work: Callable[[], Awaitable[None]])
             await work()
         except Exception:
             raise_if_cancelled(before)
-            log.exception("a part of this program failed; it starts again after a pause", part=component)
+            log.exception("component failed, restarting after a delay", component=component)
         await backoff.wait()

@@ -75,9 +75,9 @@ class BrokerWatchdog:
         """Return an error message if no probe has arrived recently, and an empty string otherwise."""
         age_s = self.get_probe_age_s()
         if age_s is None:
-            return "no probe has come through the broker yet"
+            return "no probe message has arrived through the broker yet"
         if age_s > self._config.lost_after_s:
-            return f"no probe has come through the broker for {age_s:.0f} s"
+            return f"no probe message has arrived through the broker for {age_s:.0f} s"
         return ""
 
     async def run(self) -> None:
@@ -133,15 +133,14 @@ class BrokerWatchdog:
         reason = self._last_error or "its connections look healthy"
         if self._failure_count >= self._config.max_failures:
             raise BrokerUnavailableError(
-                f"{self._service_name} hears nothing through the broker ({reason}), "
-                f"and {self._failure_count - 1} new connections did not"
-                " help; it ends, to be started anew by its supervisor"
+                f"{self._service_name} receives no messages from the broker ({reason}), and reconnecting "
+                f"{self._failure_count - 1} times did not help; exiting so that its supervisor restarts it"
             )
         log.warning(
-            "nothing comes through the broker; connecting anew",
-            program=self._service_name,
+            "no messages from the broker, reconnecting",
+            service=self._service_name,
             seconds=round(silent_s),
-            why=reason,
+            reason=reason,
         )
         self._silence_start_s = now_s
         self._broker.reconnect(f"no probe came back for {silent_s:.0f} s")

@@ -61,11 +61,11 @@ def parse_rate(text: str, burst: int | None = None) -> StartRate:
     """
     found = re.fullmatch(r"([1-9][0-9]{0,5})/(.{1,30})", text.strip())
     if found is None:
-        raise ValueError(f"{text[:40]!r} is no rate; write starts and a time, such as 100/1m")
+        raise ValueError(f"{text[:40]!r} is not a rate; write a number of starts per period, such as 100/1m")
     starts, per = int(found[1]), found[2]
     per_s = parse_duration(per if per[0].isdigit() else f"1{per}").total_seconds()
     if per_s < 1:
-        raise ValueError("the time of a rate is 1s or more")
+        raise ValueError("the period of a rate must be 1s or more")
     min_burst = math.ceil(starts / per_s * _TOKEN_DRAW_INTERVAL_S)
     if burst is not None and burst < min_burst:
         raise ValueError(f"a rate of {text} cannot be reached with a burst below {min_burst}")
@@ -146,7 +146,8 @@ def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> l
     problems = (
         f"there is no limit {name}{suggest_name(name, maximums)}; set one: `warrener limits set {name} 5`"
         if maximum is None
-        else f"a task takes {weight} of the limit {name}, which is {maximum}: take less, or raise it"
+        else f"a task needs {weight} units of the limit {name}, whose maximum is {maximum}; request fewer, "
+        "or raise the limit"
         for (name, weight, _), maximum in known
         if maximum is None or 0 < maximum < weight
     )

@@ -67,7 +67,7 @@ def validate_partition_path(path: str, *, allow_wildcards: bool = False) -> str:
     ):
         rule = (
             f"segments of letters, digits and . : = + @ , _ -{', or one *' * allow_wildcards}; "
-            f"{MAX_PATH_LENGTH} characters in all"
+            f"up to {MAX_PATH_LENGTH} characters in total"
         )
         raise ValueError(f"expected a path such as sst/2026-03-01 ({rule}), got {describe_value(path)}")
     return path

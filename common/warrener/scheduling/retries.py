@@ -60,7 +60,7 @@ def parse_duration(value: Any) -> timedelta:
     else:
         seconds = value
     if not 0 <= seconds <= MAX_DURATION.total_seconds():  # This also rejects NaN.
-        raise ValueError(f"a duration lies between 0 and {MAX_DURATION.days} days")
+        raise ValueError(f"a duration must be between 0 and {MAX_DURATION.days} days")
     return timedelta(seconds=seconds)
 
 
@@ -127,7 +127,9 @@ _MAX_STEPS = 20
 def _parse_factor(value: str) -> float:
     found = _FACTOR.fullmatch(value.replace(" ", ""))
     if found is None or not 1 < float(found[1]) <= _MAX_FACTOR:
-        raise ValueError(f"{value[:40]!r} is no growth; write 2x (more than 1x, at most 100x), or a list of steps")
+        raise ValueError(
+            f"{value[:40]!r} is not a growth factor; write 2x (more than 1x, at most 100x), or a list of steps"
+        )
     return float(found[1])
 
 
@@ -136,7 +138,7 @@ def _parse_growth(value: Any, parse: Any) -> Any:
     if isinstance(value, str):
         return _parse_factor(value)
     if not isinstance(value, (list, tuple)) or not 1 <= len(value) <= _MAX_STEPS:
-        raise ValueError(f"expected a factor such as 2x, or a list of 1 to {_MAX_STEPS} growing steps")
+        raise ValueError(f"expected a factor such as 2x, or a list of 1 to {_MAX_STEPS} increasing steps")
     steps = tuple(parse(step) for step in value)
     if any(after <= before for before, after in pairwise(steps)):
         raise ValueError("each step must be larger than the one before")
@@ -148,7 +150,7 @@ def _parse_bytes(value: Any) -> int:
         raise ValueError("expected a size, such as 4GiB")  # noqa: TRY004 - pydantic collects ValueErrors
     size = parse_size(value) if isinstance(value, str) else value
     if not 0 < size <= MAX_MEMORY_BYTES:
-        raise ValueError("a size of memory lies between 1 byte and 1024 TiB")
+        raise ValueError("a memory size must be between 1 byte and 1024 TiB")
     return size
 
 
@@ -194,15 +196,15 @@ class ResourceGrowth(BaseModel):
     @classmethod
     def _accept_a_bare_max(cls, value: Any) -> Any:
         if not isinstance(value, dict):
-            raise ValueError("expected what grows, such as {timeout: 2x, max: 4h}")  # noqa: TRY004
+            raise ValueError("expected a mapping of the resources to increase, such as {timeout: 2x, max: 4h}")  # noqa: TRY004
         growing = [name for name in ("memory", "timeout") if value.get(name) is not None]
         maximum = value.get("max")
         if not growing:
-            raise ValueError("says nothing that grows: write timeout: 2x, or memory: 2x")
+            raise ValueError("specifies no resource to increase; write timeout: 2x, or memory: 2x")
         if maximum is None or isinstance(maximum, (dict, GrowthLimits)):
             return value
         if len(growing) > 1:
-            raise ValueError("max: memory and timeout grow, so write max: {memory: 256GiB, timeout: 4h}")
+            raise ValueError("max: both memory and timeout grow, so write max: {memory: 256GiB, timeout: 4h}")
         return value | {"max": {growing[0]: maximum}}
 
     def compute_amount(self, resource: GrowableResource, initial: float, times: int) -> float | None:
@@ -241,9 +243,10 @@ DEFAULT_RETRY_CAUSES: frozenset[str] = frozenset(
 """The failure causes that are retried if `on` is not set."""
 
 _AUTOMATIC_RETRY_HINT = (
-    "is tried again by itself and costs no retry; leave it out (`on_lost` says what follows a lost worker)"
+    "is retried automatically and does not count against `retry`; "
+    "remove it (`on_lost` controls what happens when a worker is lost)"
 )
-_NEVER_RETRIED_HINT = "is never tried again, because another try would end alike; leave it out"
+_NEVER_RETRIED_HINT = "is never retried, because another attempt would fail in the same way; remove it"
 UNCOUNTED_CAUSES = {
     **dict.fromkeys(("lost", "preempted", "target_down"), _AUTOMATIC_RETRY_HINT),
     **dict.fromkeys(("template", "refused", "cancelled", "poison"), _NEVER_RETRIED_HINT),
@@ -266,7 +269,8 @@ def _parse_cause(value: Any) -> str:
         raise ValueError(f"'{value}' {UNCOUNTED_CAUSES[value]}")
     suggestion = suggest_name(value, COUNTED_CAUSES)
     raise ValueError(
-        f"{format_name(value)!r} is no cause{suggestion}; there are {', '.join(COUNTED_CAUSES)}, and codes: exit:75"
+        f"{format_name(value)!r} is not a failure cause{suggestion}; expected {', '.join(COUNTED_CAUSES)}, "
+        "or an exit code such as exit:75"
     )
 
 
@@ -275,7 +279,7 @@ CauseName = Annotated[str, BeforeValidator(_parse_cause)]
 
 def _validate_override_size(change: Mapping[str, Mapping[str, Json]]) -> Mapping[str, Mapping[str, Json]]:
     if len(dump_json(change)) > _MAX_OVERRIDE_BYTES:
-        raise ValueError(f"has more than {_MAX_OVERRIDE_BYTES // 1024} KiB: pass large data in files")
+        raise ValueError(f"is larger than {_MAX_OVERRIDE_BYTES // 1024} KiB; pass large data in files")
     return change
 
 
@@ -321,7 +325,7 @@ class RetryPolicy(BaseModel):
             return {"count": value}
         if isinstance(value, (dict, RetryPolicy)):
             return value
-        raise ValueError("expected how many further tries, such as 3, or a mapping such as {count: 3, delay: 10s}")
+        raise ValueError("expected a number of retries, such as 3, or a mapping such as {count: 3, delay: 10s}")
 
     def should_retry(self, cause: str, exit_code: int | None = None) -> bool:
         """Return whether a failure with this cause and exit code is retryable, regardless of the retries left."""

@@ -12,7 +12,7 @@ from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.core.ids import get_run_shard
 
 MAX_DETECTION_S, MAX_RECOVERY_S = 20.0, 10.0
-_BROKER_UNAVAILABLE_LOG = '"broker is away'
+_BROKER_UNAVAILABLE_LOG = '"broker unreachable'
 
 
 async def inject_partitions(campaign: Campaign) -> None:

@@ -44,9 +44,7 @@ async def test_later_migration_requires_tables_not_to_be_in_use(
         async with other.transaction():
             await other.execute(f"SELECT FROM {used}")
             async with asyncio.timeout(30):
-                with pytest.raises(
-                    StoreUnavailableError, match=r"^the tables must be .* stop the schedulers for a moment"
-                ):
+                with pytest.raises(StoreUnavailableError, match=r"^the schema must be .* stop the schedulers briefly"):
                     await store.migrate(shards=SHARDS)
             await other.execute("SELECT FROM logs")
         await store.migrate(shards=SHARDS)
@@ -193,7 +191,7 @@ async def test_lost_response_times_out_quickly_and_discards_connection(
 
 @pytest.mark.parametrize("url", ["nonsense", "mysql://host/db", "sqlite://", "sqlite:///:memory:", "", "postgresql//x"])
 def test_invalid_url_error_names_setting(url: str) -> None:
-    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_STORE is no URL .* give postgresql://"):
+    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_STORE is not a valid database URL; use postgresql://"):
         open_store(url)
 
 

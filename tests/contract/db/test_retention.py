@@ -167,18 +167,18 @@ async def test_incomplete_or_invalid_run_is_not_restored(store: Store) -> None:
     rows = [{"table": row.table, **row.fields} for row in gone]
     tasks = [row for row in rows if row["table"] == "tasks"]
     for damaged, reason in (
-        ([row for row in rows if row is not tasks[0]], "3 tasks, and the archive has 2"),
-        ([row for row in rows if row["table"] != "runs"], "only a part"),
+        ([row for row in rows if row is not tasks[0]], "3 tasks, but the archive contains 2"),
+        ([row for row in rows if row["table"] != "runs"], "only part"),
         ([row | {"state": "running"} for row in rows], "had not finished"),
-        ([row | {"finished_at": "soon"} for row in rows], "damaged row"),
-        ([row | {"finished_at": "2026-03-01T12:00:00"} for row in rows], "no offset from UTC"),
-        ([row | {"state": ["failed"]} for row in rows], "state is no str"),
-        ([row | {"shard": 77} for row in rows], "shard 77, which this deployment does not have"),
+        ([row | {"finished_at": "soon"} for row in rows], "corrupt row"),
+        ([row | {"finished_at": "2026-03-01T12:00:00"} for row in rows], "no UTC offset"),
+        ([row | {"state": ["failed"]} for row in rows], "state is not of type str"),
+        ([row | {"shard": 77} for row in rows], "shard 77, which this installation does not have"),
     ):
         with pytest.raises(InvalidRequestError, match=reason):
             await store.transact(lambda tx, damaged=damaged: tx.retention.restore_run(run.id, damaged, NOW))  # type: ignore[misc]
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row("k")])))
-    with pytest.raises(InvalidRequestError, match="belongs to run"):
+    with pytest.raises(InvalidRequestError, match="is now used by run"):
         await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
     assert await store.read(lambda tx: tx.tasks.list_by_run(run.id)) == []
 

@@ -30,7 +30,7 @@ async def test_failed_guard_rolls_back_all_changes(store: Store) -> None:
     await insert_tasks(store, first, second)
     first.state = second.state = TaskState.DISPATCHED
     changes = [TaskChange(first, TaskState.READY, 0), TaskChange(second, TaskState.READY, 7)]
-    with pytest.raises(FencedError, match="changed by another program"):
+    with pytest.raises(FencedError, match="another process"):
         await store.transact(lambda tx: tx.write(ChangeSet(tasks=changes)))
     assert {row.state for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))} == {TaskState.READY}
 

@@ -166,9 +166,9 @@ async def test_readers_do_not_wait_for_writers(store: Store, url: str) -> None:
 
 @pytest.mark.parametrize("moment", [datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)])
 async def test_timestamp_that_cannot_be_read_back_is_rejected_on_write(store: Store, moment: datetime) -> None:
-    with pytest.raises(StoreRejectedError, match="too near to an end of the calendar"):
+    with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
         await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[make_run_row(logical_time=moment)])))
-    with pytest.raises(StoreRejectedError, match="too near to an end of the calendar"):
+    with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
         await store.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("host", "h", "me", "", moment)))
 
 

@@ -39,7 +39,7 @@ async def test_stale_socket_is_replaced(settings: Settings) -> None:
 
 async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings) -> None:
     (settings.state / "gateway.sock").write_text("precious")
-    with pytest.raises(InvalidSettingsError, match="is no socket"):
+    with pytest.raises(InvalidSettingsError, match="is not a socket"):
         await run(settings)
     assert (settings.state / "gateway.sock").read_text() == "precious"
 
@@ -49,10 +49,10 @@ async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings
     [
         ("http://127.0.0.1:8000", "", "needs a token"),
         ("http://0.0.0.0:8000", TOKEN, "reachable from other hosts"),
-        ("https://127.0.0.1:8000", TOKEN, "speaks no TLS"),
-        ("http://127.0.0.1", TOKEN, "no address to listen on"),
-        ("tcp:80", TOKEN, "no address to listen on"),
-        ("unix:relative.sock", "", "no absolute path"),
+        ("https://127.0.0.1:8000", TOKEN, "does not support TLS"),
+        ("http://127.0.0.1", TOKEN, "not a valid listen address"),
+        ("tcp:80", TOKEN, "not a valid listen address"),
+        ("unix:relative.sock", "", "not an absolute path"),
         (f"unix:/tmp/{'x' * 120}", "", "longer than 107 bytes"),
     ],
 )

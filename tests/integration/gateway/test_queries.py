@@ -110,7 +110,7 @@ async def test_long_poll_returns_unchanged_status_on_timeout(client: AsyncClient
 
 async def test_wait_returns_when_run_finishes_or_raises_on_timeout(client: AsyncClient, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    with pytest.raises(TimeoutError, match="still accepted; it goes on"):
+    with pytest.raises(TimeoutError, match="still accepted; the run was not cancelled"):
         await submitted.wait(0.1)
     await set_run_state(store, submitted.id, "cancelled")
     assert (await submitted.wait(5)).state == "cancelled"

@@ -36,7 +36,7 @@ async def test_forged_or_invalid_dispatch_is_dead_lettered_and_not_run() -> None
     assert not executor.started
     assert owner.has_no_message(ClaimBatch)
     assert [delivery.headers["origin_routing_key"] for delivery in found] == ["job"] * 3
-    assert "no scheduler of this deployment signed" in found[0].headers["reason"]
+    assert "not signed by a scheduler of this installation" in found[0].headers["reason"]
     assert {delivery.headers["origin_kind"] for delivery in found} == {"orders/1"}
     assert not len(owner.get_queue("orders.job"))
 

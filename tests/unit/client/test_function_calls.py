@@ -164,8 +164,8 @@ async def test_cancelling_call_at_any_point_cancels_its_run() -> None:
     ("result", "error", "sentence"),
     [
         ({"state": "failed", "cause": "exit", "message": "no"}, FailureCause.EXIT, r"sums\.add \(run r\): no"),
-        ({"state": "failed", "cause": "of a later version"}, FailureCause.ERROR, "it has failed"),
-        ({"state": "cancelled"}, FailureCause.CANCELLED, "it has been cancelled"),
+        ({"state": "failed", "cause": "of a later version"}, FailureCause.ERROR, "the run failed"),
+        ({"state": "cancelled"}, FailureCause.CANCELLED, "the run was cancelled"),
     ],
 )
 def test_failure_names_function_and_cause(result: dict[str, Any], error: FailureCause, sentence: str) -> None:
@@ -175,7 +175,7 @@ def test_failure_names_function_and_cause(result: dict[str, Any], error: Failure
 
 
 def test_error_for_result_no_longer_in_database_names_run() -> None:
-    with pytest.raises(NotFoundError, match="run r has left the store"):
+    with pytest.raises(NotFoundError, match="run r and its result are no longer in the database"):
         ADD.get_output(RunResult(run="r"))
 
 
@@ -184,7 +184,7 @@ def test_error_for_result_no_longer_in_database_names_run() -> None:
     [
         ({"path": "a.png"}, "path of sums.add must be a list or another iterable .*, not a str; itertools.repeat"),
         ({"size": 64}, "size of sums.add must be a list .*, not a int"),
-        ({}, "needs an argument to go over"),
+        ({}, "needs at least one iterable argument"),
     ],
 )
 def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str, Any], sentence: str) -> None:

@@ -53,11 +53,11 @@ def test_all_workflow_problems_are_included_in_error() -> None:
 
 
 def test_response_from_other_server_is_not_mistaken_for_gateway() -> None:
-    with pytest.raises(GatewayUnavailableError, match="not the gateway's"):
+    with pytest.raises(GatewayUnavailableError, match="not from a gateway"):
         responses.parse_response(httpx.Response(502, text="<html>"), AT)
-    with pytest.raises(GatewayUnavailableError, match="not the gateway's"):
+    with pytest.raises(GatewayUnavailableError, match="not from a gateway"):
         responses.parse_response(httpx.Response(200, text="<html>"), AT)
-    with pytest.raises(GatewayUnavailableError, match="not a gateway's"):
+    with pytest.raises(GatewayUnavailableError, match="not a valid gateway response"):
         responses.parse_view(RunDetailView, {"hello": 1})
 
 
@@ -84,7 +84,7 @@ def test_other_server_at_gateway_address_is_reported() -> None:
     with WebServer().serve() as web:
         web.pages["/health"] = FakeResponse(b"<html>")
         with (
-            pytest.raises(GatewayUnavailableError, match="another program answers there"),
+            pytest.raises(GatewayUnavailableError, match="the server at this address is not a gateway"),
             Client(web.url("")) as client,
         ):
             client.get_health()
@@ -133,7 +133,7 @@ def test_client_waits_for_gateway_that_is_still_starting(lock: str, waits: bool,
         HttpRequest("POST", "/runs", idempotent=False), overload_timeout_s=10
     ).next_delay_s(error)
     assert (pause_s is not None) == waits
-    assert ("see what it says" in str(error)) == waits
+    assert ("check its output" in str(error)) == waits
 
 
 def test_submission_gets_idempotency_key_before_first_try() -> None:
@@ -186,7 +186,7 @@ def test_non_ascii_text_is_sent_as_utf8_and_lone_surrogate_escaped() -> None:
 
 
 def test_too_deeply_nested_workflow_is_rejected() -> None:
-    with pytest.raises(InvalidWorkflowError, match="the workflow: it is nested too deeply"):
+    with pytest.raises(InvalidWorkflowError, match="the workflow: nested too deeply"):
         requests.serialize_definition({"tasks": deep(200_000)})
 
 
@@ -210,7 +210,7 @@ def test_gateway_address_is_read_from_environment(monkeypatch: pytest.MonkeyPatc
     at = address.resolve_gateway_address(None, None)
     assert (at.base_url, at.socket, at.headers) == ("http://127.0.0.1:8080", None, {"Authorization": "Bearer secret"})
     assert address.resolve_gateway_address("unix:/tmp/x.sock", "").socket == "/tmp/x.sock"
-    with pytest.raises(InvalidRequestError, match="'gateway:80', no address of a gateway"):
+    with pytest.raises(InvalidRequestError, match=r"not a valid gateway address \(got 'gateway:80'\)"):
         address.resolve_gateway_address("gateway:80", None)
 
 

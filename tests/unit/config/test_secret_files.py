@@ -37,7 +37,7 @@ def test_setting_is_read_from_file_with_whitespace_stripped(monkeypatch: pytest.
 def test_variable_and_file_variable_are_mutually_exclusive(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_written(tmp_path / "token", "abc")))
     monkeypatch.setenv("WARRENER_TOKEN", "def")
-    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_TOKEN_FILE: WARRENER_TOKEN is set too"):
+    with pytest.raises(InvalidSettingsError, match=r"^WARRENER_TOKEN_FILE: WARRENER_TOKEN is also set"):
         Settings.read()
 
 
@@ -84,8 +84,11 @@ def test_missing_file_binary_file_and_directory_are_all_reported(
         Settings.read()
     assert str(caught.value).splitlines() == [
         f"WARRENER_BROKER_FILE: there is no file {tmp_path}/nothing",
-        f"WARRENER_STORE_FILE: {tmp_path} is a folder; a mount of a file that is missing makes one",
-        f"WARRENER_TOKEN_FILE: {tmp_path}/bytes is no text in UTF-8",
+        (
+            f"WARRENER_STORE_FILE: {tmp_path} is a directory; "
+            "a container engine creates one if the mounted file does not exist"
+        ),
+        f"WARRENER_TOKEN_FILE: {tmp_path}/bytes is not valid UTF-8 text",
     ]
 
 

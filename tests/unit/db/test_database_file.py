@@ -38,7 +38,7 @@ async def test_store_is_unavailable_while_database_file_is_missing(store: Store,
     moved = path.rename(path.with_suffix(".away"))
     for use in (store.transact(beat), store.read(lambda tx: tx.schedulers.list_all())):
         with pytest.raises(
-            StoreUnavailableError, match=r"was deleted or moved while Warrener has it open.*start again"
+            StoreUnavailableError, match=r"was deleted or moved while Warrener had it open.*start Warrener again"
         ):
             await use
     moved.rename(path)
@@ -75,7 +75,7 @@ async def test_corrupt_database_is_rejected_at_startup_with_advice(path: Path, c
     raw = path.read_bytes()
     path.write_bytes(content or raw[:4096] + bytes(len(raw) - 4096))
     store = open_store(f"sqlite:///{path}")
-    with pytest.raises(StoreRejectedError, match=r"is damaged or no database .* put a backup in its place"):
+    with pytest.raises(StoreRejectedError, match=r"is corrupt or is not a database .* replace it with a backup"):
         await store.migrate(shards=2)
     await store.close()
 

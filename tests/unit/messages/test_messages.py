@@ -206,20 +206,22 @@ def test_malicious_json_is_rejected(raw: bytes) -> None:
 @pytest.mark.parametrize(("kind", "maximum"), [("alert/1", "262,144"), ("heartbeat/1", "524,288")])
 def test_message_over_size_limit_of_its_kind_is_rejected(kind: str, maximum: str) -> None:
     raw = b"{}".ljust(int(maximum.replace(",", "")) + 1)
-    with pytest.raises(InvalidMessageError, match=f"at most {maximum} are read"):
+    with pytest.raises(InvalidMessageError, match=rf"too large: .* \(limit: {maximum}\)"):
         decode(kind, raw, MESSAGE_TYPES[kind])
     with pytest.raises(InvalidMessageError, match="is missing"):
         decode(kind, raw[:-1], MESSAGE_TYPES[kind])
 
 
 def test_newer_message_version_error_suggests_upgrade() -> None:
-    with pytest.raises(InvalidMessageError, match=r"^a submit/2 message: this program reads submit/1; upgrade it"):
+    with pytest.raises(
+        InvalidMessageError, match=r"^received a submit/2 message, but this service supports submit/1; upgrade"
+    ):
         decode("submit/2", b"{}", SubmitMessage, ClaimBatch)
 
 
 @pytest.mark.parametrize(("kind", "named"), [("what/1", "what/1"), ("", r"\(none\)"), ("orders/1", "orders/1")])
 def test_unexpected_kind_error_lists_expected_kinds(kind: str, named: str) -> None:
-    with pytest.raises(InvalidMessageError, match=rf"kind {named} does not belong here; expected claims/1, submit/1"):
+    with pytest.raises(InvalidMessageError, match=rf"unexpected message kind {named}; expected claims/1, submit/1"):
         decode(kind, b"{}", SubmitMessage, ClaimBatch)
 
 

@@ -214,7 +214,7 @@ def test_archive_import_rejects_forged_rows(events_harness: EventsHarness) -> No
     ):
         with pytest.raises(InvalidRequestError, match=description):
             _import(events_harness, outer, forged)
-    with pytest.raises(InvalidRequestError, match="when that run has ended"):
+    with pytest.raises(InvalidRequestError, match="after that run has finished"):
         _import(
             events_harness, inner, _changed(archived[inner], "runs", parent=events_harness.start_run({"a": call()}))
         )

@@ -79,7 +79,9 @@ def test_only_first_few_unknown_limits_are_reported() -> None:
 
 
 def test_weight_above_limit_is_rejected_unless_limit_is_zero() -> None:
-    assert "takes 4 of the limit tape, which is 3" in check_limit_uses([LimitUse("tape", 4)], {"tape": 3})[0]
+    assert (
+        "needs 4 units of the limit tape, whose maximum is 3" in check_limit_uses([LimitUse("tape", 4)], {"tape": 3})[0]
+    )
     assert check_limit_uses([LimitUse("tape", 4)], {"tape": 0}) == []
 
 

@@ -126,12 +126,14 @@ def test_cause_is_retried_if_listed_and_not_excluded(written, cause, code, again
 
 @pytest.mark.parametrize("name", ["exit:0", "exit:256", "exit:-9", "exit:", "exit:01", "exti", "preempted", 3, None])
 def test_invalid_cause_is_rejected(name):
-    with pytest.raises(ValidationError, match=r"cause|by itself"):
+    with pytest.raises(ValidationError, match=r"cause|retried automatically"):
         RetryPolicy.model_validate({"on": [name]})
 
 
 def test_misspelled_cause_error_suggests_nearest_and_lists_all():
-    with pytest.raises(ValidationError, match=f"did you mean 'exit'.*there are {', '.join(COUNTED_CAUSES)}, and codes"):
+    with pytest.raises(
+        ValidationError, match=f"did you mean 'exit'.*expected {', '.join(COUNTED_CAUSES)}, or an exit code"
+    ):
         RetryPolicy.model_validate({"on": ["exti"]})
 
 
@@ -158,13 +160,14 @@ def test_growth_steps_are_applied_in_order():
 @pytest.mark.parametrize(
     ("wrong", "description"),
     [
-        ("2x", "expected what grows"), ({}, "says nothing that grows"), ({"timeout": "1x"}, "write 2x"),
+        ("2x", "expected a mapping of the resources"), ({}, "specifies no resource to increase"),
+        ({"timeout": "1x"}, "write 2x"),
         ({"timeout": "101x"}, "at most 100x"), ({"timeout": 2}, "expected a factor such as 2x"),
         ({"timeout": ["2h", "1h"]}, "larger than the one before"), ({"memory": ["much"]}, "is no size"),
         ({"memory": [True, 2]}, "expected a size, such as 4GiB"), ({"memory": [2.5]}, "expected a size"),
         ({"memory": [0]}, "between 1 byte and 1024 TiB"),
         ({"memory": "2x", "timeout": "2x", "max": "4h"}, "max: {memory: 256GiB, timeout: 4h}"),
-        ({"timeout": [f"{n}m" for n in range(1, 30)]}, "1 to 20 growing steps"),
+        ({"timeout": [f"{n}m" for n in range(1, 30)]}, "1 to 20 increasing steps"),
     ],
 )  # fmt: skip
 def test_invalid_growth_is_rejected(wrong, description):

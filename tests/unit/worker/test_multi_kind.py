@@ -150,9 +150,9 @@ def test_drained_kind_gains_no_slots_and_gives_up_its_own(worker: Worker) -> Non
 
 
 def test_unsatisfiable_bounds_are_rejected() -> None:
-    with pytest.raises(InvalidSettingsError, match="at least 11 slots together, of 9"):
+    with pytest.raises(InvalidSettingsError, match="minimums add up to 11 slots, but the worker has 9"):
         Worker(job=SlotBounds(9))
-    with pytest.raises(InvalidSettingsError, match="at least 4 slots and at most 2"):
+    with pytest.raises(InvalidSettingsError, match="a minimum of 4 slots but a maximum of 2"):
         Worker(job=SlotBounds(4, 2))
 
 

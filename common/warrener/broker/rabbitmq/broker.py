@@ -194,18 +194,18 @@ class RabbitMQBroker(AsyncCloseable):
             if not queues or not self._consume_connection.is_connected:
                 continue
             try:
-                with translate_errors("binding queues again"):
+                with translate_errors("rebinding queues"):
                     async with asyncio.timeout(self._timeout_s):
                         await self._rebind(queues)
             except BrokerUnavailableError as error:
-                log.debug("cannot bind queues again", reason=str(error))
+                log.debug("cannot rebind queues", reason=str(error))
 
     async def _rebind(self, queues: Sequence[QueueDeclaration]) -> None:
         connection = await self._consume_connection.get()
         try:
             await rebind_queues(connection, queues)
         except ChannelNotFoundEntity as error:
-            log.warning("an exchange or a queue is gone; making it anew", reason=describe_error(error))
+            log.warning("exchange or queue missing, declaring it again", reason=describe_error(error))
             await declare_exchanges(connection)
             await rebind_queues(connection, queues)
 

@@ -35,7 +35,7 @@ from warrener.core.backoff import compute_backoff_s
 from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError, InvalidSettingsError
 
 _URL_FORMAT_HINT = (
-    "give amqp://user:password@host:port/vhost, for a cluster amqp://user:password@one,two,three/vhost?queues=quorum"
+    "use amqp://user:password@host:port/vhost, or for a cluster amqp://user:password@one,two,three/vhost?queues=quorum"
 )
 _URL_ENCODING_HINT = (
     "Special characters in the user name, password or virtual host need percent-encoding:"
@@ -205,7 +205,7 @@ class ReconnectingConnection(Generic[T]):
                 continue  # This process was stalled, so frames that arrived in the meantime have not been read yet.
             silent_s = checked_at_s - getattr(connection.transport.connection, _LAST_FRAME_TIME_ATTR, checked_at_s)
             if silent_s > self._idle_timeout_s:
-                return f"nothing was heard from it for {silent_s:.0f} s"
+                return f"no data received from the broker for {silent_s:.0f} s"
         return lost.result()
 
     @staticmethod
@@ -215,7 +215,7 @@ class ReconnectingConnection(Generic[T]):
 
     def _on_connected(self) -> None:
         if self._failures:
-            log.info("broker is back", broker=self.address, connection=self._name)
+            log.info("broker connection restored", broker=self.address, connection=self._name)
         self._failures = 0
         self._connected.set()
 
@@ -224,7 +224,7 @@ class ReconnectingConnection(Generic[T]):
         self._failures += 1
         self._node_index += 1
         if self._failures == 1:
-            log.warning("broker is away, retrying", broker=self.address, connection=self._name, why=reason)
+            log.warning("broker unreachable, retrying", broker=self.address, connection=self._name, reason=reason)
 
     def _get_backoff_s(self) -> float:
         rounds = 1 + (self._failures - 1) // len(self._urls)
@@ -295,9 +295,8 @@ class ResourceAlarm:
             return ""
         name = _ALARM_NAMES.get(self.reason, "alarm")
         return (
-            f"the broker at {self._address} is blocked: {name} ({self.reason}); "
-            "it takes messages again when it has room:"
-            " let its queues drain, or give it more memory or disk"
+            f"the broker at {self._address} is blocked: {name} ({self.reason}); it will accept messages again "
+            "when the alarm clears, so let its queues drain, or give it more memory or disk space"
         )
 
     def build_blocked_error(self, kind: str) -> BrokerBlockedError:
@@ -307,10 +306,10 @@ class ResourceAlarm:
     def _activate(self, reason: str) -> None:
         self.reason = reason or "no reason given"
         self._cleared.clear()
-        log.warning("the broker is blocked", broker=self._address, why=self.reason)
+        log.warning("the broker is blocked", broker=self._address, reason=self.reason)
 
     def _clear(self) -> None:
         if self.reason:
-            log.info("the broker takes messages again", broker=self._address)
+            log.info("the broker accepts messages again", broker=self._address)
         self.reason = ""
         self._cleared.set()

@@ -96,11 +96,11 @@ async def _connect_and_diagnose(url: URL, queues: Sequence[str], owners: Sequenc
             async with asyncio.timeout(_TIMEOUT_S):
                 await connection.connect()
         alarm.watch(connection)
-        with translate_errors(f"looking at the broker at {address}"):
+        with translate_errors(f"inspecting the broker at {address}"):
             async with asyncio.timeout(_TIMEOUT_S):
                 return await _collect_diagnostics(connection, address, queues, owners, alarm)
     finally:
-        with suppress(BrokerUnavailableError), translate_errors("leaving the broker"):
+        with suppress(BrokerUnavailableError), translate_errors("closing the broker connection"):
             async with asyncio.timeout(_TIMEOUT_S):
                 await connection.close()
 

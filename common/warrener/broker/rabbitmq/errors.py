@@ -44,7 +44,7 @@ def translate_errors(operation: str) -> Iterator[None]:
     except asyncio.CancelledError as error:
         if task is None or task.cancelling() > cancel_count:
             raise
-        raise BrokerUnavailableError(f"{operation}: the connection was lost meanwhile") from error
+        raise BrokerUnavailableError(f"{operation}: the connection was lost") from error
     except AMQP_ERRORS as error:
         raise BrokerUnavailableError(f"{operation}: {describe_error(error)}") from error
 
@@ -54,12 +54,15 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, BrokerUnavailableError):
         return str(error)
     if isinstance(error, ProbableAuthenticationError):
-        return "the broker refused the user or the password; check WARRENER_BROKER"
+        return "the broker rejected the user name or password; check WARRENER_BROKER"
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "timed out"
     if isinstance(error, InvalidFrameError) and "Connection.OpenOk" in _get_error_text(error):
         # The library discards the broker's message here, but these are the only possible causes.
-        return "the broker refused the virtual host (missing, or not this user's); check WARRENER_BROKER"
+        return (
+            "the broker rejected the virtual host (it does not exist, or this user has no access); "
+            "check WARRENER_BROKER"
+        )
     if isinstance(error, asyncio.CancelledError):
         return "the connection was lost"
     return explain_connection_error(_get_error_text(error))

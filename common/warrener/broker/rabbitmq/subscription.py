@@ -159,7 +159,7 @@ class AmqpSubscription:
             except (BrokerUnavailableError, *AMQP_ERRORS) as error:
                 self._record_failure(error)
                 if isinstance(error, TimeoutError):
-                    self._connection.reconnect("a channel did not answer in time")
+                    self._connection.reconnect("a channel did not respond in time")
                 await backoff.wait()
             except Exception:  # An unexpected error must not stop the subscription.
                 log.exception("subscription failed unexpectedly", queues=list(self._queues))
@@ -227,7 +227,9 @@ class AmqpSubscription:
             could_take = self._consuming and not self._arrived and not self._unacked
             stalled_checks = stalled_checks + 1 if waiting and could_take and self._delivery_count == before else 0
             if stalled_checks >= _MAX_STALLED_CHECKS:
-                raise BrokerUnavailableError(f"{waiting} messages wait and none is delivered; consuming anew")
+                raise BrokerUnavailableError(
+                    f"{waiting} messages are queued but none is being delivered; resubscribing"
+                )
 
     async def _wait_for_failure(self) -> bool:
         try:
@@ -322,7 +324,7 @@ class AmqpSubscription:
         # `ReconnectingConnection` already logs a lost connection.
         elif self._connection.is_connected and self._last_logged_error != describe_error(error):
             self._last_logged_error = describe_error(error)
-            log.warning("cannot consume, retrying", queues=list(self._queues), why=self._last_logged_error)
+            log.warning("cannot consume, retrying", queues=list(self._queues), reason=self._last_logged_error)
 
 
 async def _count_messages(channel: Channel, queue: str) -> int:

@@ -137,13 +137,13 @@ async def declare_queues(channel: Channel, queues: Iterable[QueueDeclaration], *
             )
         except ChannelPreconditionFailed as error:
             raise BrokerUnavailableError(
-                f"the queue {queue.name} exists with other arguments: {' '.join(map(str, error.args))}; delete it, or"
-                " give all programs the same version, and the same queues= in WARRENER_BROKER"
+                f"the queue {queue.name} exists with different arguments: {' '.join(map(str, error.args))}; "
+                "delete it, or run all services with the same version and the same queues= in WARRENER_BROKER"
             ) from error
         except ChannelLockedResource as error:
             raise BrokerUnavailableError(
-                f"the queue {queue.name} belongs to another connection; close that one first "
-                "(the broker may take half a minute to see that it is gone)"
+                f"the queue {queue.name} belongs to another connection; "
+                "close that one first (the broker may take half a minute to detect a dead connection)"
             ) from error
         for exchange, key in queue.bindings:
             await channel.queue_bind(queue.name, exchange, key)

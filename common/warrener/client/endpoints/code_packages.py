@@ -114,7 +114,7 @@ class SubmitAttachments(NamedTuple):
         path = Path(os.path.realpath(self.checkout / file))
         if not path.is_relative_to(self.checkout) or not path.is_file():
             raise InvalidRequestError(
-                f"this commit has no file {file}; name the workflow by its path within the repository"
+                f"this commit has no file {file}; specify the workflow by its path within the repository"
             )
         return path
 

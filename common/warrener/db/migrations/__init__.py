@@ -92,8 +92,9 @@ def _lock_tables(connection: Connection) -> None:
         if getattr(error.orig, "sqlstate", None) not in _LOCK_ERROR_CODES:
             raise
         raise StoreUnavailableError(
-            "the tables must be changed for this version of Warrener, but other programs keep them in use; if this"
-            " lasts, end long transactions (SELECT * FROM pg_stat_activity), or stop the schedulers for a moment"
+            "the schema must be migrated for this version of Warrener, but other processes keep the tables "
+            "locked; if this persists, end long transactions (SELECT * FROM pg_stat_activity), "
+            "or stop the schedulers briefly"
         ) from error
 
 

@@ -119,7 +119,7 @@ class SqlAlertQueries:
             condition = alerts.c.id.in_(processed.dropped) & alerts.c.sorted_at.is_(None)
             changed += self._connection.execute(delete(alerts).where(condition)).rowcount
         if changed != len(processed.kept) + len(processed.dropped):
-            raise FencedError("another desk has sorted these alerts meanwhile")
+            raise FencedError("another alert processor has already processed these alerts")
         if processed.repeated:
             increment = update(alerts).where(alerts.c.id == bindparam("of"))
             increment = increment.values(repeats=alerts.c.repeats + bindparam("times"))
@@ -269,7 +269,7 @@ class SqlNotificationQueries:
             update(_NOTIFICATIONS_TABLE).where(open_).values(content=notification.content)
         )
         if written.rowcount != 1:
-            raise FencedError("a letter was taken while alerts were added to it")
+            raise FencedError("a notification was claimed for sending while alerts were being added to it")
 
     def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
         query = select(_NOTIFICATIONS_TABLE).where(

@@ -246,30 +246,30 @@ class SqlRetentionQueries:
             raise InvalidRequestError(f"run {run} had not finished when it was archived")
         if len(task_rows) != run_row["tasks"]:
             raise InvalidRequestError(
-                f"run {run} has {run_row['tasks']} tasks, and the archive has {len(task_rows)} of them"
+                f"run {run} has {run_row['tasks']} tasks, but the archive contains {len(task_rows)} of them"
             )
         if (
             run_row["shard"] != get_run_shard(run)
             or self._connection.scalar(select(shards.c.shard).where(shards.c.shard == run_row["shard"])) is None
         ):
             raise InvalidRequestError(
-                f"run {run} belongs to shard {run_row['shard']}, which this deployment does not have"
+                f"run {run} belongs to shard {run_row['shard']}, which this installation does not have"
             )
         parent = self._connection.execute(select(runs).where(runs.c.id == run_row["parent"])).mappings().first()
         if parent is not None and (parent["owner"], parent["project"]) != (run_row["owner"], run_row["project"]):
             raise InvalidRequestError(
-                f"run {run} claims to be part of run {run_row['parent']}, which has another owner or project"
+                f"run {run} claims to be part of run {run_row['parent']}, which has a different owner or project"
             )
         if (
             parent is not None and parent["state"] not in FINAL_RUN_STATES
         ):  # The parent's task would take its result from this run.
             raise InvalidRequestError(
-                f"run {run} is part of run {run_row['parent']}; import it when that run has ended"
+                f"run {run} is part of run {run_row['parent']}; import it after that run has finished"
             )
         same = and_(*(runs.c[name] == run_row[name] for name in RunKey._fields))
         other = self._connection.scalar(select(runs.c.id).where(same, runs.c.id != run))
         if other is not None:
-            raise InvalidRequestError(f"the key {run_row['key']!r} of run {run} belongs to run {other} by now")
+            raise InvalidRequestError(f"the key {run_row['key']!r} of run {run} is now used by run {other}")
 
     def _insert(self, table: Table, rows: Sequence[Mapping[str, Any]]) -> int:
         """Insert those of the rows that do not exist yet, and return their number."""
@@ -358,7 +358,7 @@ def _group_by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, 
     for row in rows:
         if (table := _ARCHIVED_TABLES.get(str(row.get("table")))) is None:
             raise InvalidRequestError(
-                f"run {run} has a row of an unknown table in the archive: {str(row.get('table'))[:40]!r}"
+                f"the archive of run {run} contains a row of an unknown table: {str(row.get('table'))[:40]!r}"
             )
         try:
             found[table.name].append(
@@ -366,16 +366,18 @@ def _group_by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, 
             )
         except (TypeError, ValueError) as error:
             raise InvalidRequestError(
-                f"run {run} has a damaged row in the archive, of {table.name}: {error}"
+                f"the archive of run {run} contains a corrupt row in table {table.name}: {error}"
             ) from error
     if [row["id"] for row in found[runs.name]] != [run] or not found[workflows.name]:
-        raise InvalidRequestError(f"the archive has only a part of run {run}")
+        raise InvalidRequestError(f"the archive contains only part of run {run}")
     (run_row,) = found[runs.name]
     for name, table_rows in found.items():
         for row in table_rows:
             row.update(_INACTIVE_VALUES.get(name, {}))
             if not _belongs_to(run_row, name, row):
-                raise InvalidRequestError(f"run {run} has a row in the archive, of {name}, that belongs to another run")
+                raise InvalidRequestError(
+                    f"the archive of run {run} contains a row in table {name} that belongs to another run"
+                )
     return found
 
 
@@ -399,7 +401,7 @@ def _parse_value(column: Column[Any], value: Any) -> Any:
     if not isinstance(column.type, Timestamp):
         expected_type = column.type.python_type
         if not isinstance(value, (int, float) if expected_type is float else expected_type):
-            raise TypeError(f"{column.name} is no {expected_type.__name__}")
+            raise TypeError(f"{column.name} is not of type {expected_type.__name__}")
         if isinstance(value, int | float) and not abs(value) < 2**63:
             raise ValueError(f"{column.name} is out of range")
         if isinstance(value, str) and sanitize_for_storage(value) != value:
@@ -407,7 +409,7 @@ def _parse_value(column: Column[Any], value: Any) -> Any:
         return value
     moment = datetime.fromisoformat(value)
     if moment.tzinfo is None:
-        raise ValueError(f"{column.name} has no offset from UTC")
+        raise ValueError(f"{column.name} has no UTC offset")
     return moment
 
 

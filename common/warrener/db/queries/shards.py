@@ -90,7 +90,7 @@ class SqlShardQueries:
         found = {row.shard: row.epoch for row in rows}
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
         if lost:
-            raise FencedError(f"shards {', '.join(map(str, lost))} belong to another scheduler by now")
+            raise FencedError(f"another scheduler has taken over shards {', '.join(map(str, lost))}")
 
 
 class SqlSchedulerQueries:

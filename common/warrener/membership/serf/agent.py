@@ -74,65 +74,71 @@ _LOG_PATTERNS: tuple[tuple[re.Pattern[str], AgentProblemKind, str], ...] = tuple
         (
             r"Failed to join (\S+): (?:No installed keys could decrypt|Remote state is encrypted)",
             AgentProblemKind.KEY,
-            f"the member at {{0}} gossips with another key than this host: {_SAME_KEY_HINT}",
+            f"the member at {{0}} uses a different gossip key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"Failed to join (\S+): .*dial tcp (\S+): (?:.*: )?(.+)",
             AgentProblemKind.SEED,
-            "the seed {1} does not answer ({2}): is an agent up, its port open for TCP and UDP? It is tried again",
+            (
+                "the seed {1} does not respond ({2}); "
+                "check that its agent is running and its port is open for TCP and UDP; retrying"
+            ),
         ),
         (
             r"Failed to join (\S+): (.+)",
             AgentProblemKind.SEED,
-            "the seed {0} cannot be joined ({1}); it is tried again",
+            "cannot join the seed {0} ({1}); retrying",
         ),
         (
             r"Failed to resolve (\S+?): (.+)",
             AgentProblemKind.SEED,
-            "the seed {0} has no address ({1}): correct WARRENER_SEEDS or the name service; it is tried again",
+            "cannot resolve the seed {0} ({1}); correct WARRENER_SEEDS or DNS; retrying",
         ),
         (
             r"No installed keys could decrypt the message from=(\S+?)(?::\d+)?$",
             AgentProblemKind.STRANGER,
-            f"an agent at {{0}} gossips with another key than this host: {_SAME_KEY_HINT}",
+            f"an agent at {{0}} uses a different gossip key than this host: {_SAME_KEY_HINT}",
         ),
         (
             r"remote state is not encrypted from=(\S+?)(?::\d+)?$",
             AgentProblemKind.STRANGER,
-            f"an agent at {{0}} gossips without encryption, and is not let in: {_SAME_KEY_HINT}",
+            f"an agent at {{0}} was rejected because it does not use encryption: {_SAME_KEY_HINT}",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: address already in use",
             AgentProblemKind.PORT,
-            "another program listens on {0}, perhaps another Serf agent: end it, or give WARRENER_AGENT another port",
+            (
+                "another process is listening on {0}, perhaps another Serf agent; stop it, "
+                "or set another port in WARRENER_AGENT"
+            ),
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: permission denied",
             AgentProblemKind.PORT,
-            "this user may not listen on {0}: give WARRENER_AGENT a port above 1023",
+            "this user may not listen on {0}; set a port above 1023 in WARRENER_AGENT",
         ),
         (
             r"listen (?:tcp|udp) (\S+): bind: cannot assign requested address",
             AgentProblemKind.ADDRESS,
-            "{0} is no address of this host: correct WARRENER_AGENT",
+            "{0} is not an address of this host; correct WARRENER_AGENT",
         ),
         (
             r"Node name conflicts with another node at (\S+?)\. ",
             AgentProblemKind.NAME,
-            "the member at {0} has this one's name, as after a copy of a disk; a new one is taken",
+            "the member at {0} has the same name as this one, perhaps because a disk was cloned; choosing a new name",
         ),
         (
             r"minority in name conflict resolution",
             AgentProblemKind.NAME,
-            "another member has this member's name, and the pool keeps the other",
+            "another member has the same name as this one, and the pool has kept the other member",
         ),
         (
             r"Refuting a (?:suspect|dead) message \(from: (\S+?)\)",
             AgentProblemKind.SLOW,
-            "the member {0} did not hear this one in time: this host is overloaded, or packets get lost",
+            "the member {0} got no response from this one in time; this host is overloaded, or packets are being lost",
         ),
-        (r"^==> (?:Failed to start the Serf agent|Error [^:]+): (.+)", AgentProblemKind.OTHER, "Serf says: {0}"),
-        (r"^==> (Invalid .+|Failed .+)", AgentProblemKind.OTHER, "Serf says: {0}"),
+        (r"^==> (?:Failed to start the Serf agent|Error [^:]+): (.+)", AgentProblemKind.OTHER, "Serf reported: {0}"),
+        (r"^==> (Invalid .+|Failed .+)", AgentProblemKind.OTHER, "Serf reported: {0}"),
     )
 )
 
@@ -221,7 +227,7 @@ async def run_agent(
             running.cancel()
             await asyncio.wait([running])
             if not running.cancelled() and (error := running.exception()) is not None:
-                log.error("the supervisor of the Serf agent broke", exc_info=error)
+                log.error("Serf agent supervisor failed", exc_info=error)
 
 
 def find_serf_binary() -> str:
@@ -229,8 +235,8 @@ def find_serf_binary() -> str:
     found = shutil.which("serf")
     if found is None:
         raise InvalidSettingsError(
-            "WARRENER_AGENT: there is no program `serf` on the PATH of this host; install it (Debian and Ubuntu:"
-            " apt-get install serf), or unset WARRENER_AGENT to do without gossip"
+            "WARRENER_AGENT: `serf` was not found on the PATH of this host; install it (Debian and Ubuntu: "
+            "apt-get install serf), or unset WARRENER_AGENT to run without gossip"
         )
     return found
 
@@ -266,7 +272,7 @@ class SerfAgentSupervisor:
                 reason = await self._run_once()
             finally:
                 self.directory.delete_url()
-            log.warning("the Serf agent ended; it is started again after a pause", reason=reason)
+            log.warning("Serf agent exited, restarting after a delay", reason=reason)
             await backoff.wait()
 
     async def _run_once(self) -> str:
@@ -275,7 +281,7 @@ class SerfAgentSupervisor:
         try:
             child = await self._start()
         except OSError as error:
-            return f"it cannot be started: {error}"
+            return f"the agent cannot be started: {error}"
         reading = asyncio.create_task(self._read_log(child))
         checking = asyncio.create_task(self._run_health_checks())
         ending = asyncio.create_task(child.wait())
@@ -318,8 +324,8 @@ class SerfAgentSupervisor:
         )  # fmt: skip
         directory.write_pid(child.pid)
         log.info(
-            "the Serf agent starts", member=self.name, bind=str(self.config.bind), seeds=len(self.config.seeds),
-            folder=str(directory.path),
+            "starting Serf agent", member=self.name, bind=str(self.config.bind), seeds=len(self.config.seeds),
+            directory=str(directory.path),
         )  # fmt: skip
         return child
 
@@ -336,19 +342,19 @@ class SerfAgentSupervisor:
                 async with await self._connect() as serf:
                     await serf.get_stats()
                     if first:
-                        log.info("the Serf agent runs", member=self.name)
+                        log.info("Serf agent is running", member=self.name)
                     first, misses = False, 0
                     self.ready.set()
                     if self.config.seeds and loop.time() >= rejoin_at_s:
                         rejoin_at_s = loop.time() + timeouts.rejoin_interval_s
                         await serf.join(self.config.seeds)
             except SerfError as error:
-                log.debug("the Serf agent did not answer", reason=str(error))
+                log.debug("Serf agent did not respond", reason=str(error))
                 # A starting agent is not listening yet, so early failures do not count. An exit or a longer silence is
                 # still detected.
                 misses += not first or pause_s >= timeouts.check_interval_s
             pause_s = min(2 * pause_s, timeouts.check_interval_s) if first else timeouts.check_interval_s
-        return f"it did not answer {misses} times"
+        return f"the agent failed {misses} health checks in a row"
 
     async def _connect(self) -> SerfClient:
         port, auth = self._rpc
@@ -371,7 +377,7 @@ class SerfAgentSupervisor:
 
     def _handle_log_line(self, line: str) -> None:
         self._log_tail.append(line)
-        log.debug("the Serf agent says", line=line)
+        log.debug("Serf agent output", line=line)
         if parse_joined_count(line):
             for cured in (AgentProblemKind.SEED, AgentProblemKind.KEY):
                 self._logged_problems.pop(cured, None)
@@ -386,7 +392,7 @@ class SerfAgentSupervisor:
         if message != problem.message or now_s - at_s > _REPEAT_WARNING_S:
             self._logged_problems[problem.kind] = problem.message, now_s
             if problem.kind is AgentProblemKind.SLOW:
-                log.info("gossip took this host for dead", reason=problem.message)
+                log.info("other members suspected that this host had failed", reason=problem.message)
             else:
                 log.warning("the Serf agent has a problem", problem=problem.kind.value, reason=problem.message)
 
@@ -401,7 +407,7 @@ class SerfAgentSupervisor:
             self.directory.delete_name()
         if found:
             return found[-1].message
-        return f"it ended with {code}; its last words: {self._log_tail[-1] if self._log_tail else 'none'}"
+        return f"the agent exited with code {code}; last log line: {self._log_tail[-1] if self._log_tail else 'none'}"
 
     # Shutdown
 

@@ -57,7 +57,7 @@ class SerfAgentConfig:
     tags: Mapping[str, str] = field(default_factory=dict)
 
     def __repr__(self) -> str:
-        return f"AgentPlan({self.bind}, {self.host!r})"
+        return f"SerfAgentConfig({self.bind}, {self.host!r})"
 
 
 async def build_agent_config(settings: Settings) -> SerfAgentConfig:
@@ -68,8 +68,8 @@ async def build_agent_config(settings: Settings) -> SerfAgentConfig:
     """
     if settings.gossip != Settings.model_fields["gossip"].default:
         raise InvalidSettingsError(
-            f"WARRENER_{'AGENT' if settings.agent else 'JOIN'} and WARRENER_GOSSIP are both set: the first runs an"
-            " agent within this program, the second uses one beside it; unset one of them"
+            f"WARRENER_{'AGENT' if settings.agent else 'JOIN'} and WARRENER_GOSSIP are both set: the first "
+            "makes this service run its own agent, and the second selects an existing agent; unset one of them"
         )
     return SerfAgentConfig(
         bind=await _resolve_address("WARRENER_AGENT", settings.agent or f"0.0.0.0:{DEFAULT_GOSSIP_PORT}"),
@@ -123,7 +123,7 @@ def _split_host_port(variable: str, text: str) -> tuple[str, int]:
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65_536:  # noqa: PLR2004 - the range of valid ports
         raise InvalidSettingsError(
-            f"{variable}: {text!r} is no address; give host:port, or a host alone for port {DEFAULT_GOSSIP_PORT}"
+            f"{variable}: {text!r} is not a valid address; use host:port, or only a host for port {DEFAULT_GOSSIP_PORT}"
         )
     return host, int(port)
 
@@ -133,7 +133,7 @@ async def _resolve_address(variable: str, text: str) -> GossipAddress:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise InvalidSettingsError(f"{variable}: there is no address for {host}: {error.strerror}") from error
+        raise InvalidSettingsError(f"{variable}: cannot resolve {host}: {error.strerror}") from error
     return GossipAddress(str(found[0][4][0]), port)
 
 

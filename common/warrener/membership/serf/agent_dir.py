@@ -51,16 +51,16 @@ class AgentDirectory:
             descriptor = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             raise InvalidSettingsError(
-                f"WARRENER_STATE: the Serf agent cannot keep its files in {self.path}: {error.strerror}"
+                f"WARRENER_STATE: the Serf agent cannot store its files in {self.path}: {error.strerror}"
             ) from error
         with close_on_fork(descriptor):
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
                 raise InvalidSettingsError(
-                    f"WARRENER_AGENT: another program of this host already runs the agent of {self.path}; one agent is"
-                    f" enough for a host: give this program WARRENER_GOSSIP=agent://{self.path} instead, or a"
-                    " WARRENER_STATE of its own"
+                    f"WARRENER_AGENT: another process on this host is already running the agent in {self.path}; "
+                    f"a host needs only one agent, so set WARRENER_GOSSIP=agent://{self.path} for this service "
+                    "instead, or give it its own WARRENER_STATE"
                 ) from None
             yield
 

@@ -58,7 +58,7 @@ async def broadcast_config(
             try:
                 await membership.serve_queries(CONFIG_EVENT_NAME, lambda: encode_signed(published, signer))
             except MembershipUnavailableError as error:
-                log.debug("questions for the configuration cannot be answered", reason=str(error))
+                log.debug("cannot serve configuration queries", reason=str(error))
             await backoff.wait()
 
     async with asyncio.TaskGroup() as tasks:
@@ -69,13 +69,13 @@ async def broadcast_config(
             published = latest if is_newer else published
             try:
                 if is_newer:
-                    log.info("telling the pool a new configuration", version=latest.version)
+                    log.info("broadcasting new configuration", version=latest.version)
                     await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(latest, signer))
                 # Republish the tag periodically, because an agent loses its tags when it restarts.
                 if latest.version and (is_newer or rounds % _REPUBLISH_EVERY_ROUNDS == 0):
                     await membership.set_tags({CONFIG_VERSION_TAG: str(latest.version)})
             except (MembershipUnavailableError, InvalidRequestError) as error:
-                log.warning("the configuration cannot be told; it is tried again", reason=str(error))
+                log.warning("cannot broadcast the configuration, retrying", reason=str(error))
                 rounds = -1
             rounds += 1
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -103,7 +103,7 @@ class ConfigSubscriber:
                 async for payload in self._membership.iter_events(CONFIG_EVENT_NAME):
                     self._apply_if_newer(payload)
             except MembershipUnavailableError as error:
-                log.debug("the configuration cannot be followed", reason=str(error))
+                log.debug("cannot receive configuration updates", reason=str(error))
             await backoff.wait()
 
     async def _poll_version(self) -> None:
@@ -113,7 +113,7 @@ class ConfigSubscriber:
                     for _, payload in await self._membership.query(CONFIG_EVENT_NAME):
                         self._apply_if_newer(payload)
             except MembershipUnavailableError as error:
-                log.debug("the configuration cannot be asked for", reason=str(error))
+                log.debug("configuration query failed", reason=str(error))
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _get_latest_version(self) -> int:
@@ -129,7 +129,7 @@ class ConfigSubscriber:
         try:
             broadcast = decode_signed(payload, self._verifier, ConfigBroadcast)
         except (ForgedMessageError, InvalidMessageError) as error:
-            log.warning("passed over a configuration", reason=str(error))
+            log.warning("ignored an invalid configuration broadcast", reason=str(error))
             return
         if broadcast.version > self.version:
             self.version = broadcast.version

@@ -65,7 +65,7 @@ class SerfMembership(AsyncCloseable):
         return membership
 
     def __repr__(self) -> str:
-        return f"SerfGossip({self._address})"
+        return f"SerfMembership({self._address})"
 
     async def list_members(self) -> Sequence[Member]:
         return _to_members(await self._run_command(SerfClient.list_members))
@@ -181,7 +181,7 @@ class SerfMembership(AsyncCloseable):
 
     async def _connect(self) -> SerfClient:
         if self._closed:
-            raise MembershipUnavailableError("this gossip was closed")
+            raise MembershipUnavailableError("the membership client was closed")
         host, port, auth_key = self._locate()
         return await SerfClient.connect(host, port, auth_key=auth_key, response_timeout=self._response_timeout)
 
@@ -213,7 +213,7 @@ class SerfMembership(AsyncCloseable):
             yield
         except KeyRejectedError as error:
             raise MembershipUnavailableError(
-                f"the Serf agent at {self._address} refused the key: {error.reason}; "
+                f"the Serf agent at {self._address} rejected the key: {error.reason}; "
                 "put its rpc_auth into WARRENER_GOSSIP, as serf://key@host:port"
             ) from error
         except CommandRejectedError as error:

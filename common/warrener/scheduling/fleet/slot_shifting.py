@@ -67,15 +67,21 @@ def check_slot_bounds(task_queues: Mapping[str, SlotBounds], budget: int) -> str
     """Return why the bounds cannot be satisfied with `budget` slots in total, or None if they can."""
     for task_queue, bounds in task_queues.items():
         if bounds.minimum > bounds.maximum:
-            return f"{task_queue} has at least {bounds.minimum} slots and at most {bounds.maximum}; swap them"
+            return f"{task_queue} has a minimum of {bounds.minimum} slots but a maximum of {bounds.maximum}; swap them"
     minimum, maximum = (
         sum(entry.minimum for entry in task_queues.values()),
         sum(entry.maximum for entry in task_queues.values()),
     )
     if minimum > budget:
-        return f"the lanes have at least {minimum} slots together, of {budget}; give the worker more, or them less"
+        return (
+            f"the kinds' minimums add up to {minimum} slots, but the worker has {budget}; "
+            "give the worker more slots, or lower the minimums"
+        )
     if maximum < budget:
-        return f"the lanes have at most {maximum} slots together, of {budget}; give the worker fewer, or them more"
+        return (
+            f"the kinds' maximums add up to {maximum} slots, but the worker has {budget}; "
+            "give the worker fewer slots, or raise the maximums"
+        )
     return None
 
 

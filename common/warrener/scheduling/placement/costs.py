@@ -135,7 +135,7 @@ def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[
         "missing": get_cache_miss_cost_ms(candidate, node.cached),
         "speed": get_speed_cost_ms(candidate, node),
         "shared": get_sharing_cost_ms(candidate, node),
-        "load and strikes": node.delay_ms,
+        "load and failures": node.delay_ms,
     }
     return {name: cost for name, cost in components.items() if cost}
 

@@ -163,10 +163,12 @@ def parse_cron(text: str) -> CronExpression:
         ValueError: If the expression is invalid. The message suggests a correction.
     """
     if text.strip().lower() == "@reboot":
-        raise ValueError("a schedule has no reboot; start the workflow with `warrener schedules trigger`")
+        raise ValueError("@reboot is not supported; start the workflow with `warrener schedules trigger`")
     fields = _NICKNAMES.get(text.strip().lower(), text).upper().split()
     if len(fields) != len(_COLUMNS):
-        message = f"a cron line has five fields (minute, hour, day, month, weekday), and this one has {len(fields)}"
+        message = (
+            f"a cron expression has five fields (minute, hour, day, month, weekday), but this one has {len(fields)}"
+        )
         raise ValueError(message + "; for seconds, write `every: 30s`" * (len(fields) > len(_COLUMNS)))
     column_terms = [(column, term) for column, field in zip(_COLUMNS, fields, strict=True) for term in field.split(",")]
     listed = {column for column, field in zip(_COLUMNS, fields, strict=True) if "," in field}
@@ -210,7 +212,7 @@ def _validate_term(column: _CronColumn, term: str, *, is_only_term: bool) -> Non
         column.field.parse(term)
     except CronSimError:
         raise ValueError(
-            f"'{printable_term}' is no {column.name}: write {low} to {high}, *, a range, or a list"
+            f"'{printable_term}' is not a valid {column.name}: write {low} to {high}, *, a range, or a list"
         ) from None
     if step and span != "*" and not dash:
         raise ValueError(f"{printable_term} has a step after a single value; write a range, as {low}-{high}/{step}")
@@ -226,5 +228,5 @@ def _get_uneven_step_warning(column: _CronColumn, term: str) -> str | None:
     if not is_whole or not step or not (rest := len(column.values) % int(step)):
         return None
     units = f"{column.name.split()[0]}s"
-    gaps = "begins anew in each month" if column is _DAY else f"leaves gaps of {step} and {rest} {units}"
+    gaps = "restarts in each month" if column is _DAY else f"leaves gaps of {step} and {rest} {units}"
     return f"{term} {gaps}" + f"; for even gaps, write `every: {step}{column.unit}`" * bool(column.unit)

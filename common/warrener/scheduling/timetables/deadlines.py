@@ -21,7 +21,7 @@ def validate_wall_time(text: str) -> str:
         ValueError: If the time or the zone is invalid.
     """
     if (found := _WALL_TIME.fullmatch(text)) is None:
-        raise ValueError(f"'{format_name(text)}' is no time of day; write 06:00, or 06:00 Europe/Berlin")
+        raise ValueError(f"'{format_name(text)}' is not a time of day; write 06:00, or 06:00 Europe/Berlin")
     get_timezone(found[3] or "UTC")
     return text
 

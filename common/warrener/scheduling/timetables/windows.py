@@ -65,12 +65,15 @@ def parse_window(text: str) -> TimeWindow:
     first, last = _BOUND_PATTERN.fullmatch(start), _BOUND_PATTERN.fullmatch(end if dots else start)
     if first is None or last is None:
         units = "TODAY, HOUR, MINUTE, SECOND, LAST_RUN and LAST_SUCCESS"
-        raise ValueError(f"expected a window such as TODAY-6..TODAY, got {describe_value(text)}; there are {units}")
+        raise ValueError(f"expected a window such as TODAY-6..TODAY, got {describe_value(text)}; the units are {units}")
     window = TimeWindow(first[1], int(first[2] or 0), int(last[2] or 0))
     if first[1] != last[1]:
-        raise ValueError(f"both ends of a window have one unit; this has {first[1]} and {last[1]}")
+        raise ValueError(f"both ends of a window must use the same unit, got {first[1]} and {last[1]}")
     if window.size < 1:
-        raise ValueError(f"it can never be met, as it ends before it begins; write {end}..{start}")
+        raise ValueError(f"the window can never be met, because it ends before it begins; write {end}..{start}")
     if window.counts_runs and not -MAX_WINDOW_MEMBERS < window.first <= window.last <= 0:
-        raise ValueError(f"it can never be met: {window.unit} looks back, by fewer than {MAX_WINDOW_MEMBERS:,} runs")
+        raise ValueError(
+            f"the window can never be met: {window.unit} can refer only to past runs, "
+            f"fewer than {MAX_WINDOW_MEMBERS:,} back"
+        )
     return window

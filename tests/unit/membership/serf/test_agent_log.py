@@ -13,12 +13,12 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
         (
             "* Failed to join 127.0.0.1: No installed keys could decrypt the message",
             AgentProblemKind.KEY,
-            "the member at 127.0.0.1 gossips with another key than this host: the file of WARRENER_GOSSIP_KEY",
+            "the member at 127.0.0.1 uses a different gossip key than this host: the file of WARRENER_GOSSIP_KEY",
         ),
         (
             "* Failed to join 127.0.0.1: Remote state is encrypted and encryption is not configured",
             AgentProblemKind.KEY,
-            "another key",
+            "a different gossip key",
         ),
         (
             (
@@ -26,7 +26,7 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "from=10.1.2.3:52808"
             ),
             AgentProblemKind.STRANGER,
-            "an agent at 10.1.2.3 gossips with another key",
+            "an agent at 10.1.2.3 uses a different gossip key",
         ),
         (
             (
@@ -34,22 +34,22 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "from=127.0.0.1:52818"
             ),
             AgentProblemKind.STRANGER,
-            "an agent at 127.0.0.1 gossips without encryption",
+            "an agent at 127.0.0.1 was rejected because it does not use encryption",
         ),
         (
             "* Failed to join 127.0.0.1: dial tcp 127.0.0.1:27999: connect: connection refused",
             AgentProblemKind.SEED,
-            "the seed 127.0.0.1:27999 does not answer (connection refused)",
+            "the seed 127.0.0.1:27999 does not respond (connection refused)",
         ),
         (
             "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: i/o timeout",
             AgentProblemKind.SEED,
-            "the seed 10.0.0.9:7946 does not answer (i/o timeout)",
+            "the seed 10.0.0.9:7946 does not respond (i/o timeout)",
         ),
         (
             "* Failed to resolve meadow:7946: lookup meadow on 10.0.0.1:53: no such host",
             AgentProblemKind.SEED,
-            "the seed meadow:7946 has no address",
+            "cannot resolve the seed meadow:7946",
         ),
         (
             (
@@ -57,17 +57,17 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "27001: listen tcp 127.0.0.1:27001: bind: address already in use"
             ),
             AgentProblemKind.PORT,
-            "another program listens on 127.0.0.1:27001",
+            "another process is listening on 127.0.0.1:27001",
         ),
         (
             "==> Error starting RPC listener: listen tcp 127.0.0.1:27101: bind: address already in use",
             AgentProblemKind.PORT,
-            "another program listens on 127.0.0.1:27101",
+            "another process is listening on 127.0.0.1:27101",
         ),
         (
             "==> Failed to start the Serf agent: listen tcp 10.99.99.99:27009: bind: cannot assign requested address",
             AgentProblemKind.ADDRESS,
-            "10.99.99.99:27009 is no address of this host: correct WARRENER_AGENT",
+            "10.99.99.99:27009 is not an address of this host; correct WARRENER_AGENT",
         ),
         (
             (
@@ -75,22 +75,22 @@ from warrener.membership.serf.agent import AgentProblemKind, parse_agent_problem
                 "(Resolution enabled: true)"
             ),
             AgentProblemKind.NAME,
-            "the member at 127.0.0.1:27006 has this one's name",
+            "the member at 127.0.0.1:27006 has the same name as this one",
         ),
         (
             "[WARN] serf: minority in name conflict resolution, quitting [0 / 0]",
             AgentProblemKind.NAME,
-            "the pool keeps",
+            "the pool has kept",
         ),
         (
             "[WARN] memberlist: Refuting a suspect message (from: hare)",
             AgentProblemKind.SLOW,
-            "the member hare did not hear",
+            "the member hare got no response",
         ),
         (
             "==> Failed to start the Serf agent: Error creating Serf: key size must be 16, 24 or 32 bytes",
             AgentProblemKind.OTHER,
-            "Serf says: Error creating Serf: key size",
+            "Serf reported: Error creating Serf: key size",
         ),
     ],
 )

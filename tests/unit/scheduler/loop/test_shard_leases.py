@@ -108,7 +108,7 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(schedulers: Schedulers) ->
     frozen = schedulers.up.pop("c")
     had = set(frozen.epochs)
     await schedulers.rounds(6)
-    with pytest.raises(FencedError, match="belong to another scheduler"):
+    with pytest.raises(FencedError, match="another scheduler has taken over"):
         await frozen.renew()
     await frozen.acquire()  # Its old session has ended, and a new one starts.
     schedulers.up["c"] = frozen

@@ -179,7 +179,12 @@ def test_initial_division_respects_feasible_bounds(
 
 @pytest.mark.parametrize(
     ("budget", "description"),
-    [(4, None), (3, "at least 4 slots together, of 3;"), (6, None), (7, "at most 6 slots together, of 7;")],
+    [
+        (4, None),
+        (3, "minimums add up to 4 slots, but the worker has 3;"),
+        (6, None),
+        (7, "maximums add up to 6 slots, but the worker has 7;"),
+    ],
 )
 def test_bounds_may_use_whole_budget(budget: int, description: str | None) -> None:
     wrong = check_slot_bounds({"env": SlotBounds(2, 3), "job": SlotBounds(2, 3)}, budget)
@@ -189,5 +194,5 @@ def test_bounds_may_use_whole_budget(budget: int, description: str | None) -> No
 def test_swapped_bounds_are_reported() -> None:
     assert (
         check_slot_bounds({"env": SlotBounds(), "job": SlotBounds(3, 2)}, 4)
-        == "job has at least 3 slots and at most 2; swap them"
+        == "job has a minimum of 3 slots but a maximum of 2; swap them"
     )

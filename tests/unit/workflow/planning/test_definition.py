@@ -270,7 +270,8 @@ def test_all_problems_are_reported_together():
         ({**JOB, "timeout": "{{ params.t }}"}, "templates are allowed inside env, stage, job and call only"),
         ({**JOB, "on_lost": "retri"}, "did you mean 'retry'?"),
         ({**JOB, "retry": {"cuont": 1}}, "tasks.t.retry.cuont: unknown field 'cuont'; did you mean 'count'?"),
-        ({**JOB, "retry": {"on": ["exitt"]}}, "tasks.t.retry.on[0]: 'exitt' is no cause; did you mean 'exit'?"),
+        ({**JOB, "retry": {"on": ["exitt"]}}, ("tasks.t.retry.on[0]: 'exitt' is not a failure cause; "
+"did you mean 'exit'?")),
         ({**JOB, "needs": "u"}, "tasks.t.needs: expected a list, got the text 'u'; write [u]"),
         ({**JOB, "needs": [{"task": "u", "case": 5}]}, "tasks.t.needs[0].case: expected a list, got the number 5"),
         ({**JOB, "when": 5}, "tasks.t.when: expected an expression such as params.size > 10, got the number 5"),
@@ -293,7 +294,7 @@ def test_all_problems_are_reported_together():
         ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; a command is job: {argv: [PROGRAM"),
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
         ({**JOB, "retry": {"times": 3}}, "tasks.t.retry.times: unknown field 'times'; write retry: 3"),
-        ({**JOB, "retry": "many"}, "tasks.t.retry: expected how many further tries, such as 3, or a mapping"),
+        ({**JOB, "retry": "many"}, "tasks.t.retry: expected a number of retries, such as 3, or a mapping"),
         ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, "staged by file:, http:, https:, sftp:, scp:, not gopher:"),
         ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: only fetches; files go to file: or sftp:"),
         ({"env": {"requirements": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
@@ -754,7 +755,7 @@ def test_retry_grow_requires_valid_base_value(fields, description):
         ({"timeout": {"y": 1}}, "tasks.t.retry.change.timeout.y: the workflow has no such parameter"),
         ({"timeout": {"unused": 1}}, "no template of the task uses params.unused"),
         ({"exit:3": {"x": "many"}}, "tasks.t.retry.change.exit:3.x: "),
-        ({"lost": {"x": 1}}, "'lost' is tried again by itself"),
+        ({"lost": {"x": 1}}, "'lost' is retried automatically"),
         ({"timeout": {"x": "x" * 20_000}}, "has more than 16 KiB"),
     ],
 )

@@ -18,13 +18,15 @@ def test_unsupported_retry_cause_is_rejected_with_location_and_reason():
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse(WORKFLOW)
     template, lost = caught.value.problems
-    assert template.startswith("defaults.retry.on[0]: 'refused' is never tried again")
-    assert lost.startswith("tasks.a.retry.on[1]: 'lost' is tried again by itself and costs no retry; leave it out")
+    assert template.startswith("defaults.retry.on[0]: 'refused' is never retried")
+    assert lost.startswith(
+        "tasks.a.retry.on[1]: 'lost' is retried automatically and does not count against `retry`; remove it"
+    )
 
 
 def test_not_on_accepts_only_same_causes_as_on():
     retry = {"not_on": ["lost"]}
-    with pytest.raises(InvalidWorkflowError, match=r"retry\.not_on\[0\]: 'lost' is tried again by itself"):
+    with pytest.raises(InvalidWorkflowError, match=r"retry\.not_on\[0\]: 'lost' is retried automatically"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}, "retry": retry}}})
 
 

@@ -20,10 +20,10 @@ DAILY = {"cron": "@daily"}
     [
         ({}, "schedule: say when it fires"),
         (7, "schedule: expected a mapping"),
-        ("* * * * * *", "schedule.cron: a cron line has five fields"),
+        ("* * * * * *", "schedule.cron: a cron expression has five fields"),
         ({"cron": ["@daily", "0/40 * * * *"]}, "schedule.cron[1]: 0/40 has a step after a single value"),
-        ({"cron": "61 * * * *"}, "'61' is no minute"),
-        ({"cron": "*/0 * * * *"}, "'*/0' is no minute"),
+        ({"cron": "61 * * * *"}, "'61' is not a valid minute"),
+        ({"cron": "*/0 * * * *"}, "'*/0' is not a valid minute"),
         ({"cron": "0 0 */2 * MON"}, "can be read in two ways"),
         ({"cron": "0 0 8-31 * MON#1", "days": "both"}, "never comes"),
         ({"every": "1500ms"}, "schedule.every: must be whole seconds"),
@@ -71,7 +71,7 @@ def test_sub_workflow_cannot_have_schedule() -> None:
     ("schedule", "description"),
     [
         ({"cron": "*/45 * * * *"}, "gaps of 45 and 15 minutes"),
-        ({"cron": "0 0 */2 * *"}, "begins anew in each month"),
+        ({"cron": "0 0 */2 * *"}, "restarts in each month"),
         ({"every": "1d"}, "23 or 25 hours"),
         ({**DAILY, "zone": "Etc/GMT-1"}, "is UTC+1"),
         ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only among the `max_waiting` oldest"),

@@ -100,7 +100,9 @@ class RecordStream(ABC, Generic[T]):
         """Buffer a record. Only the connection's reader task calls this."""
         if len(self._records) >= _MAX_BUFFERED_RECORDS:
             self.end(
-                StreamOverflowError(f"{_MAX_BUFFERED_RECORDS} Serf events wait unread; take a full picture, start anew")
+                StreamOverflowError(
+                    f"{_MAX_BUFFERED_RECORDS} Serf events are unread; fetch the full state and open a new stream"
+                )
             )
         if self._end is None:
             self._records.append(record)
@@ -197,7 +199,7 @@ class SerfClient:
             async with asyncio.timeout(timeout_s):
                 streams = await asyncio.open_connection(host, port)
         except TimeoutError as error:
-            raise SerfTimeoutError(f"the Serf agent at {address} does not answer within {timeout_s:g} s") from error
+            raise SerfTimeoutError(f"the Serf agent at {address} did not respond within {timeout_s:g} s") from error
         except OSError as error:
             reason = error.strerror or str(error)
             raise SerfConnectionError(f"the Serf agent at {address} cannot be reached: {reason}") from error
@@ -366,7 +368,9 @@ class SerfClient:
 
         Pending calls and open streams fail with `SerfConnectionError`.
         """
-        self._fail(SerfConnectionError(f"the connection to the Serf agent at {self._address} was closed here"))
+        self._fail(
+            SerfConnectionError(f"the connection to the Serf agent at {self._address} was closed by this client")
+        )
         self._read_task.cancel()
         self._writer.close()
         await asyncio.wait([self._read_task])
@@ -398,7 +402,7 @@ class SerfClient:
                 f"the Serf agent at {self._address} did not answer {command} within {limit_s:g} s"
             ) from error
         except OSError as error:
-            raise SerfConnectionError(f"the Serf agent at {self._address} went away: {error}") from error
+            raise SerfConnectionError(f"lost the connection to the Serf agent at {self._address}: {error}") from error
         finally:
             self._calls.pop(seq, None)
             _discard_future(call.response)
@@ -411,12 +415,14 @@ class SerfClient:
                     self._route_part(part)
             self._fail(SerfConnectionError(f"the Serf agent at {self._address} closed the connection"))
         except OSError as error:
-            self._fail(SerfConnectionError(f"the Serf agent at {self._address} went away: {error}"))
+            self._fail(SerfConnectionError(f"lost the connection to the Serf agent at {self._address}: {error}"))
         except SerfProtocolError as error:
             self._fail(error)
         finally:
             # Whatever ended the reading, no call may be left waiting for a response.
-            self._fail(SerfConnectionError(f"the answers of the Serf agent at {self._address} are no longer read"))
+            self._fail(
+                SerfConnectionError(f"this client has stopped reading responses from the Serf agent at {self._address}")
+            )
             self._writer.close()
 
     def _route_part(self, part: ResponsePart) -> None:

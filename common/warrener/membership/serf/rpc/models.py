@@ -126,7 +126,7 @@ def parse_members(body: ResponseBody) -> tuple[SerfMember, ...]:
     """Parse the member list of a response or stream record."""
     listed = body.fields.get(b"Members") or []  # The agent encodes an empty list as nil.
     if not isinstance(listed, list):
-        raise SerfProtocolError("the Serf agent sent Members that are no list")
+        raise SerfProtocolError("the Serf agent sent a Members field that is not a list")
     return tuple(_parse_member(fields) for fields in listed)
 
 
@@ -167,7 +167,7 @@ def parse_query_record(body: ResponseBody) -> QueryReply | QueryDone:
         case "done":
             return QueryDone()
         case other:
-            raise SerfProtocolError(f"the Serf agent sent a record {other!r} to a query")
+            raise SerfProtocolError(f"the Serf agent sent a query record of the unknown type {other!r}")
 
 
 def parse_coordinate(body: ResponseBody) -> Coordinate | None:
@@ -176,7 +176,7 @@ def parse_coordinate(body: ResponseBody) -> Coordinate | None:
         return None
     fields = body.fields.get(b"Coord")
     if not isinstance(fields, dict) or not isinstance(fields.get(b"Vec"), list):
-        raise SerfProtocolError("the Serf agent sent a coordinate that is none")
+        raise SerfProtocolError("the Serf agent sent an invalid coordinate")
     return Coordinate(
         vector=tuple(_parse_float(value) for value in fields[b"Vec"]),
         height=_parse_float(fields.get(b"Height")),
@@ -189,7 +189,7 @@ def parse_key_report(body: ResponseBody) -> KeyReport:
     """Parse the response to a key management command."""
     keys = body.fields.get(b"Keys") or {}
     if not isinstance(keys, dict):
-        raise SerfProtocolError("the Serf agent sent Keys that are no map")
+        raise SerfProtocolError("the Serf agent sent a Keys field that is not a map")
     return KeyReport(
         members=_parse_int(body.fields.get(b"NumNodes")),
         responses=_parse_int(body.fields.get(b"NumResp")),
@@ -206,7 +206,7 @@ def parse_stats(body: ResponseBody) -> dict[str, dict[str, str]]:
 
 def _parse_member(fields: object) -> SerfMember:
     if not isinstance(fields, dict):
-        raise SerfProtocolError("the Serf agent sent a member that is no map")
+        raise SerfProtocolError("the Serf agent sent a member that is not a map")
     return SerfMember(
         name=decode_text(fields.get(b"Name")),
         host=_parse_ip(fields.get(b"Addr")),
@@ -229,7 +229,7 @@ def _parse_string_map(raw: object) -> dict[str, str]:
     if raw is None:
         return {}
     if not isinstance(raw, dict):
-        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where a map of texts belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} instead of a map of strings")
     return {decode_text(name): decode_text(value) for name, value in raw.items()}
 
 
@@ -240,11 +240,11 @@ def _parse_payload(body: ResponseBody) -> bytes:
 
 def _parse_float(raw: object) -> float:
     if not isinstance(raw, int | float):
-        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where a number belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} instead of a number")
     return float(raw)
 
 
 def _parse_int(raw: object) -> int:
     if not isinstance(raw, int):
-        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where a number belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} instead of a number")
     return raw

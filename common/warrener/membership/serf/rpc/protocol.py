@@ -106,7 +106,7 @@ def encode_request(command: str, seq: int, body: Mapping[str, object] | None = N
 def decode_text(raw: object) -> str:
     r"""Decode untrusted text. Bytes that are not valid UTF-8 become `\xNN`, so that they remain distinguishable."""
     if not isinstance(raw, bytes):
-        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} where text belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(raw).__name__} instead of a string")
     return raw.decode("utf-8", errors="backslashreplace")
 
 
@@ -128,7 +128,7 @@ class ResponseDecoder:
     def feed(self, data: bytes) -> list[ResponsePart]:
         """Add received bytes and return the parts that are now complete. Raise `SerfProtocolError` on invalid data."""
         if self._broken:
-            raise SerfProtocolError("the Serf agent's answers cannot be read since an earlier fault")
+            raise SerfProtocolError("the Serf agent's responses cannot be decoded after an earlier protocol error")
         try:
             self._unpacker.feed(data)
             return [_parse_part(item) for item in self._unpacker]
@@ -142,10 +142,10 @@ class ResponseDecoder:
 
 def _parse_part(item: object) -> ResponsePart:
     if not isinstance(item, dict):
-        raise SerfProtocolError(f"the Serf agent sent {type(item).__name__} where an answer belongs")
+        raise SerfProtocolError(f"the Serf agent sent {type(item).__name__} instead of a response")
     if b"Seq" not in item or b"Error" not in item:
         return ResponseBody(item)
     seq = item[b"Seq"]
     if not isinstance(seq, int):
-        raise SerfProtocolError("the Serf agent sent an answer whose Seq is no number")
+        raise SerfProtocolError("the Serf agent sent a response whose Seq is not a number")
     return ResponseHeader(seq, decode_text(item[b"Error"]))
