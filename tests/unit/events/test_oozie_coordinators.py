@@ -89,7 +89,7 @@ def test_apache_examples_wait_for_three_done_flags_and_announce_output(
 
 
 def test_duplicate_input_name_is_rejected() -> None:
-    with pytest.raises(InvalidWorkflowError, match=r"xml:\d+: there is a <data-in> 'input' already"):
+    with pytest.raises(InvalidWorkflowError, match=r"xml:\d+: duplicate <data-in> 'input'"):
         import_application("tests/coord-dataset-endOfMonths.xml", ConfinedDirectory(APACHE), given={})
 
 
@@ -150,8 +150,8 @@ def test_frequency_is_converted_to_schedule(tmp_path: Path, every: str, fields: 
     ("parts", "description"),
     [
         ("<input-logic><combine/></input-logic>", "<combine>"), (inputs(a="current(n)"), "-D n=VALUE"),
-        (inputs(a="current(coord:tzOffset())"), "only Oozie knows"),
-        ("<datasets><include>/etc/d.xml</include></datasets>", "below the folder"),
+        (inputs(a="current(coord:tzOffset())"), "() is not supported"),
+        ("<datasets><include>/etc/d.xml</include></datasets>", "in the import directory"),
     ],
 )  # fmt: skip
 def test_unsupported_line_is_reported_and_action_fails(tmp_path: Path, parts: str, description: str) -> None:

@@ -78,7 +78,7 @@ class ImportReport:
         if line not in self._lines:
             if len(self._lines) >= MAX_IMPORT_LINES:
                 raise InvalidWorkflowError(
-                    [f"{line}: an import has at most {MAX_IMPORT_LINES:,} lines in all its files"]
+                    [f"{line}: the imported files have more than {MAX_IMPORT_LINES:,} lines in total"]
                 )
             self._lines[line] = LineResult(line, text)
 

@@ -106,7 +106,7 @@ def parse_execution(text: str, source: str) -> RecordedExecution:
         raise InvalidWorkflowError(format_problems(problems, locate))
     execution = RecordedExecution(document.name, tasks)
     if cycle := _describe_cycle(execution):
-        raise InvalidWorkflowError([f"{source}: tasks need one another in a circle: {cycle}"])
+        raise InvalidWorkflowError([f"{source}: dependency cycle: {cycle}"])
     return execution
 
 
@@ -114,19 +114,19 @@ def _parse_document(text: str, problems: list[Problem]) -> _Document | None:
     try:
         value: Any = json.loads(text)
     except json.JSONDecodeError as error:
-        problems.append(Problem((), f"is no JSON: line {error.lineno}, column {error.colno}: {error.msg}"))
+        problems.append(Problem((), f"invalid JSON: line {error.lineno}, column {error.colno}: {error.msg}"))
         return None
     # The text has a number with thousands of digits, or thousands of nested brackets.
     except (ValueError, RecursionError):
-        problems.append(Problem((), "is no JSON that can be read: a number is too long, or it is nested too deep"))
+        problems.append(Problem((), "cannot parse the JSON: a number is too long, or the nesting is too deep"))
         return None
     if not isinstance(value, dict):
-        problems.append(Problem((), f"is no WfFormat: expected a mapping, got {describe_value(value)}"))
+        problems.append(Problem((), f"not a WfFormat document: expected a mapping, got {describe_value(value)}"))
     elif "schemaVersion" not in value:
-        problems.append(Problem((), "is no WfFormat: it says no schemaVersion"))
+        problems.append(Problem((), "not a WfFormat document: schemaVersion is missing"))
     elif value["schemaVersion"] != SCHEMA_VERSION:
-        message = f"is WfFormat {format_name(value['schemaVersion'])}, and only {SCHEMA_VERSION} is read here"
-        problems.append(Problem((), f"{message}; the tools of wfcommons.org bring older ones up to date"))
+        message = f"WfFormat {format_name(value['schemaVersion'])} is not supported, only {SCHEMA_VERSION}"
+        problems.append(Problem((), f"{message}; upgrade older files with the tools from wfcommons.org"))
     else:
         try:
             return _Document.model_validate(value)
@@ -154,15 +154,17 @@ def _validate_tasks(
     base_path: JsonPath = ("workflow", "specification", "tasks")
     for name, count in Counter(task.id for task in tasks).items():
         if count > 1:
-            yield Problem(base_path, f"{count} tasks have the id '{format_name(name)}'; an id names one task")
+            yield Problem(base_path, f"{count} tasks have the id '{format_name(name)}'; ids must be unique")
     if tasks and not seconds:
-        yield Problem((), "says nowhere how long a task ran (workflow.execution): only an execution can be replayed")
+        yield Problem(
+            (), "no task run times are recorded (workflow.execution); only a recorded execution can be replayed"
+        )
         return
     for count, task in enumerate(tasks):
         if count > MAX_PROBLEMS:
             return
         if task.id not in seconds:
-            message = f"of the task '{format_name(task.id)}' no runtimeInSeconds is told"
+            message = f"the task '{format_name(task.id)}' has no runtimeInSeconds"
             yield Problem(("workflow", "execution", "tasks"), message)
         for field, named in (("parents", task.parents), ("children", task.children)):
             for other in named:
@@ -194,7 +196,7 @@ def build_replay_workflow(
         name: The workflow name. By default it is derived from the name of the execution.
     """
     names = build_task_names(task.id for task in execution.tasks)
-    scaled = "" if time_scale == 1 else f", its run times times {time_scale:g}"
+    scaled = "" if time_scale == 1 else f", with run times multiplied by {time_scale:g}"
     workflow = Workflow(
         name or sanitize_workflow_name(execution.name, "replay"),
         description=f"A replay of {format_name(execution.name)}{scaled}",

@@ -123,7 +123,9 @@ def test_post_script_sets_result_and_receives_job_exit_code(directory: Path) -> 
 def test_missing_sub_dag_file_is_reported(directory: Path) -> None:
     dag = translated(directory, "SUBDAG EXTERNAL A later.dag")
     (verdict,) = judged(dag)
-    assert "there is no file 'later.dag'; if a PRE script makes it, import the DAG after that" in verdict
+    assert (
+        "there is no file 'later.dag'; if a PRE script creates it, import the DAG after the script has run" in verdict
+    )
 
 
 def test_unsupported_options_of_sub_dag_node_are_reported_per_line(directory: Path) -> None:
@@ -207,13 +209,13 @@ def test_resource_requests_are_translated(directory: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "verdict"),
     [
-        ("universe = java", "b.sub:1: no: universe = java: there is no universe 'java' here"),
-        ("+Project = 1", "b.sub:1: left out: +Project = 1: it is an attribute for HTCondor"),
+        ("universe = java", "b.sub:1: no: universe = java: the universe 'java' is not supported"),
+        ("+Project = 1", "b.sub:1: left out: +Project = 1: it is an HTCondor job attribute"),
         ("requirements = (Memory > 1)", "b.sub:1: no: requirements = (Memory > 1): the job runs on any worker"),
-        ("hold = true", "b.sub:1: no: hold = true: no job is put on hold here"),
-        ("request_cpus = x + 1", "b.sub:1: no: request_cpus = x + 1: only a number can be asked for"),
-        ("if version > 9", "b.sub:1: no: if version > 9: only HTCondor can decide this"),
-        ("include : x", "b.sub:1: no: include : x: 'include' of descriptions is not read"),
+        ("hold = true", "b.sub:1: no: hold = true: jobs are never put on hold"),
+        ("request_cpus = x + 1", "b.sub:1: no: request_cpus = x + 1: the resource request must be a constant number"),
+        ("if version > 9", "b.sub:1: no: if version > 9: only HTCondor can evaluate this"),
+        ("include : x", "b.sub:1: no: include : x: 'include' is not supported in submit descriptions"),
     ],
 )
 def test_unsupported_submit_command_is_reported_with_line_number(directory: Path, line: str, verdict: str) -> None:
@@ -252,7 +254,7 @@ def test_submit_conditionals_can_use_node_variables(directory: Path, variables: 
 
 def test_queue_count_above_one_is_reported_as_unsupported(directory: Path) -> None:
     assert judged(translated(directory, "JOB A b.sub", b_sub="executable = x\nqueue 2")) == [
-        "b.sub:2: no: queue 2: one job runs, and not 'queue 2'; make nodes of the others"
+        "b.sub:2: no: queue 2: 'queue 2' runs only one job; declare a node for each of the other jobs"
     ]
 
 
@@ -271,22 +273,22 @@ def test_inline_submit_description_can_be_shared_by_nodes(directory: Path) -> No
 def test_problems_in_all_files_are_reported_together(directory: Path) -> None:
     text = 'JOB A a.sub\nJOB A a.sub\nJBO C a.sub\nRETRY A many\nPARENT A CHILD Q\nVARS A x="1\nSPLICE S s.dag\n'
     assert problems(directory, f"{text}RETRY X 1\n", s_dag="PARENT A\n") == [
-        "x.dag:2: JOB: the name 'A' is taken, at x.dag:1",
+        "x.dag:2: JOB: the name 'A' is already used at x.dag:1",
         "x.dag:3: DAGMan has no command 'JBO'; did you mean 'JOB'?",
         "x.dag:4: RETRY: expected a whole number, got 'many'",
         'x.dag:6: VARS: expected name="value", got \'x="1\'',
-        "s.dag:1: PARENT: write it as PARENT NODE … CHILD NODE …",
+        "s.dag:1: PARENT: expected PARENT NODE … CHILD NODE …",
         "x.dag:5: there is no node 'Q'",
-        "x.dag:8: 'X' is no node",
+        "x.dag:8: 'X' is not a node",
     ]
 
 
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("JOB A a.sub\nINCLUDE x.dag", "x.dag:2: files name one another in a circle: x.dag → x.dag"),
-        ("SPLICE S s.dag", "s.dag:1: files name one another in a circle: x.dag → s.dag → x.dag"),
-        ("JOB A a.sub\nJOB B a.sub\nPARENT A CHILD B\nPARENT B CHILD A", "x.dag:1: nodes need one another in a circle"),
+        ("JOB A a.sub\nINCLUDE x.dag", "x.dag:2: the files reference each other in a cycle: x.dag → x.dag"),
+        ("SPLICE S s.dag", "s.dag:1: the files reference each other in a cycle: x.dag → s.dag → x.dag"),
+        ("JOB A a.sub\nJOB B a.sub\nPARENT A CHILD B\nPARENT B CHILD A", "x.dag:1: dependency cycle"),
         ("JOB A ../secret.sub", "x.dag:1: '../secret.sub' is outside the directory"),
         ("JOB A out.sub", "x.dag:1: 'out.sub' is outside the directory"),
         ("JOB A /etc/passwd", "x.dag:1: '/etc/passwd' is outside the directory"),
@@ -295,7 +297,7 @@ def test_problems_in_all_files_are_reported_together(directory: Path) -> None:
         ("JOB A fifo", "x.dag:1: 'fifo' cannot be read: it is not a file"),
         ("JOB A .", "x.dag:1: '.' cannot be read"),
         ("JOB A bytes", "x.dag:1: 'bytes' is not valid UTF-8 text (byte 1)"),
-        ("JOB A {\nexecutable = x", "x.dag:1: the description that begins here does not end"),
+        ("JOB A {\nexecutable = x", "x.dag:1: the inline submit description is not closed"),
         ("", "x.dag:1: the file has no nodes"),
         ("REJECT", "x.dag:1: REJECT marks this file"),
     ],
@@ -330,22 +332,22 @@ def test_exponentially_nested_includes_are_rejected(directory: Path) -> None:
 def test_total_size_of_job_arguments_is_limited(directory: Path) -> None:
     nodes = "".join(f"JOB n{n} b.sub\n" for n in range(1_100))
     sub = f"executable = x\narguments = {'y' * 65_000}\nqueue"
-    assert problems(directory, nodes, b_sub=sub) == ["its jobs have more than 64 MiB with their arguments"]
+    assert problems(directory, nodes, b_sub=sub) == ["the jobs and their arguments exceed 64 MiB in total"]
 
 
 def test_long_conditional_description_shared_by_many_nodes_is_rejected(directory: Path) -> None:
     nodes = "".join(f"JOB n{n} b.sub\n" for n in range(60))
     sub = f"executable = x\nif true\n{'#' * 9}\nendif\nqueue\n" + "\n" * 200_000
-    assert "too long to be read for each node" in problems(directory, nodes, b_sub=sub)[0]
+    assert "too long to evaluate for every node" in problems(directory, nodes, b_sub=sub)[0]
 
 
 def test_exponential_and_cyclic_macros_are_rejected(directory: Path) -> None:
     doubles = "\n".join(f"m{n} = $(m{n + 1})$(m{n + 1})" for n in range(30))
     sub = f"executable = x\narguments = $(m0) $(self)\nself = $(self)\n{doubles}\nm30 = xx\nqueue"
-    assert "KiB with its macros" in problems(directory, "JOB A b.sub", b_sub=sub)[0]
+    assert "KiB after macro expansion" in problems(directory, "JOB A b.sub", b_sub=sub)[0]
     cycle = "executable = x\narguments = $(a)\na = $(b)\nb = $(a)\nqueue"
     assert problems(directory, "JOB A b.sub", b_sub=cycle) == [
-        "b.sub:2: arguments: its macros name one another in a circle"
+        "b.sub:2: arguments: the macros reference each other in a cycle"
     ]
 
 
@@ -410,7 +412,7 @@ def test_shared_description_gets_previous_macro_value_of_each_node(directory: Pa
 
 def test_macro_that_doubles_itself_is_rejected(directory: Path) -> None:
     sub = "executable = x\nx = ab\n" + "x = $(x)$(x)\n" * 60 + "queue"
-    assert "KiB with its macros" in problems(directory, "JOB A b.sub", b_sub=sub)[0]
+    assert "KiB after macro expansion" in problems(directory, "JOB A b.sub", b_sub=sub)[0]
 
 
 def test_command_can_refer_to_node_inside_splice(directory: Path) -> None:
@@ -429,11 +431,11 @@ def test_final_node_without_other_nodes_becomes_ordinary_task(directory: Path) -
 @pytest.mark.parametrize(
     ("lines", "expected"),
     [
-        ("SERVICE S a.sub\nPARENT S CHILD A", ["x.dag:3: 'S' is a SERVICE node: it has no parent and no child"]),
-        ("PROVISIONER A a.sub", ["x.dag:2: PROVISIONER: the name 'A' is taken"]),
-        ("SERVICE S a.sub\nJOB S a.sub", ["x.dag:3: JOB: the name 'S' is taken"]),
-        ("TOLERANCE Y 2\nPRIORITY Y 2", ["x.dag:2: 'Y' is no node", "x.dag:3: 'Y' is no node"]),
-        ("SAVE_POINT_FILE Y", ["x.dag:2: 'Y' is no node"]),
+        ("SERVICE S a.sub\nPARENT S CHILD A", ["x.dag:3: 'S' is a SERVICE node and cannot have parents or children"]),
+        ("PROVISIONER A a.sub", ["x.dag:2: PROVISIONER: the name 'A' is already used"]),
+        ("SERVICE S a.sub\nJOB S a.sub", ["x.dag:3: JOB: the name 'S' is already used"]),
+        ("TOLERANCE Y 2\nPRIORITY Y 2", ["x.dag:2: 'Y' is not a node", "x.dag:3: 'Y' is not a node"]),
+        ("SAVE_POINT_FILE Y", ["x.dag:2: 'Y' is not a node"]),
         ("DONE ALL_NODES", ["x.dag:2: DONE: DAGMan does not accept ALL_NODES"]),
     ],
 )

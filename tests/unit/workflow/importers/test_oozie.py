@@ -71,7 +71,7 @@ def test_end_node_inside_fork_ends_run_and_is_reported(directory: Path) -> None:
     nodes = fork, action("a", ok="j", error="end"), action("b", ok="j"), action("c")
     found = translated(directory, *nodes, start="f")
     assert "partly" in judged(found)[0]
-    assert "what else runs then is cancelled, and the run succeeds" in judged(found)[0]
+    assert "other running tasks are cancelled, and the run succeeds" in judged(found)[0]
     harness = SchedulerHarness()
     run = run_imported(harness, found.definition, frozenset("a"))
     assert has_succeeded(harness, run)
@@ -90,16 +90,16 @@ def test_kill_node_aborts_parallel_branches(directory: Path) -> None:
     ("nodes", "description"),
     [
         ('<fork name="a"><path start="b"/><path start="c"/></fork>',
-         "the fork 'a' needs one join: none of its paths comes to a join"),
+         "the fork 'a' needs one join: none of its paths reaches a join"),
         ('<fork name="a"><path start="b"/><path start="j"/></fork><join name="j" to="c"/><join name="k" to="end"/>',
-         "the fork 'a' needs one join: its paths come to different joins: 'j', 'k'"),
-        ('<join name="a" to="end"/>', "this join is reached by a way without a fork"),
+         "the fork 'a' needs one join: its paths reach different joins: 'j', 'k'"),
+        ('<join name="a" to="end"/>', "this join can be reached without passing through a fork"),
         ('<decision name="a"><switch><case to="end">true</case></switch></decision>', "and a <default>"),
         ('<action name="a"><ok to="end"/></action>', 'this action has no <error to="…"/>'),
         (action("a", ok="edn"), "there is no node 'edn'; did you mean 'end'?"),
-        (action("a") + action("a"), "there is a node 'a' already: workflow.xml:2"),
-        ('<acton name="a"/>', "there is no node <acton>; did you mean 'action'?"),
-        ('<start to="end"/>' + action("a"), 'a workflow has one <start to="…"/>, and this one has 2'),
+        (action("a") + action("a"), "the node 'a' is already defined at workflow.xml:2"),
+        ('<acton name="a"/>', "unknown node type <acton>; did you mean 'action'?"),
+        ('<start to="end"/>' + action("a"), 'a workflow must have exactly one <start to="…"/>, and this one has 2'),
     ],
 )  # fmt: skip
 def test_workflow_that_oozie_rejects_is_rejected(directory: Path, nodes: str, description: str) -> None:
@@ -195,10 +195,10 @@ def test_property_value_cannot_inject_remote_shell_command(directory: Path, elem
 
 def test_unsupported_action_fails_with_reason(directory: Path) -> None:
     found = translated(directory, action(body="<git><git-uri>x</git-uri></git>"))
-    assert judged(found) == ["workflow.xml:3: no: <git>: there is no action 'git' here"]
+    assert judged(found) == ["workflow.xml:3: no: <git>: the action type 'git' is not supported"]
     script = found.definition["tasks"]["a"]["job"]["shell"]
     done = subprocess.run(["/bin/sh", "-c", script], check=False, capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (1, "a: there is no action 'git' here\n")
+    assert (done.returncode, done.stderr) == (1, "a: the action type 'git' is not supported\n")
 
 
 def test_unsupported_action_elements_are_reported(directory: Path) -> None:
@@ -241,7 +241,7 @@ def test_reference_to_output_that_may_be_missing_is_reported(directory: Path) ->
     body = "<shell><exec>echo</exec><capture-output/></shell>"
     requests = "<shell><exec>echo</exec><argument>${wf:actionData('a')['x']}</argument></shell>"
     found = translated(directory, action(body=body, ok="b", error="b"), action("b", body=requests))
-    assert "no: <shell>: 'a' need not have run before" in judged(found)[0]
+    assert "no: <shell>: 'a' is not guaranteed to have succeeded before this node" in judged(found)[0]
 
 
 # ── Properties ──
@@ -255,7 +255,7 @@ def test_properties_become_parameters(directory: Path) -> None:
     assert params == {"folder": str(directory), "out": "hdfs://n:8020/out", "day": None}
     assert found.definition["tasks"]["a"]["job"]["argv"][-1] == "{{ params.out }}/{{ run.owner }}/{{ params.day }}"
     assert found.definition["tasks"]["a"]["approve"] is True
-    assert judged(found) == ["job.properties:5: left out: unused=1: no task asks for it"]
+    assert judged(found) == ["job.properties:5: left out: unused=1: no task uses this property"]
 
 
 # ── Sub-workflows ──
@@ -279,17 +279,17 @@ def test_sub_workflow_receives_its_properties(directory: Path) -> None:
     assert (task["workflow"], task["params"]) == ("inner", params)
     assert 'cd "$1"/inner' in found.definition["workflows"]["inner"]["tasks"]["a"]["job"]["argv"][2]
     WorkflowDefinition.parse(found.definition)
-    assert "needs the property 'one', and nobody gives it" in judged(translated(directory, action(body=SUB % "")))[0]
+    assert "requires the property 'one', which is not set" in judged(translated(directory, action(body=SUB % "")))[0]
 
 
 def test_missing_sub_workflow_is_reported(directory: Path) -> None:
     (description,) = judged(translated(directory, action(body=SUB % "")))
-    assert "there is no workflow '${nameNode}/apps/inner' below the folder" in description
+    assert "there is no workflow '${nameNode}/apps/inner' in the import directory" in description
 
 
 def test_cycle_of_sub_workflows_is_rejected(directory: Path) -> None:
     inner(directory, SUB % "")
-    assert "workflows run one another in a circle" in problems(directory, action(body=SUB % ""))[0]
+    assert "the sub-workflows form a cycle" in problems(directory, action(body=SUB % ""))[0]
 
 
 # ── Untrusted input ──
@@ -300,10 +300,10 @@ def test_cycle_of_sub_workflows_is_rejected(directory: Path) -> None:
     [
         ('<!DOCTYPE a [<!ENTITY x SYSTEM "file:///etc/passwd">]>\n<a>&x;</a>', "x.xml:1: a document type"),
         ('<!DOCTYPE a [<!ENTITY x "yy"><!ENTITY z "&x;&x;">]>\n<a>&z;</a>', "x.xml:1: a document type"),
-        ("<a>\n&x;</a>", "x.xml:2: this is no XML: undefined entity"),
-        ("<a>\n" * 60, "x.xml:51: 'a' lies more than 50 elements deep"),
-        ("<a>" + " " * 1_000_000, "x.xml:1: an XML file has at most 1,000,000 characters here"),
-        ("<project/>", "x.xml:1: <project> is no workflow of Oozie"),
+        ("<a>\n&x;</a>", "x.xml:2: invalid XML: undefined entity"),
+        ("<a>\n" * 60, "x.xml:51: 'a' is nested more than 50 elements deep"),
+        ("<a>" + " " * 1_000_000, "x.xml:1: an XML file can have at most 1,000,000 characters"),
+        ("<project/>", "x.xml:1: <project> is not an Oozie workflow"),
     ],
 )
 def test_xml_entities_and_oversized_documents_are_rejected(directory: Path, text: str, description: str) -> None:
@@ -315,7 +315,9 @@ def test_xml_entities_and_oversized_documents_are_rejected(directory: Path, text
 def test_app_path_cannot_leave_directory(directory: Path) -> None:
     inner(directory.parent, SHELL)
     body = "<sub-workflow><app-path>../inner</app-path></sub-workflow>"
-    assert "there is no workflow '../inner' below the folder" in judged(translated(directory, action(body=body)))[0]
+    assert (
+        "there is no workflow '../inner' in the import directory" in judged(translated(directory, action(body=body)))[0]
+    )
 
 
 def test_untrusted_text_does_not_become_template_or_shell_code(directory: Path) -> None:
@@ -356,4 +358,4 @@ def test_suspend_on_decision_needs_approval_and_on_end_node_is_reported(director
     found = translated(directory, choice, action(), start="d", properties="oozie.suspend.on.nodes=d,end")
     WorkflowDefinition.parse(found.definition)
     assert found.definition["tasks"]["d"]["approve"] is True
-    assert "this end has no task that could wait" in judged(found)[0]
+    assert "this end does not become a task, so it cannot wait" in judged(found)[0]

@@ -29,8 +29,10 @@ def test_condition_evaluates_as_in_oozie(written: str, holds: bool) -> None:
 @pytest.mark.parametrize(
     ("written", "description"),
     [
-        ("${n", "has no end"), ("${n n}", "does not belong"), ("${(n}", "lacks a '\\)'"), ("${n + )}", "lacks a value"),
-        ("${n # 1}", "cannot be read"), ("${fs:exists(n)}", "only Oozie knows"), ("${" + "9" * 99 + "}", "too long"),
+        ("${n", "is not closed"), ("${n n}", "unexpected"), ("${(n}", "expected '\\)'"),
+        ("${n + )}", "expected a value"),
+        ("${n # 1}", "is not a valid expression"), ("${fs:exists(n)}", "is not supported"),
+        ("${" + "9" * 99 + "}", "too long"),
         ("${" + "(" * 99 + "}", "levels deep"), ("${" + "!" * 99 + "n}", "levels deep"),
     ],
     ids=lambda text: text[:12],

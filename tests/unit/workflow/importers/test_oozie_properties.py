@@ -79,7 +79,7 @@ def test_path_takes_property_from_first_source_that_defines_it(tmp_path: Path, p
 def test_unknown_property_is_reported_and_no_file_is_guessed(tmp_path: Path, path: str) -> None:
     found = imported(tmp_path, {"main/workflow.xml": workflow("main", calling(path))})
     assert leaves_of(found) == []
-    assert "give it with -D app=VALUE" in reasons(found)[0]
+    assert "set it with -D app=VALUE" in reasons(found)[0]
 
 
 @pytest.mark.parametrize("path", ["other.xml", "${wf:appPath()}/other.xml"])

@@ -79,7 +79,7 @@ def test_all_errors_in_file_are_reported_with_line_numbers() -> None:
         imported("apache/tests/wf-loop1-invalid.xml")
     assert caught.value.problems == (
         "wf-loop1-invalid.xml:24: there is no node 'd'",
-        "wf-loop1-invalid.xml:23: leads in a circle: a → c → a; Oozie knows no loops",
+        "wf-loop1-invalid.xml:23: the transitions form a cycle: a → c → a; Oozie does not allow loops",
     )
 
 
@@ -91,16 +91,16 @@ def test_decision_that_queries_hadoop_is_reported_and_fails_at_run_time() -> Non
         if verdict.status is ImportStatus.UNSUPPORTED
     }
     assert lost == {
-        95: "no command starts a map-reduce job that is made of properties; write the one of its program",
-        143: "only Oozie knows fs:exists(); the switch fails if it comes to this case",
+        95: "a map-reduce job that is defined only by properties cannot be imported; write the command that starts it",
+        143: "the function fs:exists() is not supported; the switch fails if it reaches this case",
     }
     switch = found.definition["tasks"]["decision-node"]["switch"]
-    assert switch == {"cases": {"'only Oozie knows fs:exists()' | int": "hdfs-node"}, "default": "end"}
+    assert switch == {"cases": {"'the function fs:exists() is not supported' | int": "hdfs-node"}, "default": "end"}
 
 
 def test_unreachable_nodes_are_omitted_with_note() -> None:
     found = imported(ADVANCED)
-    left = [verdict.line.number for verdict in found.report if "no way leads here" in str(verdict)]
+    left = [verdict.line.number for verdict in found.report if "the node is unreachable" in str(verdict)]
     assert left == [136, 145, 154]
     assert not [name for name in found.definition["tasks"] if name.startswith("task5")]
 

@@ -112,27 +112,27 @@ def test_workflow_name_is_made_valid(text: str, name: str) -> None:
 
 def test_invalid_json_is_reported_with_position() -> None:
     assert refusal("{\n  nonsense") == (
-        "wf.json: is no JSON: line 2, column 3: Expecting property name enclosed in double quotes"
+        "wf.json: invalid JSON: line 2, column 3: Expecting property name enclosed in double quotes"
     )
 
 
 @pytest.mark.parametrize("text", ["[" * 100_000, '{"a": ' + "9" * 10_000 + "}"])
 def test_pathological_json_is_rejected(text: str) -> None:
-    assert refusal(text).startswith("wf.json: is no JSON")
+    assert refusal(text).startswith("wf.json: cannot parse the JSON")
 
 
 @pytest.mark.parametrize("value", [[], 3, None])
 def test_json_that_is_not_mapping_is_rejected(value: Any) -> None:
-    assert "is no WfFormat: expected a mapping" in refusal(value)
+    assert "not a WfFormat document: expected a mapping" in refusal(value)
 
 
 def test_document_without_schema_version_is_rejected() -> None:
-    assert refusal({"name": "x"}) == "wf.json: is no WfFormat: it says no schemaVersion"
+    assert refusal({"name": "x"}) == "wf.json: not a WfFormat document: schemaVersion is missing"
 
 
 @pytest.mark.parametrize("version", ["1.3", 1.5, None, "2.0"])
 def test_unsupported_schema_version_is_reported(version: Any) -> None:
-    assert f"is WfFormat {version}, and only 1.5 is read here" in refusal(document(("a", []), version=version))
+    assert f"WfFormat {version} is not supported, only 1.5" in refusal(document(("a", []), version=version))
 
 
 def test_missing_field_is_reported() -> None:
@@ -171,7 +171,7 @@ def test_duplicate_task_id_is_rejected() -> None:
     ],
 )
 def test_dependency_cycle_is_reported(tasks: list[tuple[str, list[str]]], cycle: str) -> None:
-    assert refusal(document(*tasks)) == f"wf.json: tasks need one another in a circle: {cycle}"
+    assert refusal(document(*tasks)) == f"wf.json: dependency cycle: {cycle}"
 
 
 def test_long_cycle_is_truncated_in_error() -> None:
@@ -182,12 +182,12 @@ def test_long_cycle_is_truncated_in_error() -> None:
 def test_document_without_execution_is_rejected() -> None:
     value = document(("a", []))
     del value["workflow"]["execution"]
-    assert "says nowhere how long a task ran" in refusal(value)
+    assert "no task run times are recorded" in refusal(value)
 
 
 def test_missing_run_time_is_reported() -> None:
     value = document(("a", []), ("b", []), seconds={"a": 1, "b": None})
-    assert refusal(value) == "wf.json: workflow.execution.tasks: of the task 'b' no runtimeInSeconds is told"
+    assert refusal(value) == "wf.json: workflow.execution.tasks: the task 'b' has no runtimeInSeconds"
 
 
 @pytest.mark.parametrize("seconds", [-1, "3", float("nan"), float("inf"), True])

@@ -110,10 +110,10 @@ def build_graph(dag: Dag, report: ImportReport) -> DagGraph:
         return DagGraph()
     nodes = builder.graph.nodes
     if not nodes and not report.has_problems:
-        report.add_problem(dag.location, "the file has no nodes; a node is written as JOB NAME FILE")
+        report.add_problem(dag.location, "the file has no nodes; declare one with JOB NAME FILE")
     if cycle := find_cycle([node.needs for node in nodes]):
         names = format_cycle([format_name(nodes[n].name) for n in cycle])
-        report.add_problem(nodes[cycle[0]].node.line, f"nodes need one another in a circle: {names}")
+        report.add_problem(nodes[cycle[0]].node.line, f"dependency cycle: {names}")
     return builder.graph
 
 
@@ -146,7 +146,7 @@ class _GraphBuilder:
         self._splice_count += 1
         if first_index + len(dag.nodes) > MAX_TASKS or self._splice_count > MAX_TASKS:
             raise _GraphTooLargeError(
-                f"with its splices it has more than {MAX_TASKS:,} nodes; a workflow has at most as many"
+                f"the DAG has more than {MAX_TASKS:,} nodes including its splices, which is the limit for a workflow"
             )
         parts: dict[str, _Subgraph] = {}
         for name, node in dag.nodes.items():
@@ -198,7 +198,7 @@ class _GraphBuilder:
                 is_final = name in dag.nodes and dag.nodes[name].node_type is NodeType.FINAL
                 if command := "FINAL" if is_final else dag.unsupported_nodes.get(name):
                     message = f"'{format_name(name)}' is {'the' if is_final else 'a'} {command} node"
-                    self._report.add_problem(edge.line, f"{message}: it has no parent and no child")
+                    self._report.add_problem(edge.line, f"{message} and cannot have parents or children")
                 elif name not in parts:
                     self._report.add_problem(edge.line, f"there is no node '{format_name(name)}'", name, parts)
             sides.append([n for name in names if name in parts for n in getattr(parts[name], end)])
@@ -218,7 +218,9 @@ class _GraphBuilder:
             return
         self._edge_count += len(parents) * len(children)
         if self._edge_count > MAX_EDGES:
-            raise _GraphTooLargeError(f"it has more than {MAX_EDGES:,} edges; put a NOOP node between large groups")
+            raise _GraphTooLargeError(
+                f"the DAG has more than {MAX_EDGES:,} edges; put a NOOP node between large groups"
+            )
         nodes = self.graph.nodes
         for parent in parents:
             nodes[parent].has_children = True
@@ -243,7 +245,8 @@ class _GraphBuilder:
             ]
             self._report.add_problem(
                 line,
-                f"the pins do not fit: {format_name(names[0])} has {given[0]}, {format_name(names[1])} has {given[1]}",
+                f"the pins do not match: {format_name(names[0])} has {given[0]}, "
+                f"{format_name(names[1])} has {given[1]}",
             )
             return
         for number, parents in out.items():
@@ -261,18 +264,16 @@ class _GraphBuilder:
                 continue
             if name in dag.unsupported_nodes:
                 for option in options.values():
-                    self._report.set_status(
-                        option.line, ImportStatus.IGNORED, f"{format_name(name)} was not carried over"
-                    )
+                    self._report.set_status(option.line, ImportStatus.IGNORED, f"{format_name(name)} was not imported")
                 continue
-            detail = "is a splice, and this can be said of nodes only" if name in dag.splices else "is no node"
+            detail = "is a splice, but this command applies only to nodes" if name in dag.splices else "is not a node"
             for option in options.values():
                 self._report.add_problem(option.line, f"'{format_name(name)}' {detail}", name, dag.nodes)
         for pins in dag.pins.values():
             for names in pins.values():
                 for name, line in names.items():
                     if name not in dag.nodes:
-                        self._report.add_problem(line, f"'{format_name(name)}' is no node", name, dag.nodes)
+                        self._report.add_problem(line, f"'{format_name(name)}' is not a node", name, dag.nodes)
 
     def _add_limits(self, dag: Dag, scope: str) -> None:
         """Add the category limits of a DAG. Outer DAGs are processed later, so their limits take precedence."""
@@ -287,7 +288,8 @@ def apply_rescue(graph: DagGraph, text: str, file: str, report: ImportReport) ->
     for sequence, statement in enumerate(parse_statements(text, file, report)):
         if statement.command not in ("DONE", "RETRY"):
             message = (
-                f"'{format_name(statement.command)}': only DONE and RETRY stand beside a DAG; import a whole one itself"
+                f"'{format_name(statement.command)}': a rescue file may contain only DONE and RETRY; "
+                "import a full rescue DAG as the DAG file"
             )
             report.add_problem(statement.line, message)
             continue

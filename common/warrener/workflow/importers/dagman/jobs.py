@@ -68,10 +68,10 @@ class JobBuilder:
         universe, line = self._get_value("universe"), self._get_location("universe")
         if universe.lower() == "standard":
             self.report.set_status(
-                line, ImportStatus.PARTIAL, "this universe is no more; the job runs as a plain command"
+                line, ImportStatus.PARTIAL, "this universe is obsolete; the job runs as a plain command"
             )
         elif universe.lower() not in _SUPPORTED_UNIVERSES:
-            return line, f"there is no universe '{format_name(universe)}' here"
+            return line, f"the universe '{format_name(universe)}' is not supported"
         return None
 
     def build(self) -> dict[str, Json]:
@@ -79,7 +79,7 @@ class JobBuilder:
         node = self.graph_node.node
         executable = self._get_value("executable")
         if not executable:
-            reason = "its description names no executable"
+            reason = "the submit description has no executable"
             self.report.set_status(node.line, ImportStatus.UNSUPPORTED, reason)
             return build_failing_job(f"{node.name}: {reason}")
         directory = join_path(node.directory, self._get_value("initialdir") or self._get_value("initial_dir"))
@@ -116,7 +116,7 @@ class JobBuilder:
         line = self._get_location(name)
         if unsupported := find_unsupported_macro(value):
             self.report.set_status(
-                line, ImportStatus.UNSUPPORTED, f"only HTCondor can fill in {unsupported}; it stays as it is written"
+                line, ImportStatus.UNSUPPORTED, f"only HTCondor can expand {unsupported}, so it is left unchanged"
             )
         return _resolve_status_macros(value.strip(), self.graph_node, line, self.report)
 
@@ -168,7 +168,7 @@ class JobBuilder:
                 found[resource] = f"{size[1]}{(size[2] or unit).upper()}iB"
             else:
                 self.report.set_status(
-                    self._get_location(name), ImportStatus.UNSUPPORTED, "only a number can be asked for"
+                    self._get_location(name), ImportStatus.UNSUPPORTED, "the resource request must be a constant number"
                 )
         return found
 
@@ -196,9 +196,7 @@ def build_script(script: NodeScript, graph_node: GraphNode, line: SourceLocation
     if unsupported := find_unsupported_macro(script.command) or min(
         _UNSUPPORTED_SCRIPT_MACROS.intersection(args), default=""
     ):
-        report.set_status(
-            line, ImportStatus.PARTIAL, f"only DAGMan can fill in {unsupported}; it stays as it is written"
-        )
+        report.set_status(line, ImportStatus.PARTIAL, f"only DAGMan can expand {unsupported}, so it is left unchanged")
     directory = graph_node.node.directory
     args = [_resolve_status_macros(known.get(arg, arg), graph_node, line, report) for arg in args]
     command = " ".join([_quote_executable(executable, directory, directory), *map(quote_with_placeholders, args)])
@@ -216,9 +214,7 @@ def _resolve_status_macros(text: str, graph_node: GraphNode, line: SourceLocatio
         submit_description.STATUS_PLACEHOLDER not in text and submit_description.FAILED_PLACEHOLDER not in text
     ):
         return text
-    report.set_status(
-        line, ImportStatus.PARTIAL, "only the FINAL node learns DAG_STATUS and FAILED_COUNT; for others they are 0"
-    )
+    report.set_status(line, ImportStatus.PARTIAL, "DAG_STATUS and FAILED_COUNT are always 0 except in the FINAL node")
     return text.replace(submit_description.STATUS_PLACEHOLDER, "0").replace(submit_description.FAILED_PLACEHOLDER, "0")
 
 
@@ -249,7 +245,7 @@ def _quote_executable(executable: str, submit_dir: str, directory: str) -> str:
 
 
 _RETURN_ENV: dict[str, Json] = {"DAG_RETURN": "{{ 0 if tasks.dag.state == 'succeeded' else 1 }}"}
-_NO_EXIT_CODE_REASON = "the node of a sub-DAG has no exit code here"
+_NO_EXIT_CODE_REASON = "an imported sub-DAG node has no exit code"
 
 
 def build_sub_workflow_task(workflow: str) -> dict[str, Json]:
@@ -273,7 +269,11 @@ def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Jso
         needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
         tasks["post"] = {"needs": needs, "recovers": True, "job": job}
     first = next(iter(tasks))
-    tasks["anew"] = {"description": f"Lets a retry begin with {first}", "cleanup": {"of": first}, "job": dict(NOOP_JOB)}
+    tasks["anew"] = {
+        "description": f"Makes a retry restart from {first}",
+        "cleanup": {"of": first},
+        "job": dict(NOOP_JOB),
+    }
     if not before:  # A failed sub-DAG is retried in any case, and must keep its finished nodes.
         tasks["anew"]["when"] = "tasks.dag.state == 'succeeded'"
     return {"tasks": tasks}
@@ -289,14 +289,16 @@ def report_sub_dag_limits(graph_node: GraphNode, report: ImportReport) -> None:
             report.set_status(
                 abort[0],
                 ImportStatus.PARTIAL,
-                f"{_NO_EXIT_CODE_REASON}: it fails after its retries, and other nodes go on",
+                f"{_NO_EXIT_CODE_REASON}: it fails after its retries, and the other nodes continue",
             )
     if (retries := graph_node.get_retries()) and retries[1].unless_exit:
         report.set_status(
-            retries[0], ImportStatus.PARTIAL, f"{_NO_EXIT_CODE_REASON}: it is tried again after every failure"
+            retries[0], ImportStatus.PARTIAL, f"{_NO_EXIT_CODE_REASON}: it is retried after every failure"
         )
     if (priority := dag.get_option(node, "PRIORITY", int)) and priority[1]:
-        report.set_status(priority[0], ImportStatus.PARTIAL, "it is not added to the priorities within the sub-DAG")
+        report.set_status(
+            priority[0], ImportStatus.PARTIAL, "the priority is not added to the priorities inside the sub-DAG"
+        )
     post = dag.get_option(node, "POST", NodeScript)
     if retries and post and "$RETRY" in post[1].command.split() and dag.get_option(node, "PRE", NodeScript):
-        report.set_status(post[0], ImportStatus.PARTIAL, "$RETRY does not count the tries whose PRE script failed")
+        report.set_status(post[0], ImportStatus.PARTIAL, "$RETRY does not count attempts whose PRE script failed")

@@ -103,7 +103,7 @@ def parse_statements(text: str, file: str, report: ImportReport) -> Iterator[Sta
             before, end = opening
             block, after = _read_block(lines, end)
             if after is None:
-                report.add_problem(line, f"the description that begins here does not end: a line with {end} is missing")
+                report.add_problem(line, f"the inline submit description is not closed: a line with {end} is missing")
                 return
             rest = f"{before} {after}"
         yield Statement(line, command, rest, block)

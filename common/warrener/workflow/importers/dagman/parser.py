@@ -31,7 +31,7 @@ from warrener.workflow.importers.dagman.models import (
 )
 from warrener.workflow.planning.graph import format_cycle
 
-_DAGMAN_ONLY_REASON = "it is about DAGMan itself"
+_DAGMAN_ONLY_REASON = "it only configures DAGMan itself"
 IGNORED_COMMANDS = {
     "CONFIG": _DAGMAN_ONLY_REASON,
     "DOT": f"{_DAGMAN_ONLY_REASON}; `warrener status` shows the tasks",
@@ -39,14 +39,14 @@ IGNORED_COMMANDS = {
     "JOBSTATE_LOG": f"{_DAGMAN_ONLY_REASON}; `warrener status` shows the states",
     "NODE_STATUS_FILE": f"{_DAGMAN_ONLY_REASON}; `warrener status --json` shows the states",
     "SET_JOB_ATTR": _DAGMAN_ONLY_REASON,
-    "SAVE_POINT_FILE": "every run can be taken up again at any task: `warrener rerun RUN --from TASK`",
+    "SAVE_POINT_FILE": "any run can be rerun from any task: `warrener rerun RUN --from TASK`",
 }
 """Commands that do not affect the work and are ignored, each with the reason."""
 
 UNSUPPORTED_COMMANDS = {
-    "SERVICE": "there are no tasks that run beside all others",
-    "PROVISIONER": "there is no task that gets resources for others",
-    "TOLERANCE": "a task runs one job, so it cannot tolerate the failure of some of its jobs",
+    "SERVICE": "service nodes are not supported",
+    "PROVISIONER": "provisioner nodes are not supported",
+    "TOLERANCE": "a task runs a single job, so partial failure of a job cluster does not apply",
 }
 """Commands that cannot be translated, each with the reason."""
 
@@ -66,7 +66,7 @@ def _parse_int(token: str, minimum: int = -_MAX_INT, maximum: int = _MAX_INT) ->
     except ValueError:
         raise ValueError(f"expected a whole number, got '{format_name(token)}'") from None
     if not minimum <= number <= maximum:
-        raise ValueError(f"{number} is no number from {minimum} to {maximum}")
+        raise ValueError(f"{number} is not between {minimum} and {maximum}")
     return number
 
 
@@ -74,7 +74,7 @@ def _split_arguments(statement: Statement, usage: str, minimum: int, maximum: in
     """Return the tokens of a statement. Raise `ValueError` with the usage if their number is wrong."""
     tokens = statement.split_tokens()
     if not minimum <= len(tokens) <= (maximum or minimum):
-        raise ValueError(f"write it as {usage}")
+        raise ValueError(f"expected {usage}")
     return tokens
 
 
@@ -83,7 +83,7 @@ def _parse_option(tokens: list[str], name: str, usage: str) -> int | None:
     if not tokens:
         return None
     if len(tokens) != 2 or tokens[0].upper().replace("_", "-") != name:  # noqa: PLR2004 - the option and its number
-        raise ValueError(f"write it as {usage}")
+        raise ValueError(f"expected {usage}")
     return _parse_int(tokens[1])
 
 
@@ -95,13 +95,13 @@ def parse_node(statement: Statement, directory: str) -> DagNode:
     tokens, node_type = statement.split_tokens(), NodeType(statement.command)
     if node_type is NodeType.SUBDAG:
         if not tokens or tokens[0].upper() != "EXTERNAL":
-            raise ValueError("write it as SUBDAG EXTERNAL NAME FILE")
+            raise ValueError("expected SUBDAG EXTERNAL NAME FILE")
         tokens = tokens[1:]
     if statement.block is not None:
         tokens = [*tokens[:1], "", *tokens[1:]]
     if len(tokens) < 2:  # noqa: PLR2004 - the name and the file
         raise ValueError(
-            f"expected a name and the file of its {'DAG' if node_type is NodeType.SUBDAG else 'description'}"
+            f"expected a node name and a {'DAG' if node_type is NodeType.SUBDAG else 'submit description'} file"
         )
     node = DagNode(tokens[0], node_type, statement.line, tokens[1], statement.block, directory)
     rest = iter(tokens[2:])
@@ -119,11 +119,11 @@ def parse_node(statement: Statement, directory: str) -> DagNode:
 
 def parse_splice(statement: Statement, directory: str) -> tuple[str, str, str]:
     """Parse `SPLICE name file [DIR directory]`. Return the name, the file and the working directory of its nodes."""
-    usage = "SPLICE NAME FILE [DIR FOLDER]"
+    usage = "SPLICE NAME FILE [DIR DIRECTORY]"
     tokens = _split_arguments(statement, usage, 2, 4)
     if len(tokens) > 2:  # noqa: PLR2004 - the name and the file
         if len(tokens) == 3 or tokens[2].upper() != "DIR":  # noqa: PLR2004 - DIR without a directory
-            raise ValueError(f"write it as {usage}")
+            raise ValueError(f"expected {usage}")
         directory = join_path(directory, tokens[3])
     return tokens[0], join_path(directory, tokens[1]), directory
 
@@ -188,13 +188,13 @@ def _parse_vars(dag: Dag, statement: Statement, sequence: int) -> str | None:
     appended = mode.upper() == "APPEND"
     found = parse_assignments(remainder if appended or mode.upper() == "PREPEND" else rest)
     if not found:
-        raise ValueError('write it as VARS NODE NAME="VALUE" …')
+        raise ValueError('expected VARS NODE NAME="VALUE" …')
     for name, value in found:
         if name.lower().startswith("queue"):
-            raise ValueError(f"'{format_name(name)}': the name of a variable does not begin with queue")
+            raise ValueError(f"'{format_name(name)}': a variable name must not begin with queue")
         _set_node_options(dag, statement, sequence, node, **{f"VARS {name.lower()}": NodeVariable(value, appended)})
     attributes = [format_name(name) for name, _ in found if name.lower().startswith(("+", "my."))]
-    return f"{attributes[0]} is an attribute for HTCondor" if attributes else None
+    return f"{attributes[0]} is an HTCondor job attribute" if attributes else None
 
 
 def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
@@ -206,13 +206,13 @@ def _parse_script(dag: Dag, statement: Statement, sequence: int) -> None:
             break
         options = rest.split(maxsplit=2)
         if token.upper() not in ("DEFER", "DEBUG") or len(options) < 3:  # noqa: PLR2004 - two arguments and the rest
-            raise ValueError("write it as SCRIPT PRE NODE COMMAND, or with POST or HOLD")
+            raise ValueError("expected SCRIPT PRE|POST|HOLD NODE COMMAND")
         if token.upper() == "DEFER":
             defer = (_parse_int(options[0]), _parse_int(options[1], 0))
         rest = options[2]
     node, command = split_first_token(rest)
     if not command:
-        raise ValueError(f"names no command for the node '{format_name(node)}'")
+        raise ValueError(f"the command for the node '{format_name(node)}' is missing")
     _set_node_options(dag, statement, sequence, node, **{token.upper(): NodeScript(command, defer)})
 
 
@@ -223,10 +223,10 @@ def _parse_edge(dag: Dag, statement: Statement, _: int) -> None:
     tokens = statement.split_tokens()
     weak = statement.command == "WEAK"
     if weak and (not tokens or tokens.pop(0).upper() != "PARENT"):
-        raise ValueError("write it as WEAK PARENT NODE … CHILD NODE …")
+        raise ValueError("expected WEAK PARENT NODE … CHILD NODE …")
     child_index = next((n for n, token in enumerate(tokens) if token.upper() == "CHILD"), 0)
     if child_index == 0 or child_index == len(tokens) - 1:
-        raise ValueError("write it as PARENT NODE … CHILD NODE …")
+        raise ValueError("expected PARENT NODE … CHILD NODE …")
     dag.edges.append(DagEdge(statement.line, tokens[:child_index], tokens[child_index + 1 :], weak))
 
 
@@ -247,7 +247,9 @@ def _parse_pin(dag: Dag, statement: Statement, _: int) -> None:
 
 def _parse_inline_description(dag: Dag, statement: Statement, _: int) -> None:
     if statement.block is None:
-        raise ValueError("write it as SUBMIT-DESCRIPTION NAME {, with the description in the lines below, and }")
+        raise ValueError(
+            "expected SUBMIT-DESCRIPTION NAME {, followed by the description on separate lines and a closing }"
+        )
     dag.descriptions[_split_arguments(statement, "SUBMIT-DESCRIPTION NAME {", 1)[0]] = statement.block
 
 
@@ -313,14 +315,14 @@ class DagParser:
             cycle = format_cycle(
                 [format_name(name) for name in (*self._include_stack[self._include_stack.index(file) :], file)]
             )
-            self._report.add_problem(referrer, f"files name one another in a circle: {cycle}")
+            self._report.add_problem(referrer, f"the files reference each other in a cycle: {cycle}")
             return True
         if len(self._include_stack) >= MAX_DEPTH:
-            self._report.add_problem(referrer, f"files name one another more than {MAX_DEPTH} deep")
+            self._report.add_problem(referrer, f"the files are nested more than {MAX_DEPTH} levels deep")
             return True
         self._file_count += 1
         if self._file_count > MAX_DAGS:
-            self._report.add_problem(referrer, f"an import reads at most {MAX_DAGS:,} DAG files")
+            self._report.add_problem(referrer, f"an import can read at most {MAX_DAGS:,} DAG files")
             return True
         try:
             text = self._directory.read(file)
@@ -402,7 +404,7 @@ class DagParser:
     def _add_node(self, dag: Dag, node: DagNode) -> None:
         self._validate_name(dag, node.name)
         if node.node_type is NodeType.FINAL and any(other.node_type is NodeType.FINAL for other in dag.nodes.values()):
-            raise ValueError("a DAG has one FINAL node at most")
+            raise ValueError("a DAG can have only one FINAL node")
         dag.nodes[node.name] = node
 
     def _add_splice(self, dag: Dag, line: SourceLocation, splice: tuple[str, str, str]) -> None:
@@ -412,14 +414,16 @@ class DagParser:
 
     def _validate_name(self, dag: Dag, name: str) -> None:
         if name.upper() in ("", ALL_NODES, "PARENT", "CHILD"):
-            raise ValueError(f"'{format_name(name)}' is a word of DAGMan, and cannot be a name")
+            raise ValueError(f"'{format_name(name)}' is a DAGMan keyword and cannot be used as a name")
         if "+" in name:
-            raise ValueError(f"'{format_name(name)}': a name has no +, which stands between a splice and its nodes")
+            raise ValueError(
+                f"'{format_name(name)}': a name must not contain +, which separates a splice from its nodes"
+            )
         other = dag.nodes.get(name) or dag.splices.get(name)
         if other:
-            raise ValueError(f"the name '{format_name(name)}' is taken, at {other.line}")
+            raise ValueError(f"the name '{format_name(name)}' is already used at {other.line}")
         if name in dag.unsupported_nodes:
-            raise ValueError(f"the name '{format_name(name)}' is taken by a {dag.unsupported_nodes[name]} node")
+            raise ValueError(f"the name '{format_name(name)}' is already used by a {dag.unsupported_nodes[name]} node")
 
     def _parse_nested_dags(self, dag: Dag) -> None:
         """Parse the splices and sub-DAGs of a DAG."""

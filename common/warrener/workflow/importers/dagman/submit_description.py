@@ -81,13 +81,13 @@ def expand_macros(text: str, lookup: MacroLookup) -> str:
             replacement = default if known is None else known
             size += len(replacement)
             if size > MAX_VALUE_LENGTH:
-                raise ValueError(f"it has more than {MAX_VALUE_LENGTH // 1024} KiB with its macros")
+                raise ValueError(f"the value exceeds {MAX_VALUE_LENGTH // 1024} KiB after macro expansion")
             return replacement
 
         text, found = _INNERMOST_MACRO_PATTERN.subn(value, text)
         if not found:
             return text
-    raise ValueError("its macros name one another in a circle")
+    raise ValueError("the macros reference each other in a cycle")
 
 
 def expand_self_references(name: str, text: str, previous: str | None) -> str:
@@ -110,7 +110,7 @@ def expand_self_references(name: str, text: str, previous: str | None) -> str:
             return found[0]
         size += len(previous or "")
         if size > MAX_VALUE_LENGTH:
-            raise ValueError(f"it has more than {MAX_VALUE_LENGTH // 1024} KiB with its macros")
+            raise ValueError(f"the value exceeds {MAX_VALUE_LENGTH // 1024} KiB after macro expansion")
         return default if previous is None else previous
 
     return _INNERMOST_MACRO_PATTERN.sub(value, text)
@@ -181,50 +181,53 @@ def _evaluate_condition(condition: str, lookup: MacroLookup) -> bool:
     try:
         return _BOOLEANS.get(value, False) != is_negated if value in _BOOLEANS else (float(value) != 0) != is_negated
     except ValueError:
-        raise ValueError("only HTCondor can decide this, so the lines of this branch are left out") from None
+        raise ValueError("only HTCondor can evaluate this condition, so the branch is ignored") from None
 
 
-_NO_EFFECT_REASON = "nothing in the work depends on it"
+_NO_EFFECT_REASON = "it does not affect the job's result"
 _IGNORED_COMMANDS = {
     "log": "`warrener status` shows the states",
-    "notification": "alerts tell of failures",
-    "notify_user": "alerts tell of failures",
-    "should_transfer_files": "the job works in the folder of the DAG, where its files are",
-    "when_to_transfer_output": "the job works in the folder of the DAG, where its files are",
-    "transfer_output_files": "the job works in the folder of the DAG, where its files are",
-    "transfer_executable": "the job works in the folder of the DAG, where its files are",
+    "notification": "failures are reported through alerts",
+    "notify_user": "failures are reported through alerts",
+    "should_transfer_files": "the job runs in the DAG's directory, so no file transfer is needed",
+    "when_to_transfer_output": "the job runs in the DAG's directory, so no file transfer is needed",
+    "transfer_output_files": "the job runs in the DAG's directory, so no file transfer is needed",
+    "transfer_executable": "the job runs in the DAG's directory, so no file transfer is needed",
     "batch_name": _NO_EFFECT_REASON,
     "job_batch_name": _NO_EFFECT_REASON,
     "description": _NO_EFFECT_REASON,
     "copy_to_spool": _NO_EFFECT_REASON,
     "stream_output": _NO_EFFECT_REASON,
     "stream_error": _NO_EFFECT_REASON,
-    "priority": "PRIORITY of the DAG counts",
+    "priority": "only PRIORITY in the DAG file is used",
     "accounting_group": _NO_EFFECT_REASON,
     "accounting_group_user": _NO_EFFECT_REASON,
     "nice_user": _NO_EFFECT_REASON,
     "leave_in_queue": _NO_EFFECT_REASON,
 }
-_NO_HOLD_REASON = "no job is put on hold here: one that fails is tried again as RETRY says"
+_NO_HOLD_REASON = "jobs are never put on hold; a failed job is retried according to RETRY"
 _UNSUPPORTED_COMMANDS = {
     "transfer_input_files": (
         ImportStatus.PARTIAL,
-        "the files stay in their places; the job works in the folder of the DAG",
+        "the files are not copied; the job runs in the DAG's directory",
     ),
-    "getenv": (ImportStatus.PARTIAL, "a job sees PATH, HOME, LANG and TMPDIR; write others into environment"),
+    "getenv": (
+        ImportStatus.PARTIAL,
+        "a job inherits only PATH, HOME, LANG and TMPDIR; set other variables in environment",
+    ),
     "requirements": (ImportStatus.UNSUPPORTED, "the job runs on any worker"),
-    "rank": (ImportStatus.UNSUPPORTED, "no worker is preferred"),
-    "concurrency_limits": (ImportStatus.UNSUPPORTED, "nothing bounds it"),
-    "max_retries": (ImportStatus.UNSUPPORTED, "write RETRY into the DAG"),
+    "rank": (ImportStatus.UNSUPPORTED, "workers are not ranked"),
+    "concurrency_limits": (ImportStatus.UNSUPPORTED, "the limit is not enforced"),
+    "max_retries": (ImportStatus.UNSUPPORTED, "use RETRY in the DAG file instead"),
     "container_image": (ImportStatus.UNSUPPORTED, "the job runs without a container"),
     "docker_image": (ImportStatus.UNSUPPORTED, "the job runs without a container"),
     "hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
     "on_exit_hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
     "periodic_hold": (ImportStatus.UNSUPPORTED, _NO_HOLD_REASON),
     "periodic_release": (ImportStatus.IGNORED, _NO_HOLD_REASON),
-    "on_exit_remove": (ImportStatus.UNSUPPORTED, "the exit code alone decides"),
-    "periodic_remove": (ImportStatus.UNSUPPORTED, "write timeout into the task"),
-    "success_exit_code": (ImportStatus.UNSUPPORTED, "only the exit code 0 is a success"),
+    "on_exit_remove": (ImportStatus.UNSUPPORTED, "only the exit code determines whether the job succeeded"),
+    "periodic_remove": (ImportStatus.UNSUPPORTED, "set timeout on the task instead"),
+    "success_exit_code": (ImportStatus.UNSUPPORTED, "only exit code 0 counts as success"),
 }
 """Commands that cannot be fully translated, each with its status and an explanation."""
 
@@ -267,12 +270,14 @@ def parse_submit_description(
         elif not conditionals.is_active:
             continue
         elif keyword in ("include", "use") and not rest.startswith("="):
-            report.set_status(line, ImportStatus.UNSUPPORTED, f"'{keyword}' of descriptions is not read")
+            report.set_status(line, ImportStatus.UNSUPPORTED, f"'{keyword}' is not supported in submit descriptions")
         elif keyword == "queue":
             _handle_queue(line, rest, report, is_repeated=queued)
             queued = True
         elif queued:
-            report.set_status(line, ImportStatus.UNSUPPORTED, "it is for another job than the first")
+            report.set_status(
+                line, ImportStatus.UNSUPPORTED, "commands after the first queue statement are not imported"
+            )
         else:
             _parse_assignment(description, line, text, report)
     return description
@@ -280,12 +285,12 @@ def parse_submit_description(
 
 def _handle_queue(line: SourceLocation, count: str, report: ImportReport, *, is_repeated: bool) -> None:
     if is_repeated:
-        report.set_status(line, ImportStatus.UNSUPPORTED, "a task runs the first job only")
+        report.set_status(line, ImportStatus.UNSUPPORTED, "only the first queue statement is imported")
     elif count not in ("", "1"):
         report.set_status(
             line,
             ImportStatus.UNSUPPORTED,
-            f"one job runs, and not 'queue {format_name(count)}'; make nodes of the others",
+            f"'queue {format_name(count)}' runs only one job; declare a node for each of the other jobs",
         )
 
 
@@ -295,7 +300,7 @@ def _parse_assignment(description: SubmitDescription, line: SourceLocation, text
     if not equals or not name:
         report.add_problem(line, f"expected name = value, got '{format_name(text)}'")
     elif name.startswith(("+", "my.")):
-        report.set_status(line, ImportStatus.IGNORED, "it is an attribute for HTCondor")
+        report.set_status(line, ImportStatus.IGNORED, "it is an HTCondor job attribute")
     else:
         if name in _IGNORED_COMMANDS:
             report.set_status(line, ImportStatus.IGNORED, _IGNORED_COMMANDS[name])

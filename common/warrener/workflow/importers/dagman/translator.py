@@ -107,14 +107,14 @@ class DagTranslator:
     def add_workflow(self, preferred_name: str, definition: dict[str, Json]) -> str:
         """Add a definition to `workflows` and return its name. Raise `InvalidWorkflowError` if there are too many."""
         if len(self.workflows) >= MAX_SUB_WORKFLOWS:
-            message = f"its sub-DAGs, and their nodes with scripts, make more than {MAX_SUB_WORKFLOWS} workflows"
-            raise InvalidWorkflowError([f"{message}: put some of them in with SPLICE"])
+            message = f"the sub-DAGs and their nodes with scripts require more than {MAX_SUB_WORKFLOWS} sub-workflows"
+            raise InvalidWorkflowError([f"{message}; include some of them with SPLICE instead"])
         name = make_unique_name(sanitize_workflow_name(preferred_name, "dag"), self.workflows)
         self.workflows[name] = self._add_directory_param(definition)
         return name
 
     def _add_directory_param(self, definition: dict[str, Json]) -> dict[str, Json]:
-        directory = {"type": "string", "default": str(self.directory.path), "description": "The folder of the DAG"}
+        directory = {"type": "string", "default": str(self.directory.path), "description": "The directory of the DAG"}
         return {"params": {"folder": directory}, **definition}
 
     def charge_script_bytes(self, *scripts: str) -> None:
@@ -122,7 +122,7 @@ class DagTranslator:
         self._bytes_left -= sum(map(len, scripts))
         if self._bytes_left < 0:
             raise InvalidWorkflowError(
-                [f"its jobs have more than {MAX_WORKFLOW_BYTES // 1024**2} MiB with their arguments"]
+                [f"the jobs and their arguments exceed {MAX_WORKFLOW_BYTES // 1024**2} MiB in total"]
             )
 
     def get_description(self, graph_node: GraphNode) -> SubmitDescription | None:
@@ -144,7 +144,7 @@ class DagTranslator:
         self._lines_left -= len(lines)
         if self._lines_left < 0:
             raise InvalidWorkflowError(
-                [f"{node.line}: descriptions that say 'if' are too long to be read for each node"]
+                [f"{node.line}: the submit descriptions that contain 'if' are too long to evaluate for every node"]
             )
         found = self._descriptions[key] = parse_submit_description(lines, graph_node.get_initial_macro, self.report)
         if not found.has_conditionals:
@@ -210,7 +210,7 @@ class _TaskBuilder:
         for number, weak in graph_node.needs.items():
             parent = self._names[self._graph.nodes[number].name]
             if weak:
-                reason = "a parent that could not run holds its child back, too"
+                reason = "if the parent could not run, the child does not run either"
                 self._report.set_status(weak, ImportStatus.PARTIAL, reason)
             needs.append({"task": parent, "on": "done"} if weak else parent)
         return needs
@@ -230,7 +230,7 @@ class _TaskBuilder:
             succeeds = (code if returns is None else returns) == 0
             if returns is not None and returns > 1:
                 self._report.set_status(
-                    line, ImportStatus.PARTIAL, f"the run fails, and nobody learns the code {returns}"
+                    line, ImportStatus.PARTIAL, f"the run fails, but the return code {returns} is not reported"
                 )
             task["abort_on"] = {"exit": to_shell_exit_code(code), "as": "succeeded" if succeeds else "failed"}
 
@@ -240,7 +240,7 @@ class _TaskBuilder:
         """Add the retry policy. DAGMan retries a node if any of its parts fails, so `on` includes the scripts."""
         count = min(retries.times, MAX_RETRIES)
         if count < retries.times:
-            self._report.set_status(line, ImportStatus.PARTIAL, f"a task is tried again at most {MAX_RETRIES} times")
+            self._report.set_status(line, ImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")
         if not count:
             return
         retry: dict[str, Json] = {"count": count}
@@ -267,14 +267,16 @@ class _TaskBuilder:
             parts[hook] = {"shell": build_script(script, graph_node, line, self._report)}
             if hook == "after" and graph_node.name in self._unsupported_nodes:
                 self._report.set_status(
-                    line, ImportStatus.PARTIAL, "it does not decide: a task without its job must fail"
+                    line,
+                    ImportStatus.PARTIAL,
+                    "the POST script cannot set the result: a task whose job was not imported must fail",
                 )
             elif hook == "after":
                 parts[hook]["decides"] = True
             elif skip:
                 parts[hook]["skip_exit"] = skip[1]
         if hold := graph_node.dag.get_option(graph_node.node, "HOLD", NodeScript):
-            self._report.set_status(hold[0], ImportStatus.UNSUPPORTED, "no job is put on hold here")
+            self._report.set_status(hold[0], ImportStatus.UNSUPPORTED, "jobs are never put on hold")
         if skip and "before" not in parts:
             self._report.set_status(skip[0], ImportStatus.IGNORED, "the node has no PRE script")
         return parts
@@ -305,7 +307,11 @@ class _TaskBuilder:
             return dict(NOOP_JOB)
         description = self._translator.get_description(graph_node) if node.node_type is not NodeType.SUBDAG else None
         if description is None:
-            hint = "; if a PRE script makes it, import the DAG after that" if node.node_type is NodeType.SUBDAG else ""
+            hint = (
+                "; if a PRE script creates it, import the DAG after the script has run"
+                if node.node_type is NodeType.SUBDAG
+                else ""
+            )
             reason = f"there is no file '{format_name(join_path(node.directory, node.source))}'{hint}"
             return self._mark_unsupported(graph_node, node.line, reason)
         builder = JobBuilder(graph_node, description, self._report)
@@ -328,7 +334,7 @@ class _TaskBuilder:
         if len(found) > PRIORITY_LEVELS:
             for _, line, _ in entries:
                 if line:
-                    reason = f"{len(found)} priorities become {PRIORITY_LEVELS}, in their order"
+                    reason = f"{len(found)} priorities are mapped to {PRIORITY_LEVELS} levels in the same order"
                     self._report.set_status(line, ImportStatus.PARTIAL, reason)
         return found if any(line for _, line, _ in entries) else set()
 
@@ -339,7 +345,9 @@ class _TaskBuilder:
             if category not in self._groups:
                 self._report.set_status(line, ImportStatus.IGNORED, "no node has this category")
             elif maximum == 0:
-                self._report.set_status(line, ImportStatus.UNSUPPORTED, "0 would let none of its nodes run")
+                self._report.set_status(
+                    line, ImportStatus.UNSUPPORTED, "a limit of 0 would prevent the nodes in this category from running"
+                )
             else:
                 limits[self._groups[category]] = {"max": maximum}
         return limits

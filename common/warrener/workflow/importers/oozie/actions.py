@@ -53,7 +53,7 @@ class ActionReader:
         """Return the text of a required element. Raise `UnsupportedActionError` if it is missing."""
         found = self.get_all(name)
         if not found:
-            raise UnsupportedActionError(f"it has no <{name}>")
+            raise UnsupportedActionError(f"the action has no <{name}>")
         return found[0]
 
     def get_child(self, name: str) -> ActionReader | None:
@@ -71,7 +71,7 @@ class ActionReader:
         for name in names:
             if name in found:
                 return found[name]
-        raise UnsupportedActionError(f"it has no property {names[0]}")
+        raise UnsupportedActionError(f"the action has no property {names[0]}")
 
     def _get_properties(self) -> dict[str, str]:
         self.used_elements.add("configuration")
@@ -177,7 +177,7 @@ def _translate_map_reduce(action: ActionReader) -> Iterator[Argv]:
     streaming = action.get_child("streaming")
     if streaming is None:
         raise UnsupportedActionError(
-            "no command starts a map-reduce job that is made of properties; write the one of its program"
+            "a map-reduce job that is defined only by properties cannot be imported; write the command that starts it"
         )
     option_args = [arg for part in ("mapper", "reducer") for arg in _build_option(streaming, part, f"-{part}")]
     path_args = [
@@ -280,15 +280,18 @@ def translate_action(action: ActionReader) -> list[Argv]:
     """Return the commands of an action in order. Raise `UnsupportedActionError` if it cannot be translated."""
     translator = ACTION_TRANSLATORS.get(action.body.name)
     if translator is None:
-        raise UnsupportedActionError(f"there is no action '{format_name(action.body.name)}' here")
+        raise UnsupportedActionError(f"the action type '{format_name(action.body.name)}' is not supported")
     return list(translator(action))
 
 
-_HADOOP_CONFIG_REASON = "the configuration of Hadoop says this where the job runs"
+_HADOOP_CONFIG_REASON = "it is taken from the Hadoop configuration of the host that runs the job"
 _IGNORED_ELEMENTS = {
-    "job-tracker": _HADOOP_CONFIG_REASON, "resource-manager": _HADOOP_CONFIG_REASON, "name-node": _HADOOP_CONFIG_REASON,
-    "launcher": "there is no launcher here", "configuration": "its program reads none of them",
-}  # fmt: skip
+    "job-tracker": _HADOOP_CONFIG_REASON,
+    "resource-manager": _HADOOP_CONFIG_REASON,
+    "name-node": _HADOOP_CONFIG_REASON,
+    "launcher": "imported jobs do not use a launcher",
+    "configuration": "the action's command does not read these properties",
+}
 _DISTRIBUTED_FILE_ELEMENTS = ("file", "archive")
 _CAPTURING_ACTIONS = ("shell", "ssh")
 """The action types whose output consists of `key=value` lines."""
@@ -335,7 +338,7 @@ class ActionJobBuilder:
             return dict(NOOP_JOB)
         needed = prepare_commands if body.name == "shell" else [*prepare_commands, *action_commands]
         if needed:
-            message = f"it needs {' and '.join(dict.fromkeys(args[0] for args in needed))} where it runs"
+            message = f"the host that runs the job needs {' and '.join(dict.fromkeys(args[0] for args in needed))}"
             self.report.set_status(body.line, ImportStatus.PARTIAL, message)
         script = _ScriptBuilder(self.subdir)
         if body.name == "shell":
@@ -351,7 +354,7 @@ class ActionJobBuilder:
                 path, _, alias = child.text.partition("#")
                 if child.name == "archive" or not re.fullmatch(r"[\w.-]+", path) or alias not in ("", path):
                     display_name = format_name(alias or path.rpartition("/")[2])
-                    message = f"nobody brings it: '{display_name}' must lie in the folder of the workflow"
+                    message = f"the file is not fetched: '{display_name}' must be in the workflow's directory"
                     self.report.set_status(child.line, ImportStatus.PARTIAL, message)
 
     def _report_unused_elements(self) -> None:
@@ -364,7 +367,7 @@ class ActionJobBuilder:
                 self.report.set_status(child.line, ImportStatus.IGNORED, _IGNORED_ELEMENTS[child.name])
             else:
                 self.report.set_status(
-                    child.line, ImportStatus.UNSUPPORTED, f"nothing here reads <{format_name(child.name)}>"
+                    child.line, ImportStatus.UNSUPPORTED, f"<{format_name(child.name)}> is not supported"
                 )
 
 

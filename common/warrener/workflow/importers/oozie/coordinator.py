@@ -83,7 +83,7 @@ class CoordinatorTranslator:
         root, scope, inputs = self._root, self._scope, self._inputs
         if (events := root.find("input-events")) and self._schedule["overlap"] != "allow":
             scope.add_note(
-                events, "a run that waits for its data counts for <concurrency>, so later ones wait behind it"
+                events, "a run that is waiting for data counts towards <concurrency>, so it can delay later runs"
             )
         self._importer.workflows[name] = None  # Reserve the name, so that no sub-workflow takes it.
         action: dict[str, Json] = {
@@ -121,7 +121,9 @@ class CoordinatorTranslator:
                     yield parse_dataset(child, scope)
                 else:
                     scope.add_note(
-                        child, "a coordinator that reads this file has no event for it", ImportStatus.IGNORED
+                        child,
+                        "a coordinator that reads this file has no event that uses this data set",
+                        ImportStatus.IGNORED,
                     )
 
     def _parse_events(self, group: str, tag: str) -> DataEvents:
@@ -132,14 +134,12 @@ class CoordinatorTranslator:
             with scope.track_element(event):
                 name, dataset_name = scope.get_attribute(event, "name"), scope.get_attribute(event, "dataset")
                 if name in names:
-                    scope.report.add_problem(
-                        event.line, f"there is a <{tag}> '{format_name(name)}' already; rename one"
-                    )
+                    scope.report.add_problem(event.line, f"duplicate <{tag}> '{format_name(name)}'; rename one")
                 names.add(name)
                 inline = event.find("dataset")
                 if (dataset := parse_dataset(inline, scope) if inline else self._datasets.get(dataset_name)) is None:
                     raise UntranslatableError(
-                        f"the data set '{format_name(dataset_name)}' is missing, or was not carried over"
+                        f"the data set '{format_name(dataset_name)}' is missing or was not imported"
                     )
                 param = make_unique_name(f"grid_{re.sub('[^A-Za-z0-9]', '_', name[:40])}", self._grids, "_")
                 self._grids[param] = {"type": "object", "default": dict(dataset.grid)}
@@ -150,7 +150,9 @@ class CoordinatorTranslator:
         for event, (instances, *more) in self._outputs.values():
             if more or instances.selected or event.find("start-instance"):
                 self._scope.add_note(
-                    event, "an output is one <instance>, without latest() or future()", ImportStatus.UNSUPPORTED
+                    event,
+                    "an output must be a single <instance>, without latest() or future()",
+                    ImportStatus.UNSUPPORTED,
                 )
             time = f"{instances.times} | first"
             yield {
@@ -177,7 +179,7 @@ class CoordinatorTranslator:
         if SUSPEND_PROPERTY in {*settings, *scope.properties}:
             scope.add_note(
                 workflow,
-                f"{SUSPEND_PROPERTY} is not passed on: leave it out, and write `approve: true`",
+                f"{SUSPEND_PROPERTY} is not passed to the workflow; remove it and use `approve: true`",
                 ImportStatus.UNSUPPORTED,
             )
         known = {**app.parameters.properties, **scope.properties, **settings}
@@ -193,7 +195,7 @@ class CoordinatorTranslator:
             if not any(
                 oozie_name in used for used in (app.parameters.names, app.inherited_values, resolver.inherited_values)
             ):
-                scope.report.set_status(prop.line, ImportStatus.IGNORED, "no task asks for it")
+                scope.report.set_status(prop.line, ImportStatus.IGNORED, "no task uses this property")
         deadline = translate_sla(action, WorkflowParameters(scope.properties), scope.report, "the logical time")
         return {"workflow": name, "params": params, **deadline}
 
@@ -206,14 +208,14 @@ class CoordinatorTranslator:
                 )
             return {"coord:actionId": "run.id", "coord:name": "run.workflow"}.get(function)
         if (name := evaluate_constant(arguments[0])) not in events:
-            raise UntranslatableError(f"'{format_name(name)}' is no <data-in> or <data-out> that was carried over")
+            raise UntranslatableError(f"'{format_name(name)}' is not an imported <data-in> or <data-out>")
         return " ~ ',' ~ ".join(map(self._inputs.build_uri_expression, events[name][1]))
 
 
 def require_child(parent: XmlElement, name: str) -> XmlElement:
     """Return a required child element. Raise `UntranslatableError` if it is missing."""
     if (child := parent.find(name)) is None:
-        raise UntranslatableError(f"<{parent.name}> lacks its <{name}>")
+        raise UntranslatableError(f"<{parent.name}> is missing <{name}>")
     return child
 
 
@@ -240,7 +242,7 @@ def load_document(path: str, referrer: str, directory: ConfinedDirectory, root_t
         if root.name == root_tag:
             return file, root
     raise UntranslatableError(
-        f"there is no <{root_tag}> '{format_name(path)}' below the folder; {format_path_hint(path)}"
+        f"there is no <{root_tag}> '{format_name(path)}' in the import directory; {format_path_hint(path)}"
     )
 
 
@@ -287,24 +289,24 @@ def _import_bundle(
     root: XmlElement, file: str, directory: ConfinedDirectory, scope: PropertyScope, label: str
 ) -> ImportResult:
     if len(scope.filter_children(root, "parameters", "controls", "coordinator")) > _MAX_COORDINATORS:
-        raise InvalidWorkflowError([f"{root.line}: a bundle has at most {_MAX_COORDINATORS:,} coordinators here"])
+        raise InvalidWorkflowError([f"{root.line}: a bundle can have at most {_MAX_COORDINATORS:,} coordinators"])
     for child in (
         element
         for controls in root.find_all("controls")
         for element in scope.filter_children(controls, "kick-off-time")
     ):
         scope.add_note(
-            child, f"schedules begin with their deploy; `warrener schedules pause --label {label}` holds them"
+            child, f"schedules start when they are deployed; pause them with `warrener schedules pause --label {label}`"
         )
     definitions: dict[str, dict[str, Json]] = {}
     counts = Counter[str]()
     for child in root.find_all("coordinator"):
         with scope.track_element(child):
             if scope.evaluate(child.attributes.get("enabled", "true")).lower() != "true":
-                scope.add_note(child, "it is not enabled", ImportStatus.IGNORED)
+                scope.add_note(child, "the coordinator is disabled", ImportStatus.IGNORED)
                 continue
             if scope.evaluate(child.attributes.get("critical", "false")).lower() == "true":
-                scope.add_note(child, "the other schedules go on if this one fails")
+                scope.add_note(child, "the other schedules continue if this one fails")
             name = make_unique_name(
                 sanitize_workflow_name(f"{label}-{scope.get_attribute(child, 'name')}", label), definitions
             )

@@ -91,7 +91,7 @@ def parse_dataset(element: XmlElement, scope: PropertyScope) -> OozieDataset:
     """Parse a `<dataset>` element. Raise `UntranslatableError` or `ValueError` if that is not possible."""
     parts = {child.name: child.text for child in scope.filter_children(element, "uri-template", "done-flag")}
     if not parts.get("uri-template"):
-        raise UntranslatableError("it lacks its <uri-template>")
+        raise UntranslatableError("<uri-template> is missing")
     placeholders = {
         name: Property(element.line, f"\x01{char}") for name, char in _URI_TIME_FIELDS.items()
     }  # The marker \x01 cannot occur in a source file.
@@ -119,10 +119,10 @@ def parse_instances(event: XmlElement, dataset: OozieDataset, scope: PropertySco
         )
         if {function, other} & {"coord:latest", "coord:future"}:
             if function != other:
-                raise UntranslatableError("latest() and future() have to stand at both ends of a range")
+                raise UntranslatableError("latest() or future() must be used at both ends of a range, or at neither")
             if function == "coord:latest":
                 scope.add_note(
-                    start_element, f"it is sought among the {_MAX_SEARCHED_INSTANCES} instances up to the nominal time"
+                    start_element, f"only the {_MAX_SEARCHED_INSTANCES} instances up to the nominal time are searched"
                 )
             yield _build_searched_range(
                 function,
@@ -163,7 +163,7 @@ def _parse_instance_call(element: XmlElement, dataset: OozieDataset, scope: Prop
     if text in calls:
         return calls[text]
     if not text or "\x01" in text:
-        raise UntranslatableError("an instance is a time, or one function such as ${coord:current(0)}")
+        raise UntranslatableError("an instance must be a time, or a single function call such as ${coord:current(0)}")
     return "coord:absolute", [quote_literal(text)]
 
 
@@ -184,7 +184,7 @@ def _build_time_expression(function: str, arguments: list[str], dataset: OozieDa
                 f"{NOMINAL_TIME} | step({parse_int(evaluate_constant(number)) + 1}, "
                 f"{build_unit_grid(END_OF_FUNCTIONS[function], zone)})"
             )
-    raise UntranslatableError(f"{function}() takes other arguments")
+    raise UntranslatableError(f"wrong arguments for {function}()")
 
 
 def _build_searched_range(function: str, first: int, end: list[int], dataset: OozieDataset) -> InstanceRange:
@@ -197,7 +197,7 @@ def _build_searched_range(function: str, first: int, end: list[int], dataset: Oo
             times = f"{NOMINAL_TIME} | step({limit}, {grid}) | back_to({NOMINAL_TIME} | step(0, {grid}), {grid})"
             return InstanceRange(dataset, times, tuple(range(-1 - first, -2 - last, -1)))
     raise UntranslatableError(
-        f"latest(n) looks back, and future(n, limit) ahead, by up to {_MAX_SEARCHED_INSTANCES} instances"
+        f"latest(n) can search back, and future(n, limit) ahead, by at most {_MAX_SEARCHED_INSTANCES} instances"
     )
 
 
@@ -243,9 +243,9 @@ class InputTaskBuilder:
             with self.scope.track_element(child):
                 minimum = parse_int(self.scope.get_attribute(child, "min")) if "min" in child.attributes else inherited
                 if "wait" in child.attributes:
-                    self.scope.add_note(child, "the action starts as soon as `min` is met, without `wait`")
+                    self.scope.add_note(child, "`wait` is ignored; the action starts as soon as `min` is met")
                 if child.name == "or" or minimum is not None:
-                    self.scope.add_note(child, "dataIn() names all instances of an input, also the missing ones")
+                    self.scope.add_note(child, "dataIn() lists all instances of an input, including missing ones")
                 self.has_choice |= child.name == "or"
                 if child.name == "data-in":
                     found = self._translate_input(self.scope.get_attribute(child, "dataset"), minimum)
@@ -257,10 +257,12 @@ class InputTaskBuilder:
 
     def _translate_input(self, name: str, minimum: int | None) -> list[str]:
         if name not in self.events:
-            raise UntranslatableError(f"the input '{format_name(name)}' is missing, or was not carried over")
+            raise UntranslatableError(f"the input '{format_name(name)}' is missing or was not imported")
         (element, parts), needs = self.events[name], []
         if minimum is not None and len(parts) > 1:
-            raise UntranslatableError("`min` counts within one range here: write <start-instance> and <end-instance>")
+            raise UntranslatableError(
+                "`min` is supported only for a single range; use <start-instance> and <end-instance>"
+            )
         for instances in parts if minimum != 0 else ():
             dataset = instances.dataset
             if dataset.is_local and minimum is None and not instances.selected:
@@ -275,10 +277,14 @@ class InputTaskBuilder:
                     )
                 )
                 continue
-            message = f"an imported coordinator has to make it, or `warrener announce {dataset.name}/2027-01-31T00:00Z`"
-            self.scope.add_note(element, f"each instance counts by its announcement, not by its done-flag: {message}")
+            message = (
+                f"produce it with an imported coordinator, or run `warrener announce {dataset.name}/2027-01-31T00:00Z`"
+            )
+            self.scope.add_note(
+                element, f"an instance is ready when it is announced, and its done-flag is ignored; {message}"
+            )
             if instances.selected and (self.has_choice or minimum):
-                raise UntranslatableError("latest() and future() go with neither <or> nor `min` here")
+                raise UntranslatableError("latest() and future() cannot be combined with <or> or `min`")
             if instances.selected:
                 self.searched_instances.append(instances)
             else:
@@ -292,7 +298,9 @@ class InputTaskBuilder:
 
     def _add_task(self, preferred_name: str, fields: Mapping[str, Json]) -> str:
         if len(self.tasks) >= _MAX_WAIT_TASKS:
-            raise UntranslatableError(f"a coordinator has at most {_MAX_WAIT_TASKS:,} waits here; write ranges")
+            raise UntranslatableError(
+                f"a coordinator can have at most {_MAX_WAIT_TASKS:,} wait tasks; use instance ranges"
+            )
         name = make_unique_name(f"await-{re.sub('[^A-Za-z0-9]', '-', preferred_name[:40])}".rstrip("-"), self.tasks)
         self.tasks[name] = {**fields, "job": dict(NOOP_JOB)}
         return name

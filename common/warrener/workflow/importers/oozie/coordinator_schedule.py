@@ -66,7 +66,7 @@ def parse_grid(element: XmlElement, anchor: str, scope: PropertyScope) -> dict[s
     zone = get_timezone(scope.get_attribute(element, "timezone")).key
     unit = _FREQUENCY_UNITS.get(function) or parse_time_unit(element.attributes.get("freq_timeunit", "MINUTE"))
     if parse_int(number) < 1:
-        raise UntranslatableError("a frequency is 1 or more")
+        raise UntranslatableError("the frequency must be at least 1")
     if function in END_OF_FUNCTIONS or element.attributes.get("end_of_duration", "NONE") != "NONE":
         anchor = parse_oozie_time(step(anchor, 1, build_unit_grid(unit, zone)))
     return {"every": parse_int(number), "unit": unit, "anchor": anchor, "zone": zone}
@@ -96,7 +96,7 @@ def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
         ):  # Oozie requires an end, so a year in the distant future means "never".
             scope.add_note(
                 root,
-                f"its end is after the year {SUPPORTED_YEARS[-1]}, so the schedule has no end",
+                f"the end is after the year {SUPPORTED_YEARS[-1]}, so the schedule has no end",
                 ImportStatus.IGNORED,
             )
         else:
@@ -105,14 +105,14 @@ def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
         if " " in (frequency := scope.get_attribute(root, "frequency", _translate_frequency)):
             if scope.get_attribute(root, "timezone") != "UTC":
                 scope.add_note(
-                    root, "its cron line is read in UTC, the default of Oozie's server; `zone` names another"
+                    root, "the cron expression is evaluated in UTC, as Oozie does by default; set `zone` to change this"
                 )
             fields = _translate_cron(frequency)
         else:
             fields = _translate_interval(parse_grid(root, bounds.get("from", "1970-01-01T00:00Z"), scope), root, scope)
     except (UntranslatableError, ValueError) as error:
-        raise InvalidWorkflowError([f"{root.line}: its times cannot be carried over: {error}"]) from error
-    scope.add_note(root, "times before the deploy run only by `warrener backfill`")
+        raise InvalidWorkflowError([f"{root.line}: the schedule cannot be imported: {error}"]) from error
+    scope.add_note(root, "times before the workflow is deployed run only with `warrener backfill`")
     return bounds | fields
 
 
@@ -122,7 +122,9 @@ def _translate_interval(grid: dict[str, Json], root: XmlElement, scope: Property
     if unit not in _MINUTES_PER_UNIT:
         every *= 12 if unit == "years" else 1
         if 12 % every or wall_time.day > _MIN_DAYS_PER_MONTH:
-            raise UntranslatableError("months have to divide a year, and to start by their 28th day; write a cron line")
+            raise UntranslatableError(
+                "a monthly frequency must divide 12 and start no later than the 28th; use a cron expression"
+            )
         days = (
             f"{wall_time.day} "
             f"{','.join(str(month) for month in range(1, 13) if (month - wall_time.month) % every == 0)} *"
@@ -133,7 +135,7 @@ def _translate_interval(grid: dict[str, Json], root: XmlElement, scope: Property
         days = f"* * {wall_time.isoweekday() % 7}"
     else:
         if unit in ("days", "weeks") and grid["zone"] != "UTC":
-            scope.add_note(root, "its days have 24 hours here, also when the clocks change")
+            scope.add_note(root, "a day is always 24 hours, even across daylight saving time changes")
         return {"every": f"{every * _MINUTES_PER_UNIT[unit]}m", **fields}
     return {"cron": f"{wall_time.minute} {wall_time.hour} {days}", **fields}
 
@@ -166,9 +168,11 @@ def translate_controls(root: XmlElement, scope: PropertyScope) -> tuple[dict[str
                     fields["max_waiting"] = _translate_throttle(child, parse_int(text), scope)
                 elif 0 <= parse_int(text) <= _MAX_TIMEOUT_MINUTES:  # A longer timeout effectively means "no timeout".
                     condition_defaults = {"timeout": f"{parse_int(text) or 1}m"}
-                    scope.add_note(child, "it counts from the start of the run, and is a minute at least")
+                    scope.add_note(child, "the timeout counts from the start of the run, and is at least one minute")
         if "overlap" in execution and fields["overlap"] != 1:
-            scope.add_note(controls, "with LAST_ONLY and NONE one run goes on at a time, whatever <concurrency> says")
+            scope.add_note(
+                controls, "with LAST_ONLY and NONE, only one run is active at a time, regardless of <concurrency>"
+            )
     if "overlap" in execution:
         del fields["max_waiting"]
     return fields | execution, condition_defaults
@@ -177,7 +181,8 @@ def translate_controls(root: XmlElement, scope: PropertyScope) -> tuple[dict[str
 def _translate_throttle(element: XmlElement, number: int, scope: PropertyScope) -> int:
     max_waiting = number if 1 <= number <= MAX_WAITING_OCCURRENCES else MAX_WAITING_OCCURRENCES
     scope.add_note(
-        element, f"up to {max_waiting:,} fires wait for their turn; runs that wait for data count for <concurrency>"
+        element,
+        f"up to {max_waiting:,} occurrences are queued; runs that are waiting for data count towards <concurrency>",
     )
     return max_waiting
 
@@ -190,12 +195,14 @@ def _translate_minutes(name: str, arguments: list[str]) -> str | None:
 def _translate_execution(element: XmlElement, text: str, scope: PropertyScope) -> dict[str, str]:
     if text not in _EXECUTION_POLICIES:
         raise UntranslatableError(
-            f"there is no execution '{format_name(text)}'; there are {', '.join(_EXECUTION_POLICIES)}"
+            f"unknown execution policy '{format_name(text)}'; expected one of {', '.join(_EXECUTION_POLICIES)}"
         )
     if text == "LIFO":
         scope.add_note(
-            element, "the newest fire within <throttle> starts first, even if only older ones have their data"
+            element, "the newest occurrence within <throttle> starts first, even if only older ones have their data"
         )
     elif text != "FIFO":
-        scope.add_note(element, "only fires are skipped: a run that waits for its data stays")
+        scope.add_note(
+            element, "only occurrences that have not started are skipped; a run that is waiting for data keeps waiting"
+        )
     return _EXECUTION_POLICIES[text]

@@ -71,7 +71,7 @@ class PropertyScope:
         """Return the children that have one of the given names, and mark all other children as unsupported."""
         for child in parent.children:
             if child.name not in names:
-                self.add_note(child, f"nothing here reads <{format_name(child.name)}>", ImportStatus.UNSUPPORTED)
+                self.add_note(child, f"<{format_name(child.name)}> is not supported", ImportStatus.UNSUPPORTED)
         return [child for child in parent.children if child.name in names]
 
     def expand(self, text: str) -> str:
@@ -87,7 +87,7 @@ class PropertyScope:
             text = _PROPERTY_PATTERN.sub(
                 lambda match: self.properties[match[1]].value if match[1] in self.properties else match[0], text
             )
-        raise UntranslatableError("its properties name one another in a circle, or are too long")
+        raise UntranslatableError("the properties reference each other in a cycle, or their values are too long")
 
     def translate(self, text: str, extra_functions: FunctionTranslator = lambda *_: None) -> str:
         def call(name: str, values: list[TypedExpression]) -> TypedExpression | None:
@@ -107,7 +107,7 @@ class PropertyScope:
         self, element: XmlElement, name: str, extra_functions: FunctionTranslator = lambda *_: None
     ) -> str:
         if name not in element.attributes:
-            raise UntranslatableError(f'it lacks {name}="…"')
+            raise UntranslatableError(f'the attribute {name}="…" is missing')
         return self.evaluate(element.attributes[name], extra_functions)
 
     def get_time(self, element: XmlElement, name: str) -> str:
@@ -115,9 +115,12 @@ class PropertyScope:
 
     def _translate_property(self, name: str) -> str:
         if name not in self.properties:
-            raise UntranslatableError(f"a property has no value: give it with -D {format_name(name)}=VALUE")
+            raise UntranslatableError(f"a property has no value; set it with -D {format_name(name)}=VALUE")
         if "${" in (value := self.expand(self.properties[name].value)):
-            raise UntranslatableError(f"the property {format_name(name)} is an expression within an expression")
+            raise UntranslatableError(
+                f"the property {format_name(name)} contains an expression, "
+                "so it cannot be used inside another expression"
+            )
         return quote_literal(value)
 
     def _translate_function(self, name: str, arguments: list[str]) -> str | None:
@@ -172,7 +175,7 @@ def parse_oozie_time(text: str) -> str:
 def parse_time_unit(text: str) -> str:
     """Return the Warrener name of an Oozie time unit."""
     if text not in TIME_UNITS:
-        raise UntranslatableError(f"there is no unit '{format_name(text)}'; there are {', '.join(TIME_UNITS)}")
+        raise UntranslatableError(f"unknown time unit '{format_name(text)}'; expected one of {', '.join(TIME_UNITS)}")
     return TIME_UNITS[text]
 
 
@@ -183,7 +186,7 @@ def _translate_date_format(date_format: str) -> str:
         if found[0].startswith("'"):
             return found[0][1:-1] or "'"
         if found[0] not in _JAVA_DATE_FORMATS:
-            raise UntranslatableError(f"the filter `date` cannot write '{format_name(found[0])}'")
+            raise UntranslatableError(f"the `date` filter does not support the pattern '{format_name(found[0])}'")
         return _JAVA_DATE_FORMATS[found[0]]
 
     if date_format in _UNPADDED_DATE_FORMATS:

@@ -51,13 +51,13 @@ def parse_xml(text: str, file: str) -> XmlElement:
     """
     if len(text) > MAX_CHARACTERS:
         raise InvalidWorkflowError(
-            [f"{SourceLocation(file, 1)}: an XML file has at most {MAX_CHARACTERS:,} characters here"]
+            [f"{SourceLocation(file, 1)}: an XML file can have at most {MAX_CHARACTERS:,} characters"]
         )
     builder = _TreeBuilder(file)
     try:
         builder.parser.Parse(text, True)
     except expat.ExpatError as error:
-        message = f"this is no XML: {expat.errors.messages[error.code]}"
+        message = f"invalid XML: {expat.errors.messages[error.code]}"
         raise InvalidWorkflowError([f"{SourceLocation(file, error.lineno)}: {message}"]) from error
     return builder.root
 
@@ -79,11 +79,11 @@ class _TreeBuilder:
         raise InvalidWorkflowError([f"{SourceLocation(self._file, self.parser.CurrentLineNumber)}: {message}"])
 
     def _reject_doctype(self, *_: object) -> None:
-        self._fail("a document type (<!DOCTYPE …>) and its entities are refused, as Oozie refuses them: remove it")
+        self._fail("a document type declaration (<!DOCTYPE …>) is not allowed, as in Oozie; remove it")
 
     def _handle_start(self, name: str, attributes: dict[str, str]) -> None:
         if len(self._stack) >= MAX_DEPTH:
-            self._fail(f"'{format_name(name)}' lies more than {MAX_DEPTH} elements deep")
+            self._fail(f"'{format_name(name)}' is nested more than {MAX_DEPTH} elements deep")
         line = SourceLocation(self._file, self.parser.CurrentLineNumber)
         element = XmlElement(
             _strip_namespace(name), {_strip_namespace(key): value for key, value in attributes.items()}, line
@@ -111,5 +111,5 @@ def check_namespace(root: XmlElement, report: ImportReport) -> None:
     if not any(value.startswith("uri:oozie:") for value in root.attributes.values()):
         report.add_line(root.line, str(root))
         report.set_status(
-            root.line, ImportStatus.PARTIAL, 'it has no xmlns="uri:oozie:…", so Oozie would reject this file'
+            root.line, ImportStatus.PARTIAL, 'xmlns="uri:oozie:…" is missing, so Oozie would reject this file'
         )

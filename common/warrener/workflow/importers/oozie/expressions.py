@@ -121,7 +121,7 @@ def _split_text(text: str, resolver: NameResolver) -> Iterator[TypedExpression |
         end = found.end()
     rest = text[end:]
     if "${" in rest:
-        raise UntranslatableError(f"'{format_name(rest[rest.index('${') :])}' has no end")
+        raise UntranslatableError(f"'{format_name(rest[rest.index('${') :])}' is not closed")
     if rest:
         yield rest
 
@@ -140,7 +140,7 @@ class _ExpressionParser:
     def parse(self) -> TypedExpression:
         value = self._parse_ternary()
         if self._token_type:
-            raise UntranslatableError(f"'{format_name(self._token_text)}' does not belong into an expression there")
+            raise UntranslatableError(f"unexpected '{format_name(self._token_text)}' in an expression")
         return value
 
     @property
@@ -165,7 +165,7 @@ class _ExpressionParser:
 
     def _expect(self, operator: str) -> None:
         if not self._accept(operator):
-            raise UntranslatableError(f"an expression lacks a '{operator}'")
+            raise UntranslatableError(f"expected '{operator}' in an expression")
 
     def _parse_ternary(self) -> TypedExpression:
         self._depth += 1
@@ -214,7 +214,9 @@ class _ExpressionParser:
                 else TypedExpression(f"(-{_to_number(value)})", "number")
             )
         raise UntranslatableError(
-            f"an expression lacks a value before '{format_name(token_text)}'" if token_text else "an empty expression"
+            f"expected a value before '{format_name(token_text)}' in an expression"
+            if token_text
+            else "an expression is empty or incomplete"
         )
 
     def _parse_name(self, token_text: str) -> TypedExpression:
@@ -249,7 +251,7 @@ class _ExpressionParser:
             self._expect("]")
             if token_type == "text":
                 return TypedExpression(self._resolver.output(node, key[1:-1]))
-        raise UntranslatableError(f"only Oozie knows {format_name(name)}()")
+        raise UntranslatableError(f"the function {format_name(name)}() is not supported")
 
 
 def _tokenize(text: str) -> Iterator[tuple[str, str]]:
@@ -258,7 +260,7 @@ def _tokenize(text: str) -> Iterator[tuple[str, str]]:
     while offset < len(text):
         found = _TOKEN_PATTERN.match(text, offset)
         if found is None:
-            raise UntranslatableError(f"'{format_name(text[offset:].strip())}' cannot be read as an expression")
+            raise UntranslatableError(f"'{format_name(text[offset:].strip())}' is not a valid expression")
         token_type = found.lastgroup or ""
         token_text = found[token_type]
         yield ("sign", _OPERATOR_KEYWORDS[token_text]) if token_text in _OPERATOR_KEYWORDS else (token_type, token_text)

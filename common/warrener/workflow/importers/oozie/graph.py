@@ -123,7 +123,7 @@ class NodeParser:
         cases, default = list(switch.find_all("case")), switch.find("default")
         if not cases or default is None:
             self._report.add_problem(
-                element.line, "a decision has a <switch> with at least one <case>, and a <default>"
+                element.line, "a decision must have a <switch> with at least one <case> and a <default>"
             )
         yield from (self._parse_transition(case, condition=case.text) for case in cases)
         if default is not None:
@@ -189,7 +189,9 @@ class FlowGraph:
         for n, node in enumerate(self.nodes):
             if node.name and numbers.setdefault(node.name, n) != n:
                 first = self.nodes[numbers[node.name]].line
-                self._report.add_problem(node.line, f"there is a node '{format_name(node.name)}' already: {first}")
+                self._report.add_problem(
+                    node.line, f"the node '{format_name(node.name)}' is already defined at {first}"
+                )
         return numbers
 
     def _build_edges(self) -> None:
@@ -217,7 +219,9 @@ class FlowGraph:
         if cycle := find_cycle([[edge.target for edge in out] for out in self.outgoing]):
             names = format_cycle([format_name(self.nodes[n].name) for n in cycle])
             transition = next(edge.transition for edge in self.outgoing[cycle[0]] if edge.target == cycle[1])
-            self._report.add_problem(transition.line, f"leads in a circle: {names}; Oozie knows no loops")
+            self._report.add_problem(
+                transition.line, f"the transitions form a cycle: {names}; Oozie does not allow loops"
+            )
             return
         predecessors = {n: [edge.source for edge in self.incoming[n]] for n in sorted(reached)}
         self.topological_order = list(TopologicalSorter(predecessors).static_order())
@@ -237,14 +241,14 @@ class FlowGraph:
             joins[n] = self._record_join(n, found, joins) if node_type is NodeType.FORK else found
         start = self.topological_order[0]
         for join in sorted(joins[start]):
-            self._report.add_problem(self.nodes[join].line, "this join is reached by a way without a fork")
+            self._report.add_problem(self.nodes[join].line, "this join can be reached without passing through a fork")
 
     def _record_join(self, fork: int, found: frozenset[int], joins: dict[int, frozenset[int]]) -> frozenset[int]:
         """Record the join of a fork, and return the joins that the token can reach next after that join."""
         node = self.nodes[fork]
         if len(found) != 1:
             names = ", ".join(sorted(f"'{format_name(self.nodes[join].name)}'" for join in found)[:5])
-            message = f"its paths come to different joins: {names}" if found else "none of its paths comes to a join"
+            message = f"its paths reach different joins: {names}" if found else "none of its paths reaches a join"
             self._report.add_problem(node.line, f"the fork '{format_name(node.name)}' needs one join: {message}")
             return frozenset()
         (join,) = found
@@ -363,7 +367,9 @@ class DependencyResolver:
     def _charge_needs(self, gate: NodeDependencies | None) -> NodeDependencies | None:
         self._needs_left -= len(gate.needs) if gate else 0
         if self._needs_left < 0:
-            raise InvalidWorkflowError([f"its nodes are too entangled: they have more than {_MAX_TOTAL_NEEDS:,} needs"])
+            raise InvalidWorkflowError(
+                [f"the graph is too complex: its nodes have more than {_MAX_TOTAL_NEEDS:,} dependencies"]
+            )
         return gate
 
     def _resolve_node(self, n: int) -> NodeDependencies | None:

@@ -124,7 +124,7 @@ class WorkflowImporter:
         text = self.directory.read(file)
         root = parse_xml(text, self.directory.get_location(file).file)
         if root.name != "workflow-app":
-            message = f"<{format_name(root.name)}> is no workflow of Oozie: it begins with <workflow-app>"
+            message = f"<{format_name(root.name)}> is not an Oozie workflow: the root element must be <workflow-app>"
             raise InvalidWorkflowError([f"{root.line}: {message}"])
         self._import_stack.append(file)
         check_namespace(root, self.report)
@@ -147,7 +147,7 @@ class WorkflowImporter:
         directory_param = {
             "type": "string",
             "default": str(self.directory.path),
-            "description": "The folder of the workflow",
+            "description": "The directory of the workflow",
         }
         definition: dict[str, Json] = {"params": {DIRECTORY_PARAM: directory_param, **parameters.build_params()}}
         if deadline := translate_sla(root, parameters, self.report):
@@ -179,11 +179,11 @@ class WorkflowImporter:
         node_tags = {node_type.value for node_type in NodeType}
         elements = [child for child in root.children if child.name in node_tags]
         if len(elements) > MAX_NODES:
-            raise InvalidWorkflowError([f"{root.line}: a workflow has at most {MAX_NODES:,} nodes here"])
+            raise InvalidWorkflowError([f"{root.line}: a workflow can have at most {MAX_NODES:,} nodes"])
         for child in root.children:
             if child.name not in node_tags and child.name not in _NON_NODE_ELEMENTS:
                 self.report.add_problem(
-                    child.line, f"there is no node <{format_name(child.name)}>", child.name, node_tags
+                    child.line, f"unknown node type <{format_name(child.name)}>", child.name, node_tags
                 )
             for status, message in _NON_NODE_ELEMENTS.get(child.name, ()):
                 self.report.add_line(child.line, str(child))
@@ -191,7 +191,7 @@ class WorkflowImporter:
         starts = sum(child.name == NodeType.START for child in elements)
         if starts != 1:
             self.report.add_problem(
-                root.line, f'a workflow has one <start to="…"/>, and this one has {starts or "none"}'
+                root.line, f'a workflow must have exactly one <start to="…"/>, and this one has {starts or "none"}'
             )
         return FlowGraph([parser.parse(element) for element in elements], self.report)
 
@@ -210,7 +210,7 @@ class WorkflowImporter:
             self.report.add_line(child.line, str(child))
             if child.name == "job-xml":
                 self.report.set_status(
-                    child.line, ImportStatus.UNSUPPORTED, "nobody reads its properties: write them into <configuration>"
+                    child.line, ImportStatus.UNSUPPORTED, "the file is not read; move its properties to <configuration>"
                 )
             for name, value in iter_properties(child):
                 try:
@@ -223,7 +223,7 @@ class WorkflowImporter:
         for name, prop in parameters.properties.items():
             if name not in {SUSPEND_PROPERTY, *parameters.names, *parameters.referenced}:
                 self.report.add_line(prop.line, f"{name}={prop.value}")
-                self.report.set_status(prop.line, ImportStatus.IGNORED, "no task asks for it")
+                self.report.set_status(prop.line, ImportStatus.IGNORED, "no task uses this property")
 
     # ── Sub-workflows ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -253,7 +253,7 @@ class WorkflowImporter:
             text = arguments.get_value(oozie_name)
             if text is None:
                 raise UnsupportedActionError(
-                    f"the workflow '{name}' needs the property '{format_name(oozie_name)}', and nobody gives it"
+                    f"the workflow '{name}' requires the property '{format_name(oozie_name)}', which is not set"
                 )
             if oozie_name in settings or text != app.parameters.get_value(oozie_name):
                 params[param_name] = translate_template(text, action.resolver)
@@ -270,10 +270,10 @@ class WorkflowImporter:
             if file in self._import_stack or len(self._import_stack) > MAX_NESTING_DEPTH:
                 chain = " → ".join([*self._import_stack[-5:], file])
                 raise InvalidWorkflowError(
-                    [f"{line}: workflows run one another in a circle, or too deep: {format_name(chain)}"]
+                    [f"{line}: the sub-workflows form a cycle or are nested too deeply: {format_name(chain)}"]
                 )
             if len(self.workflows) > MAX_SUB_WORKFLOWS:
-                raise InvalidWorkflowError([f"{line}: an import has at most {MAX_SUB_WORKFLOWS} sub-workflows"])
+                raise InvalidWorkflowError([f"{line}: an import can have at most {MAX_SUB_WORKFLOWS} sub-workflows"])
             try:
                 app = self.import_app(file, {}, inherited)
             except MissingFileError:
@@ -285,13 +285,13 @@ class WorkflowImporter:
             self._apps.setdefault(file, []).append((name, app))
             return name, app
         raise UnsupportedActionError(
-            f"there is no workflow '{format_name(path)}' below the folder; {format_path_hint(path)}"
+            f"there is no workflow '{format_name(path)}' in the import directory; {format_path_hint(path)}"
         )
 
 
 _NON_NODE_ELEMENTS: Mapping[str, tuple[tuple[ImportStatus, str], ...]] = {
     "parameters": (), "global": (), "info": (),
-    "credentials": ((ImportStatus.UNSUPPORTED, "there are no credentials here: the programs must find their own"),),
+    "credentials": ((ImportStatus.UNSUPPORTED, "credentials are not imported; the commands must obtain their own"),),
 }  # fmt: skip
 """The top-level elements that are not nodes, each with the statuses to report for it."""
 
@@ -323,4 +323,4 @@ def iter_candidate_files(
 
 def reject_action_output(action: str, _: str) -> str:
     """Raise `UntranslatableError` for a reference to an action's output in text that belongs to no node."""
-    raise UntranslatableError(f"'{format_name(action)}' has no output there")
+    raise UntranslatableError(f"the output of '{format_name(action)}' cannot be used outside a node")

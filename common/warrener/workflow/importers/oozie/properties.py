@@ -116,7 +116,7 @@ class WorkflowParameters:
         """Return the parameter name for a property. Raise `InvalidWorkflowError` if there are too many parameters."""
         if name not in self.names:
             if len(self.names) >= MAX_PARAMETERS:
-                raise InvalidWorkflowError([f"its expressions name more than {MAX_PARAMETERS:,} properties"])
+                raise InvalidWorkflowError([f"the expressions use more than {MAX_PARAMETERS:,} properties"])
             wanted = re.sub(r"\W", "_", name, flags=re.ASCII)[:50].lstrip("0123456789") or "value"
             self.names[name] = make_unique_name(wanted, {DIRECTORY_PARAM, *self.names.values()}, "_")
         return self.names[name]
@@ -206,5 +206,5 @@ def format_path_hint(path: str) -> str:
     """Return advice for a path that was not found: define its first unknown property, or use another directory."""
     if found := _REFERENCE_PATTERN.search(path):
         name = format_name(found[1] or found[2])
-        return f"the property {name} has no value: give it with -D {name}=VALUE, or name a file with --config"
+        return f"the property {name} has no value; set it with -D {name}=VALUE, or pass a file with --config"
     return "use --folder to name the directory that contains all the applications"

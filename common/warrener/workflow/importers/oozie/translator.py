@@ -53,7 +53,7 @@ _NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 
 
 def translate_sla(
-    parent: XmlElement, parameters: WorkflowParameters, report: ImportReport, since: str = "the beginning of the run"
+    parent: XmlElement, parameters: WorkflowParameters, report: ImportReport, since: str = "the start of the run"
 ) -> dict[str, Json]:
     """Return the `deadline` field for an element's `<sla:info>`, or an empty dictionary if there is none."""
     info = parent.find("info")
@@ -63,10 +63,12 @@ def translate_sla(
     end = info.find("should-end")
     minutes = None if end is None else _parse_minutes(end.text, parameters)
     if minutes is None or minutes > _MAX_DEADLINE_MINUTES:
-        message = "<should-end> is no known number of minutes within a year: write deadline into the workflow"
+        message = "<should-end> must be a constant number of minutes of at most one year; set deadline in the workflow"
         report.set_status(info.line, ImportStatus.IGNORED, message)
         return {}
-    report.set_status(info.line, ImportStatus.PARTIAL, f"only <should-end> is kept: a deadline, from {since}")
+    report.set_status(
+        info.line, ImportStatus.PARTIAL, f"only <should-end> is imported, as a deadline that counts from {since}"
+    )
     return {"deadline": f"{minutes}m"}
 
 
@@ -88,7 +90,7 @@ def translate_retry(action: XmlElement, report: ImportReport) -> dict[str, Json]
     count = _parse_int_attribute(action, "retry-max", 0, report)
     minutes = _parse_int_attribute(action, "retry-interval", _DEFAULT_RETRY_MINUTES, report)
     if count > MAX_RETRIES:
-        report.set_status(action.line, ImportStatus.PARTIAL, f"a task is tried again at most {MAX_RETRIES} times")
+        report.set_status(action.line, ImportStatus.PARTIAL, f"retries are limited to {MAX_RETRIES}")
     if not count:
         return {}
     count = min(count, MAX_RETRIES)
@@ -109,14 +111,14 @@ def _parse_int_attribute(action: XmlElement, name: str, default: int, report: Im
         return default
     if text.isascii() and text.isdecimal():
         return int(text[:9])
-    report.set_status(action.line, ImportStatus.UNSUPPORTED, f"{name} is no number, and is taken for {default}")
+    report.set_status(action.line, ImportStatus.UNSUPPORTED, f"{name} is not a number, so {default} is used")
     return default
 
 
 MAX_JOBS_BYTES = 8 * 1024 * 1024
 """The maximum total size of a workflow's jobs. The `<global>` properties are repeated in every job."""
 
-_JOIN_TASK_DESCRIPTION = "Several ways meet here; there is no work"
+_JOIN_TASK_DESCRIPTION = "Joins several branches and does no work"
 _TERMINAL_PRIORITY = 9
 """The priority of the tasks that end a run."""
 END_TASK: dict[str, Json] = {
@@ -173,7 +175,9 @@ class FlowTranslator:
         for n, node in enumerate(self._flow.nodes):
             dependencies = self._dependencies[n] if n in reached else None
             if dependencies is None and node.node_type is not NodeType.END:
-                self._report.set_status(node.line, ImportStatus.IGNORED, "no way leads here, so Oozie never runs it")
+                self._report.set_status(
+                    node.line, ImportStatus.IGNORED, "the node is unreachable, so Oozie never runs it"
+                )
             elif dependencies is not None and node.node_type in _NODE_TRANSLATORS:
                 self._referenced_actions = set()
                 task = _NODE_TRANSLATORS[node.node_type](self, n)
@@ -184,7 +188,7 @@ class FlowTranslator:
                 )
             elif node.name and node.name in self._context.suspended:
                 message = (
-                    f"this {node.node_type} has no task that could wait for a person: "
+                    f"this {node.node_type} does not become a task, so it cannot wait for approval; "
                     "suspend on an action or a decision"
                 )
                 self._report.set_status(node.line, ImportStatus.UNSUPPORTED, message)
@@ -266,9 +270,11 @@ class FlowTranslator:
             number, dependencies = self._numbers.get(action), self._dependencies[n]
             body = _get_action_body(self._flow.nodes[number].element) if number is not None else None
             if body is None or not captures_output(body):
-                raise UntranslatableError(f"'{format_name(action)}' has no output here")
+                raise UntranslatableError(f"'{format_name(action)}' has no captured output")
             if dependencies is None or not dependencies.guaranteed_mask >> (number or 0) & 1:
-                raise UntranslatableError(f"'{format_name(action)}' need not have run before")
+                raise UntranslatableError(
+                    f"'{format_name(action)}' is not guaranteed to have succeeded before this node"
+                )
             self._referenced_actions.add(action)
             return f"(tasks['{self._names[action]}'].output[{key!r}] | default(''))"
 
@@ -285,19 +291,17 @@ class FlowTranslator:
         if retry := translate_retry(node.element, self._report):
             task["retry"] = retry
         if "cred" in node.element.attributes:
-            self._report.set_status(node.line, ImportStatus.UNSUPPORTED, "there are no credentials here")
+            self._report.set_status(node.line, ImportStatus.UNSUPPORTED, "credentials are not imported")
         body = self._translate_action_body(n, node)
         self._bytes_left -= sum(map(len, body.get("job", {}).get("argv", ())))
         if self._bytes_left < 0:
-            raise InvalidWorkflowError(
-                [f"{node.line}: its jobs have more than {MAX_JOBS_BYTES // 1024**2} MiB together"]
-            )
+            raise InvalidWorkflowError([f"{node.line}: the jobs exceed {MAX_JOBS_BYTES // 1024**2} MiB in total"])
         return task | body
 
     def _translate_action_body(self, n: int, node: FlowNode) -> dict[str, Json]:
         body = _get_action_body(node.element)
         if body is None:
-            self._report.add_problem(node.line, "this action does not say what it does, such as <shell>")
+            self._report.add_problem(node.line, "this action has no type element, such as <shell>")
             return {"job": dict(NOOP_JOB)}
         for child in (body, *body.children):
             self._report.add_line(child.line, str(child))
@@ -326,7 +330,7 @@ class FlowTranslator:
                 condition = translate_condition(transition.condition, names)
             except UntranslatableError as error:
                 self._report.set_status(
-                    transition.line, ImportStatus.UNSUPPORTED, f"{error}; the switch fails if it comes to this case"
+                    transition.line, ImportStatus.UNSUPPORTED, f"{error}; the switch fails if it reaches this case"
                 )
                 condition = build_failing_expression(str(error))
             # Case keys must be unique. The first duplicate wins, but the other case must still exist.
@@ -345,14 +349,16 @@ class FlowTranslator:
             message = strip_expressions(text)
             if element:
                 self._report.add_line(element.line, str(element))
-                self._report.set_status(element.line, ImportStatus.IGNORED, f"{error}; the task that failed says why")
+                self._report.set_status(
+                    element.line, ImportStatus.IGNORED, f"{error}; the failed task shows the cause instead"
+                )
         argv = ["/bin/sh", "-c", 'echo "$1" >&2; exit 1', "sh", message or node.name]
         return {"job": {"argv": argv}, "abort_on": {"exit": 1, "as": "failed"}, "priority": _TERMINAL_PRIORITY}
 
     def _translate_end(self, n: int) -> dict[str, Json]:
         for edge in self._flow.incoming[n]:
             if edge.source in self._flow.parallel_nodes or self._flow.nodes[edge.source].node_type is NodeType.FORK:
-                message = "on a path of a fork; what else runs then is cancelled, and the run succeeds"
+                message = "the end is reached inside a fork; other running tasks are cancelled, and the run succeeds"
                 self._report.set_status(edge.transition.line, ImportStatus.PARTIAL, message)
         return dict(END_TASK)
 
