@@ -75,7 +75,7 @@ def test_wait_collects_no_more_events_than_task_can_receive() -> None:
     run = events_harness.start_run({"a": call(awaits={"event": "x", "first": 100})})
     events_harness.client.ingest("s", [json.dumps("x" * 60_000)] * 10)
     events_harness.advance_and_settle()
-    assert "await fewer, or shorter ones" in str(events_harness.get_task(run).message)
+    assert "await fewer or smaller ones" in str(events_harness.get_task(run).message)
 
 
 def test_expensive_template_over_long_window_is_rejected() -> None:
@@ -83,7 +83,7 @@ def test_expensive_template_over_long_window_is_rejected() -> None:
     wide, plain = (
         events_harness.start_run({"a": call(awaits={"dataset": one, "days": "TODAY-1999..TODAY"})}) for one in paths
     )
-    assert "write a shorter template" in str(events_harness.get_task(wide).message)
+    assert "use a shorter template" in str(events_harness.get_task(wide).message)
     assert events_harness.get_task(plain).state == "deferred"
 
 

@@ -169,7 +169,7 @@ class InvariantChecker:
         self._check_result(name, task)
 
     def _check_result(self, name: str, task: TaskSnapshot) -> None:
-        if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("from the cache"):
+        if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("cache hit"):
             if json.loads(task.output) not in self._executions.results:
                 self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
         elif task.state is TaskState.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.is_item_reader:

@@ -38,7 +38,7 @@ def close_circuit(journal: EventJournal, name: str, actor: str | None = None) ->
         return False
     journal.rows.circuits.delete([name])
     if old.opened_at:
-        message = f"{name} answers again." if actor is None else f"{actor} has closed the circuit of {name}."
+        message = f"{name} is responding again." if actor is None else f"{actor} has closed the circuit of {name}."
         journal.add_alert(Alert(AlertKind.CIRCUIT_OPEN, name, message, resolved=True))
         journal.changed_keys.add((CIRCUIT_TOPIC, name))
     return old.opened_at is not None
@@ -55,7 +55,7 @@ def grant_probe(journal: EventJournal, circuit: Circuit | None, prober: int | No
 def _save_circuit(journal: EventJournal, old: Circuit, new: Circuit) -> Circuit:
     journal.rows.circuits.put(new)
     if new.opened_at and not old.opened_at:
-        message = f"{new.name} is down; its tasks wait, and spend no retry."
+        message = f"{new.name} is down. Its tasks are waiting and do not use up retries."
         journal.add_alert(
             Alert(AlertKind.CIRCUIT_OPEN, new.name, message, cause=new.reason, suggested_command="warrener circuits")
         )

@@ -155,7 +155,7 @@ class EventConsumer:
             (delivery for delivery in self._deliveries.values() if delivery.outcome == DeliveryOutcome.DEAD), None
         ):
             journal.add_alert(
-                build_dead_letter_alert(self._row, f"could not take the event {dead.offset}: {dead.detail}")
+                build_dead_letter_alert(self._row, f"could not process the event {dead.offset}: {dead.detail}")
             )
 
     def _drain(self, entries: deque[JournalEntryRow], *, is_last_page: bool) -> bool:
@@ -261,7 +261,7 @@ class EventConsumer:
             if first is not None and entry.at - first.at < self._rule["expire"] * SECOND:
                 self._record_outcome([parsed], DeliveryOutcome.DUPLICATE, f"of the event {first.offset}")
             elif not is_replayed and self._get_next_allowed_at("drop_above", entry.at) > entry.at:
-                self._record_outcome([parsed], DeliveryOutcome.DROPPED, "more came than drop_above allows")
+                self._record_outcome([parsed], DeliveryOutcome.DROPPED, "the drop_above rate limit was exceeded")
             else:
                 if not is_replayed:
                     self._record_rate("drop_above", entry.at)
@@ -329,7 +329,7 @@ class EventConsumer:
             self._record_outcome(
                 entries,
                 DeliveryOutcome.INCOMPLETE,
-                f"only {_count_datasets(entries)} of its data sets came within the wait",
+                f"only {_count_datasets(entries)} of the data sets arrived before `wait` expired",
             )
         elif is_quorum:
             self._add_to_batch(entries, row.due_at or row.at)
@@ -367,7 +367,7 @@ class EventConsumer:
     def _is_blocked(self) -> bool:
         now = self._journal.now
         if (free_at := self._get_next_allowed_at("throttle", now)) > now:
-            self._blocked, self._retry_at = "its throttle holds the next one back", free_at
+            self._blocked, self._retry_at = "its throttle rate limit is reached", free_at
         elif obstacle := self._actions.get_block_reason():
             self._blocked, self._retry_at = (
                 obstacle,

@@ -86,7 +86,11 @@ def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: E
         path = "/".join([value["dataset"], *value["segments"]])
         patterns = frozenset(n for n, pattern in enumerate(rule["datasets"]) if matches_partition(pattern, path))
         if not patterns or not body["from"] < rank_version_state(rule["needs"]) <= body["to"]:
-            message = "a check blocks its version" if body["state"] == "blocked" else "its version is not checked yet"
+            message = (
+                "a failed check blocks its version"
+                if body["state"] == "blocked"
+                else "its version has not been checked yet"
+            )
             is_announcement = patterns and entry.offset == value["offset"]
             return found._replace(outcome=DeliveryOutcome.FILTERED, detail=message) if is_announcement else None
         found = ParsedEntry(
@@ -117,7 +121,7 @@ def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:
         raise TaskFailedError(
             FailureCause.REFUSED, f"the event has {size_bytes:,} bytes, and max_bytes is {max_bytes:,}"
         )
-    with wrap_template_errors("the event is no JSON"):
+    with wrap_template_errors("the event is not valid JSON"):
         value = from_json(raw, allow_inf_nan=False)
         for problem in find_non_json(value):
             raise ValueError(problem.message)
@@ -131,11 +135,11 @@ def _evaluate_key(
         return None
     with wrap_template_errors(location):
         if not (key := render_line(compile_expression(fields["key"]), context, budget, "key")):
-            raise ValueError("it is empty, and events that have nothing alike would share it")
+            raise ValueError("the key is empty, so unrelated events would share it")
     return key
 
 
-BLOCKED_BY_LAST_RUN = "its last run is not taken up yet"
+BLOCKED_BY_LAST_RUN = "its previous run has not started yet"
 _RUN_COST, _NOTIFICATION_COST, _COPY_CHARACTER_COST = 500_000, 50_000, 50
 _MAX_NOTIFICATIONS = 1_000
 
@@ -173,7 +177,7 @@ class ConsumerActions:
         if last is not None and last.state == RunState.ACCEPTED and not last.blocked:
             return BLOCKED_BY_LAST_RUN
         if self._is_latest and (active := self._unfinished_runs):
-            return f"run {active[0]} goes on, and it takes only the latest"
+            return f"run {active[0]} is still active (consume: latest)"
         owner, run_factory = self._deployed[0], self._run_factory
         max_queued = run_factory.active_policy.policy.get_quota(owner).max_queued
         return run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
@@ -275,7 +279,8 @@ class ConsumerActions:
         journal, run_factory = self._journal, self._run_factory
         if self._deployed is None:
             raise TaskFailedError(
-                FailureCause.REFUSED, f"map.run: no workflow {self._action['run']} is deployed; deploy it, and replay"
+                FailureCause.REFUSED,
+                f"map.run: the workflow {self._action['run']} is not deployed; deploy it, and replay the event",
             )
         owner, definition = self._deployed
         # A source is configured separately from the workflow, so the parameter types are not known until now.
@@ -331,7 +336,7 @@ def _collect_notifications(adapter: type[ExternalAdapter], event: Json) -> list[
     if len(found) > _MAX_NOTIFICATIONS or not all(
         isinstance(notification, (JobEnded, DataAnnounced)) for notification in found
     ):
-        raise ValueError(f"expected at most {_MAX_NOTIFICATIONS:,}, each a JobEnded or a DataAnnounced")
+        raise ValueError(f"expected at most {_MAX_NOTIFICATIONS:,} notifications, each a JobEnded or a DataAnnounced")
     return found
 
 

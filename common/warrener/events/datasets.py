@@ -216,7 +216,7 @@ def update_freshness(journal: EventJournal, old: DatasetRow, row: DatasetRow) ->
     if (old.newest_at, old.fresh_s) == (row.newest_at, row.fresh_s):
         return row
     if old.fresh_s is not None and old.due_at is None:
-        journal.add_alert(_build_stale_alert(row, "is not stale any more", resolved=True))
+        journal.add_alert(_build_stale_alert(row, "is no longer stale", resolved=True))
     since = row.newest_at or journal.now
     return row._replace(due_at=None if row.fresh_s is None else since + timedelta(seconds=row.fresh_s))
 
@@ -225,7 +225,7 @@ def alert_stale_datasets(journal: EventJournal, limit: int) -> None:
     """Raise one alert for each data set that has become stale."""
     stale = journal.rows.datasets.list_due(journal.now, limit)
     for row in stale:
-        last = f"the last came at {format_timestamp(row.newest_at)}" if row.newest_at else "it has none"
+        last = f"the last one arrived at {format_timestamp(row.newest_at)}" if row.newest_at else "it has none"
         journal.add_alert(
             _build_stale_alert(row, f"has had no usable version for {format_duration(row.fresh_s or 0)}; {last}")
         )

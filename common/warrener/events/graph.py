@@ -87,12 +87,12 @@ def find_loops(rows: EventQueries, project: str, workflow: str, links: TopicLink
 
     if path := find_shortest_cycle(own_node, list_triggered):
         yield (
-            f"on: runs would start one another in a loop: {format_cycle([*map(get_display_name, path)])}; "
-            "take one link out"
+            "on: the workflows would trigger each other in a loop: "
+            f"{format_cycle([*map(get_display_name, path)])}; remove one of these links"
         )
     if path := find_shortest_cycle(own_node, lambda node: list_topics(node, "awaits")):
         chain = format_cycle([*map(get_display_name, path)])
-        yield f"awaits: workflows would wait for one another in a circle: {chain}; let one window end earlier"
+        yield f"awaits: the workflows would wait for each other in a cycle: {chain}; make one window end earlier"
 
 
 def find_misspelled_datasets(rows: EventQueries, project: str, links: TopicLinks) -> Iterator[str]:
@@ -228,7 +228,8 @@ def _get_window_error(tx: Transaction, name: str, condition: Mapping[str, Json],
         and not tx.events.list_latest_runs(name, MAX_DATETIME, {*RunState}, 1)
     ):
         return (
-            f"no workflow {condition['workflow']} is deployed, or has run; deploy it first, or write before_first: wait"
+            f"the workflow {condition['workflow']} is not deployed and has never run; deploy it first, "
+            "or set before_first: wait"
         )
     if row is None or row.deployed.rule is None or window.counts_runs or time.year not in SUPPORTED_YEARS:
         return None
@@ -242,5 +243,5 @@ def _get_window_error(tx: Transaction, name: str, condition: Mapping[str, Json],
         return None
     return (
         f"{condition['runs']} can never be met: "
-        f"{condition['workflow']} has no fire from {format_timestamp(start)} to {format_timestamp(end)}"
+        f"{condition['workflow']} has no occurrence from {format_timestamp(start)} to {format_timestamp(end)}"
     )

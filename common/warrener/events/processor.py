@@ -150,7 +150,7 @@ class InboxHandler:
         for wait_type in WAIT_TYPES:
             wait = self._waits.current.get(f"{task}/{wait_type}")
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):
-                self._waits.close(wait._replace(says=f"it stopped waiting for {wait.says or 'its first look'}"))
+                self._waits.close(wait._replace(says=f"stopped waiting for {wait.says or 'the first check'}"))
             elif wait is not None and wait_type == CACHE_WAIT:
                 finish_leader(self._journal, wait, output, attempt)
 
@@ -325,7 +325,7 @@ class EventProcessor:
         if self._batch_sizes[table] > 1:
             self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1
             return
-        log.error("the dispatcher cannot work with a row", table=table, exc_info=error)
+        log.error("event processor failed on a row, quarantining it", table=table, exc_info=error)
         # This stays in effect if even quarantining the row fails.
         self._quarantined_until[table] = self._now() + _QUARANTINE_DURATION
         await self._run_transaction(partial(_quarantine_first_row, table, describe_error(error), self._last_consumer))
@@ -335,10 +335,10 @@ class EventProcessor:
 
 def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
     """Quarantine the first row of a table, or the consumer of the last pass, and alert the administrators."""
-    rows, message, name, excerpt = journal.rows, f"the dispatcher cannot work with it: {error_text}", table, ""
+    rows, message, name, excerpt = journal.rows, f"the event processor could not process it: {error_text}", table, ""
     for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
         rows.inbox_items.delete([item.id])
-        name, excerpt = f"the memo {item.about} {item.subject}", item.body
+        name, excerpt = f"the inbox item {item.about} {item.subject}", item.body
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
         rows.interests.delete_where(wait=wait.name)
         waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"

@@ -61,7 +61,7 @@ def render_conditions(awaits: Json, context: TemplateContext, run: RunRow, eval_
             )
     if len(dump_json(found)) > _MAX_CONDITIONS_LENGTH:
         raise TaskFailedError(
-            FailureCause.TEMPLATE, f"awaits: with their values they exceed {_MAX_CONDITIONS_LENGTH:,} characters"
+            FailureCause.TEMPLATE, f"awaits: the rendered conditions exceed {_MAX_CONDITIONS_LENGTH:,} characters"
         )
     return found
 
@@ -93,7 +93,10 @@ def _render_condition(condition: Json, context: TemplateContext, run: RunRow, bu
         budget.eval_budget.consume(_PATH_COST * len(steps))
         paths = [*dict.fromkeys(_render_data_path(template, {**context, **step}, budget) for step in steps)]
         if condition.get("at_least", 0) > len(paths):
-            raise ValueError(f"it can never be met: at_least is {condition['at_least']}, and there are {len(paths)}")
+            raise ValueError(
+                f"the condition can never be met: at_least is {condition['at_least']}, "
+                f"but the window contains only {len(paths)}"
+            )
         return {"dataset": paths}
     filled: dict[str, Json] = {
         field_name: render_line(compile_template(condition[field_name]), context, budget, field_name)
@@ -112,15 +115,15 @@ def _render_condition(condition: Json, context: TemplateContext, run: RunRow, bu
 
 def _render_data_path(template: Template, context: TemplateContext, budget: RenderBudget) -> str:
     if budget.eval_budget.cost > _MAX_COST:
-        raise ValueError("its paths take too long to compute; write a shorter template, or a shorter window")
+        raise ValueError("the partition paths take too long to render; use a shorter template or a smaller window")
     return render_line(template, context, budget, "dataset")
 
 
 def _get_logical_time(run: RunRow) -> datetime:
     if (time := run.logical_time or run.accepted_at).year not in SUPPORTED_YEARS:
         raise ValueError(
-            f"windows know the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
-            f"and the logical time is of {time.year}"
+            f"windows support the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
+            f"and the logical time is in {time.year}"
         )
     return time
 
@@ -201,7 +204,7 @@ def compute_cache_key(
         with wrap_template_errors("cache.key"):
             template = compile_template(cache["key"])
             if not (key := render_line(template, context, budget, "text")):
-                raise ValueError("it is empty, and work that has nothing alike would share it")
+                raise ValueError("the key is empty, so unrelated tasks would share it")
         # In any scope, the items of a map share a result only if the key refers to the item and so says which are
         # equal.
         task_identity = [key, body.get("outputs"), {} if template.references.names & item.keys() else item]
@@ -217,7 +220,7 @@ def compute_cache_key(
 
 def describe_conditions(conditions: Json) -> str:
     """Summarize rendered conditions in one short line."""
-    line = f"it waits for {', '.join(map(_describe_condition, conditions))}"
+    line = f"waiting for {', '.join(map(_describe_condition, conditions))}"
     return line if len(line) <= _MAX_SUMMARY_LENGTH else f"{line[: _MAX_SUMMARY_LENGTH - 1]}…"
 
 
@@ -230,5 +233,5 @@ def _describe_condition(condition: Json) -> str:
         case "cache":
             return "the cache"
         case "answer":
-            return f"the job {condition['id']}" if "id" in condition else "its answer"
+            return f"the job {condition['id']}" if "id" in condition else "the deferred result"
     return str(condition[condition_type]).partition("?")[0]

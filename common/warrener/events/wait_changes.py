@@ -28,7 +28,9 @@ class WaitChangeSet:
         """Close a wait. Its row is kept as long as its run."""
         self.current[wait.name] = wait._replace(is_open=False, due_at=None, interests="[]", is_stuck=False)
         if wait.is_stuck:
-            self._journal.add_alert(Alert(AlertKind.WAIT_STUCK, wait.run, "Its wait has ended.", resolved=True))
+            self._journal.add_alert(
+                Alert(AlertKind.WAIT_STUCK, wait.run, "The task is no longer waiting.", resolved=True)
+            )
 
     def save(self) -> None:
         rows, changed = self._journal.rows, [row for name, row in self.current.items() if row != self._stored.get(name)]

@@ -29,11 +29,10 @@ _SUCCESS_REASONS = (WakeReason.MET, WakeReason.LEAD, WakeReason.HIT)
 _MAX_MESSAGE_LENGTH, _MAX_VALUE_LENGTH = 900, 512 * 1024
 _WAIT_COST, _CHARACTER_COST = 50_000, 100
 _MAX_SEARCHES = 20_000
-_VALUE_TOO_LONG_MESSAGE = (
-    f"the values that it has awaited exceed {_MAX_VALUE_LENGTH:,} characters; await fewer, or shorter ones"
-)
+_VALUE_TOO_LONG_MESSAGE = f"the awaited values exceed {_MAX_VALUE_LENGTH:,} characters; await fewer or smaller ones"
 _TOO_MANY_SEARCHES_MESSAGE = (
-    f"the members of its windows, times their cron lines, exceed {_MAX_SEARCHES:,}; spread them over several tasks"
+    "the windows are too large: their runs multiplied by their cron expressions exceed "
+    f"{_MAX_SEARCHES:,}; spread them over several tasks"
 )
 
 
@@ -162,7 +161,7 @@ def _check_condition(
         and "timeout" in condition
         and now >= wait.at + condition["timeout"] * SECOND
     ):
-        message = f"it has waited in vain for {format_duration(condition['timeout'])}, its timeout, for {found.message}"
+        message = f"timed out after {format_duration(condition['timeout'])} waiting for {found.message}"
         return found._replace(reason=WakeReason.TIMEOUT, message=message)
     return found
 
@@ -185,7 +184,7 @@ def _update_pending_wait(
         is_stuck = is_stuck or journal.now >= wait.at + timeout / 2
         due_times.append(wait.at + (timeout if is_stuck else timeout / 2))
     if is_stuck and not wait.is_stuck:
-        text = f"A task of run {wait.run} has waited half of its timeout for {message}."
+        text = f"A task of run {wait.run} has used half of its timeout waiting for {message}."
         journal.add_alert(
             Alert(
                 AlertKind.WAIT_STUCK, wait.run, text, project=wait.project, suggested_command=f"warrener why {wait.run}"

@@ -79,9 +79,9 @@ class HttpAdapter(ExternalAdapter):
         self._options = parsed = HttpOptions.model_validate(options)
         self._http = RestrictedHttpClient(settings.stage_hosts)
         if any(url and _ID_PLACEHOLDER not in url for url in (parsed.look, parsed.end)):
-            raise ValueError(f"look and end are addresses of one job; write {_ID_PLACEHOLDER} into them")
+            raise ValueError(f"the look and end URLs must contain {_ID_PLACEHOLDER}, the placeholder for the job ID")
         if parsed.end and not parsed.look:
-            raise ValueError("end needs look, which sees that the job is gone")
+            raise ValueError("the option end requires the option look, which confirms that the job has ended")
         for url in filter(None, (parsed.launch, parsed.look, parsed.end)):
             parse_url(url)
 
@@ -94,7 +94,8 @@ class HttpAdapter(ExternalAdapter):
             return None
         if (found := _get_response_field(response, self._options.id_field)) is None:
             message = (
-                f"its answer is no JSON with '{self._options.id_field}', and a job may run; see the option id_field"
+                f"the response is not JSON with the field '{self._options.id_field}', "
+                "and a job may have started; see the option id_field"
             )
             raise TaskFailedError(FailureCause.REFUSED, message)
         return LaunchedJob(id=found)
@@ -106,7 +107,8 @@ class HttpAdapter(ExternalAdapter):
             return SensorResult(state="absent")
         if (state := _get_response_field(response, options.state_field)) is None:
             raise TaskFailedError(
-                FailureCause.ERROR, f"its answer is no JSON with '{options.state_field}'; see the option state_field"
+                FailureCause.ERROR,
+                f"the response is not JSON with the field '{options.state_field}'; see the option state_field",
             )
         return options.to_sensor_result(
             str(state),
@@ -132,7 +134,8 @@ class HttpAdapter(ExternalAdapter):
         }
         if not all(token.isascii() and token.isprintable() and token == token.strip() for token in secrets.values()):
             raise TaskFailedError(
-                FailureCause.REFUSED, "a secret among its headers must be one line of ASCII, without margins"
+                FailureCause.REFUSED,
+                "a secret in the headers must be one line of ASCII, without leading or trailing whitespace",
             )
         sent = {"Accept": "application/json", **configured_headers, **secrets, **headers}
         response = await self._http.request(method, url, body=body, headers=sent, max_bytes=_MAX_RESPONSE_BYTES)
@@ -141,9 +144,7 @@ class HttpAdapter(ExternalAdapter):
         text = response.body.decode(errors="replace")
         for secret in secrets.values():
             text = text.replace(secret.split()[-1], "***")  # Redact the token even without its scheme, such as Bearer.
-        message = (
-            f"{parse_url(url).host} has answered HTTP {response.status}{': ' * bool(text)}{text[:_MAX_BODY_EXCERPT]}"
-        )
+        message = f"{parse_url(url).host} returned HTTP {response.status}{': ' * bool(text)}{text[:_MAX_BODY_EXCERPT]}"
         raise TaskFailedError(FailureCause.ERROR, message)
 
 
@@ -199,7 +200,8 @@ class CommandAdapter(ExternalAdapter):
         }
         if not (output := await self._run_script("launch", variables, from_end=True)):
             raise TaskFailedError(
-                FailureCause.REFUSED, "the script launch has printed no id as its last line; a job may run"
+                FailureCause.REFUSED,
+                "the launch script did not print a job ID as its last line; a job may have started",
             )
         return LaunchedJob(id=output.splitlines()[-1].strip())
 
@@ -248,9 +250,7 @@ class CommandAdapter(ExternalAdapter):
             output = output.replace(secret, "***")
         if code == 0:
             return output
-        message = (
-            f"the script {script} has ended with exit code {code}{': ' * bool(output)}{output[-_MAX_STDERR_EXCERPT:]}"
-        )
+        message = f"the {script} script exited with code {code}{': ' * bool(output)}{output[-_MAX_STDERR_EXCERPT:]}"
         raise (
             TargetDownError(message)
             if code == os.EX_TEMPFAIL

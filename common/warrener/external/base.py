@@ -46,8 +46,8 @@ def validate_output(value: Json) -> Json:
     with suppress(RecursionError, TypeError, ValueError):
         size_bytes = len(dump_json_unicode(value).encode(errors="replace"))
     if size_bytes > MAX_OUTPUT_BYTES:
-        advice = "send the address of larger data"
-        raise ValueError(f"it has {size_bytes:,} bytes, and {MAX_OUTPUT_BYTES:,} are kept; {advice}")
+        advice = "send the location of larger data instead"
+        raise ValueError(f"it has {size_bytes:,} bytes, and the maximum is {MAX_OUTPUT_BYTES:,}; {advice}")
     for problem in find_non_json(value):
         raise ValueError(
             f"at {format_path(problem.path)[:200]}, {problem.message}" if problem.path else problem.message
@@ -195,7 +195,7 @@ class ExternalAdapter(ABC):
         if event.get("state") == "succeeded":
             yield JobEnded(id=event.get("id"), output=event.get("output"))
         elif event.get("state") == "failed":
-            yield JobEnded(id=event.get("id"), error=str(event.get("error") or "its job has failed"))
+            yield JobEnded(id=event.get("id"), error=str(event.get("error") or "the external job failed"))
 
 
 @dataclass(frozen=True, slots=True)

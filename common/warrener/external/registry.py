@@ -57,7 +57,7 @@ def find_adapter(system: str) -> type[ExternalAdapter] | None:
     with wrap_plugin_errors(f"the adapter {name} cannot be loaded"):
         found = get_entry_points(ADAPTER_GROUP)[name].load()
         if not (isinstance(found, type) and issubclass(found, ExternalAdapter)):
-            raise TypeError("it is no subclass of warrener.external.base.ExternalAdapter")
+            raise TypeError("it is not a subclass of warrener.external.base.ExternalAdapter")
     return found
 
 
@@ -69,7 +69,7 @@ def get_adapter(system: str) -> type[ExternalAdapter]:
             f"or begin the name with one of {', '.join(get_entry_points(ADAPTER_GROUP))}"
         )
         raise TaskFailedError(
-            FailureCause.REFUSED, f"no adapter of {system} is installed; {advice}, as in http-{system}"
+            FailureCause.REFUSED, f"no adapter for {system} is installed; {advice}, as in http-{system}"
         )
     return found
 
@@ -79,7 +79,7 @@ def iter_converters() -> Iterator[tuple[str, FormatConverter]]:
     for name in sorted(get_entry_points(CONVERTER_GROUP)):
         with wrap_plugin_errors(f"the converter {name} cannot be loaded"):
             if not isinstance(found := get_entry_points(CONVERTER_GROUP)[name].load(), FormatConverter):
-                raise TypeError("it is no warrener.external.base.FormatConverter")
+                raise TypeError("it is not a warrener.external.base.FormatConverter")
         yield name, found
 
 
@@ -119,7 +119,9 @@ def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int]
     """
     late_thread, until_s = _cooldowns.get(system, (None, 0.0))
     if late_thread is not None and (late_thread.is_alive() or monotonic() < until_s):
-        raise ValueError("the adapter was too slow with an event, and rests; replay this event later")
+        raise ValueError(
+            "the adapter timed out on an earlier event and is temporarily disabled; replay this event later"
+        )
     result, started_s = Future[T](), monotonic()
     thread = Thread(target=_resolve_future, args=(result, call), name=f"adapter {system}", daemon=True)
     thread.start()
@@ -128,7 +130,9 @@ def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int]
     charge(int(elapsed_s * _COST_PER_SECOND))
     if elapsed_s >= ADAPTER_TIMEOUT_S or not result.done():
         _cooldowns[system] = thread, monotonic() + ADAPTER_COOLDOWN_S
-        raise ValueError(f"the adapter took longer than {ADAPTER_TIMEOUT_S:g} s; it has to be quick, and do no I/O")
+        raise ValueError(
+            f"the adapter took longer than {ADAPTER_TIMEOUT_S:g} s; it must be fast and must not perform I/O"
+        )
     return result.result()
 
 

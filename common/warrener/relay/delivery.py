@@ -38,9 +38,9 @@ from warrener.messages.submissions import SubmitMessage
 from warrener.scheduling.alerts import to_single_line
 
 _SQLITE_PREFIX = "sqlite:///"
-_NO_TABLE_MESSAGE = "the database has no table warrener_submissions; make it once, by `warrener relay DATABASE --init`"
+_NO_TABLE_MESSAGE = "the database has no table warrener_submissions; create it with `warrener relay DATABASE --init`"
 _INVALID_URL_MESSAGE = (
-    "name the database as sqlite:///path/to/file or postgresql://user@host/database, with PGPASSWORD beside it"
+    "specify the database as sqlite:///path/to/file or postgresql://user@host/database, with the password in PGPASSWORD"
 )
 
 
@@ -163,7 +163,9 @@ def _parse_submission(body: str, signature: str, key: SubmitKey) -> SubmitMessag
     try:
         return SubmitMessage.model_validate_json(body)
     except ValidationError:
-        raise InvalidMessageError("its body is no submit/1; write it by warrener.TransactionalSubmitter") from None
+        raise InvalidMessageError(
+            "the body is not a valid submit/1 message; write rows with warrener.TransactionalSubmitter"
+        ) from None
 
 
 async def _submit(

@@ -72,7 +72,7 @@ class TransactionalSubmitter:
         result = connection.execute(*_build_statement(connection, *self._build_row(workflow, params, key, options)))
         if hasattr(result, "__await__"):
             result.close()
-            raise InvalidRequestError("this connection works on asyncio; write `await submissions.submit_async(…)`")
+            raise InvalidRequestError("this connection is asynchronous; use `await submissions.submit_async(…)`")
 
     async def submit_async(
         self,
@@ -95,7 +95,9 @@ class TransactionalSubmitter:
             build_run_request(params, key=key, **options),
         )
         if request.strict or request.rescue is not None:
-            raise InvalidWorkflowError(["strict and rescue need the gateway's answer; submit this run by a Client"])
+            raise InvalidWorkflowError(
+                ["strict and rescue need a response from the gateway; submit this run with a Client"]
+            )
         definition.plan(request.params, run=RunContext(RunId("0" * 16), self._owner, request.logical_time))
         run = request.model_dump(
             mode="json", include={*RunSubmission.model_fields} - {"project"}, exclude_defaults=True
@@ -103,7 +105,7 @@ class TransactionalSubmitter:
         header = {"kind": SubmitMessage.KIND, "owner": self._owner, "project": request.project or DEFAULT_PROJECT}
         body = encode_json_body({**header, "runs": [run], "workflow": definition.definition})
         if len(body) > _MAX_SUBMISSION_BYTES:
-            raise InvalidWorkflowError(["the submission has more than 1 MiB; stage data instead of sending it along"])
+            raise InvalidWorkflowError(["the submission is larger than 1 MiB; stage the data instead of including it"])
         try:
             SubmitMessage.model_validate_json(body)
         except ValidationError as error:

@@ -30,12 +30,12 @@ def test_only_leader_runs_and_inherits_priority_of_followers(events_harness: Eve
         submit_cached(events_harness, 1),
     )
     assert (len(events_harness.dispatches), events_harness.get_task(leader).priority) == (2, 9)
-    assert f"the same work, which runs in {leader}/a" in events_harness.explain(follower)
+    assert f"the result of {leader}/a, which has the same cache key" in events_harness.explain(follower)
     events_harness.finish_attempts(output=7)
     assert (
         events_harness.get_task(follower).output,
         events_harness.get_task(submit_cached(events_harness)).message,
-    ) == ("7", f"from the cache, made by {leader}/a")
+    ) == ("7", f"cache hit, computed by {leader}/a")
     assert counts(events_harness) == (1, 1, 2)
 
 

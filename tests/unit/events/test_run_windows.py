@@ -53,7 +53,7 @@ def test_window_counts_existing_expected_and_pre_start_occurrences(
     events_harness.finish_attempts()
     events_harness.advance_to("13:00")
     run = waiter(events_harness, "HOUR-3..HOUR", before_first="ignore")
-    assert "1 of 4, 2 before the beginning; missing: 2026-03-01T13:30:00Z (expected)" in events_harness.explain(run)
+    assert "1 of 4, 2 before the first run; missing: 2026-03-01T13:30:00Z (expected)" in events_harness.explain(run)
     # The window was already resolved, so the added times do not join it.
     events_harness.deploy_workflow("up", schedule="15,30,45 * * * *")
     for time in ("13:15", "13:30"):
@@ -164,7 +164,7 @@ def test_wait_cycles_are_detected_among_workflows_and_among_runs(events_harness:
         events_harness.start_run({"a": call(awaits={"workflow": "w", "runs": "TODAY"})}, "up"),
     )
     assert [events_harness.get_run(run).state for run in runs] == ["failed"] * 2
-    assert sum("in a circle" in events_harness.get_task(run).message for run in runs) == 1
+    assert sum("in a cycle" in events_harness.get_task(run).message for run in runs) == 1
 
 
 def test_priority_is_inherited_transitively_until_waiting_task_is_cancelled(events_harness: EventsHarness) -> None:
@@ -195,7 +195,7 @@ def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness:
     backfill = events_harness.client.create_backfill("up", "2026-02-25", "2026-02-28")
     events_harness.advance_and_settle()
     run = waiter(events_harness, "TODAY-1", before_first="ignore")
-    assert events_harness.get_task(run).message == "it waits for up in TODAY-1"
+    assert events_harness.get_task(run).message == "waiting for up in TODAY-1"
     events_harness.client.control_backfill(backfill.id, "cancel")
     events_harness.advance_and_settle()
     assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("ordered", None)
@@ -205,7 +205,7 @@ def test_wait_follows_occurrence_moved_by_redeploy(events_harness: EventsHarness
     events_harness.deploy_workflow("up", schedule="0 14 * * *")
     run = waiter(events_harness, "TODAY")
     events_harness.deploy_workflow("up", schedule="0 15 * * *")
-    assert "2026-03-01T15:00:00Z (expected) (resolved anew for its version 2)" in events_harness.explain(run)
+    assert "2026-03-01T15:00:00Z (expected) (recomputed for workflow version 2)" in events_harness.explain(run)
     events_harness.advance_to("15:00")
     events_harness.finish_attempts()
     assert events_harness.get_task(run).state == "ordered"

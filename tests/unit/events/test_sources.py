@@ -24,8 +24,9 @@ def ingested(events_harness: EventsHarness, *bodies: str) -> list[str]:
 @pytest.mark.parametrize(
     ("body", "description"),
     [
-        ("no", "is no JSON"), ("[" * 5_000, "is no JSON"), ('{"id": NaN}', "is no JSON"), ('"\\ud800"', "is no JSON"),
-        ("\0", "is no JSON"), ("{}", "filter: event has no 'id'"), ('{"id": "a b"}', "map.announce.dataset"),
+        ("no", "is not valid JSON"), ("[" * 5_000, "is not valid JSON"), ('{"id": NaN}', "is not valid JSON"),
+        ('"\\ud800"', "is not valid JSON"),
+        ("\0", "is not valid JSON"), ("{}", "filter: event has no 'id'"), ('{"id": "a b"}', "map.announce.dataset"),
         ('{"id": null}', "key: expected a line"),
     ],
     ids=range(8),

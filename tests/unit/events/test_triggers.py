@@ -75,7 +75,7 @@ def test_trigger_creates_same_runs_regardless_of_processing_delay(
 def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harness: EventsHarness) -> None:
     triggered(events_harness, datasets="a", consume="latest")
     announce(events_harness, "a/1", "a/2", "a/3", "a/4")
-    assert "goes on" in events_harness.client.list_consumers("trigger")[0].blocked
+    assert "is still active" in events_harness.client.list_consumers("trigger")[0].blocked
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
     assert (taken(events_harness), outcomes(events_harness)) == (

@@ -24,7 +24,7 @@ def test_partition_window_is_satisfied_by_enough_usable_partitions(events_harnes
     events_harness.client.announce("a/2026-02-27")
     events_harness.client.announce("a/2026-02-28", checks={"range": "failed"})
     events_harness.settle()
-    assert "a/2026-02-28 (blocked), a/2026-03-01 (not announced) (1 of 3 are there)" in events_harness.explain(run)
+    assert "a/2026-02-28 (blocked), a/2026-03-01 (not announced) (1 of 3 available)" in events_harness.explain(run)
     events_harness.client.announce("a/2026-02-28")
     events_harness.settle()
     assert [one["version"] for one in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
@@ -68,7 +68,7 @@ def test_why_reports_events_that_did_not_match(events_harness: EventsHarness) ->
     for n, name in enumerate("xxy"):
         events_harness.client.signal(name, {"n": n})
         events_harness.advance_and_settle()
-    assert '(2 did not match, the last at 2026-03-01T12:00:01Z: {"n":1})' in events_harness.explain(run)
+    assert '(2 did not match, most recently at 2026-03-01T12:00:01Z: {"n":1})' in events_harness.explain(run)
 
 
 def test_items_wait_individually_only_if_condition_uses_item(events_harness: EventsHarness) -> None:
@@ -215,16 +215,16 @@ def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness
         ({"awaits": "sst"}, "awaits[0]: expected a mapping with exactly one of"),
         ({"awaits": {"workflow": "x", "runs": "TODAY..TODAY-1"}}, "ends before it begins"),
         ({"awaits": {"workflow": "x", "runs": "TODAY+1"}}, "needs a timeout"),
-        ({"awaits": {"workflow": "self", "runs": "TODAY+1", "timeout": 1}}, "later one of its own"),
+        ({"awaits": {"workflow": "self", "runs": "TODAY+1", "timeout": 1}}, "later run of the same workflow"),
         ({"awaits": {"dataset": "{{ run.id }}"}}, "without templates"),
         ({"awaits": {"dataset": "a/{{ day }}"}}, "unknown name 'day'"),
         ({"awaits": {"event": "x", "lookback": 1}}, "did you mean 'look_back'"),
         ({"args": GOT}, "unknown name 'awaited'"),
         ({"cache": "7d"}, "{ttl: 7d}"),
-        ({"awaits": {"file": "/in/*.csv"}}, "knows no *"),
+        ({"awaits": {"file": "/in/*.csv"}}, "does not support *"),
         ({"produces": "loop/1"}, "loop → w → loop"),
-        ({"cache": True, "args": {"n": "{{ attempt }}"}}, "its key cannot"),
-        ({"cache": True, "args": {"n": "$WARRENER_RUN"}}, "no part of its key"),
+        ({"cache": True, "args": {"n": "{{ attempt }}"}}, "must be the same in every attempt"),
+        ({"cache": True, "args": {"n": "$WARRENER_RUN"}}, "not part of the cache key"),
     ],
 )
 def test_validation_errors_include_location(fields: Any, description: str) -> None:

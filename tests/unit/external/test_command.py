@@ -102,15 +102,15 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
     events_harness = naps(tmp_path, launch='echo "bad $KEY$WARRENER_BROKER" >&2; exit 3', env={"KEY": "secret://key"})
     run = events_harness.submit_external()
     events_harness.launch()
-    assert events_harness.get_task(run).message == "the script launch has ended with exit code 3: bad ***"
+    assert events_harness.get_task(run).message == "the launch script exited with code 3: bad ***"
 
 
 @pytest.mark.parametrize(
     ("name", "options", "description"),
     [
-        ("commander", {}, "no adapter of commander is installed"),
+        ("commander", {}, "no adapter for commander is installed"),
         ("command", {**NAP, "lok": ""}, "invalid options: lok"),
-        ("http", {"launch": "http://a", "look": "http://a"}, "invalid options: look and end are addresses of one job"),
+        ("http", {"launch": "http://a", "look": "http://a"}, "invalid options: the look and end URLs must contain {id}"),
     ],
 )
 def test_invalid_config_is_rejected_with_location(tmp_path: Path, name: str, options: Any, description: str) -> None:

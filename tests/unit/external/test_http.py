@@ -110,10 +110,7 @@ def test_rejected_launch_fails_task_without_leaking_secrets(tmp_path: Path, serv
     events_harness, service.status = served(tmp_path, service, headers={"Authorization": "secret://key"}), 403
     run = events_harness.submit_external()
     events_harness.launch()
-    assert (
-        events_harness.get_task(run).message
-        == '127.0.0.1 has answered HTTP 403: {"job": {"id": 0}, "by": "Bearer ***"}'
-    )
+    assert events_harness.get_task(run).message == '127.0.0.1 returned HTTP 403: {"job": {"id": 0}, "by": "Bearer ***"}'
 
 
 def test_private_address_is_rejected_unless_allowed(tmp_path: Path, service: Any) -> None:

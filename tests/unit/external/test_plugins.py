@@ -108,12 +108,12 @@ def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
             {"framework": {"name": "http-x", "reads": "avro"}, "needs": ["a"]},
             ".framework: a (spool) writes csv, but b (http-x) reads avro",
         ),
-        (READER, ".framework: its converter needs the name of the task a-as-json"),
+        (READER, ".framework: the task name a-as-json is needed for a converter"),
         ({"framework": {"name": "x", "args": {"n": "{{ params.no }}"}}}, ".framework.args.n: "),
         ({"framework": "spool"}, ".framework: "),
-        ({**SPOOL, "defer": {"timeout": 1}}, ".defer: the job of a framework always defers"),
-        ({**SPOOL, "adds": True}, ".adds: it does not go with framework"),
-        ({**SPOOL, **call()}, ": a task has exactly one of"),
+        ({**SPOOL, "defer": {"timeout": 1}}, ".defer: a framework task always defers"),
+        ({**SPOOL, "adds": True}, ".adds: cannot be combined with framework"),
+        ({**SPOOL, **call()}, ": a task must have exactly one of"),
     ],
 )
 def test_invalid_external_task_is_rejected_with_location(task: Any, description: str) -> None:

@@ -65,11 +65,11 @@ def check_events(
         name for name in condition["event"] if len(topics) == 1 or all(name != found_name for _, found_name in found)
     ]
     summary = f"the event {format_names(missing)}{key}" + (
-        f" for which {condition['match']}" if "match" in condition else ""
+        f" matching {condition['match']}" if "match" in condition else ""
     )
-    summary += f" ({len(found)} of {needed} have come)" * (needed > 1)
+    summary += f" ({len(found)} of {needed} received)" * (needed > 1)
     return ConditionResult(
-        None, summary + f" ({unmatched:,} did not match, the last {last})" * bool(unmatched), None,
+        None, summary + f" ({unmatched:,} did not match, most recently {last})" * bool(unmatched), None,
         {"began": start_offset, "after": after, "found": found, "events": events, "unmatched": [unmatched, last]},
         [(name, condition.get("key", ANY_KEY)) for name in topics],
         journal.now if after < journal.offset else None,
@@ -159,7 +159,7 @@ def _evaluate_partitions(check_context: CheckContext, project: str, condition: J
     }
     usable = [newest[partition] for path, partition in partitions.items() if path not in blockers]
     is_window = "days" in condition or "times" in condition
-    count = f" ({len(usable):,} of {len(partitions):,} are there)" * is_window
+    count = f" ({len(usable):,} of {len(partitions):,} available)" * is_window
     if len(usable) >= condition.get("at_least", len(partitions)):
         message = format_names([path for path in partitions if path not in blockers]) + count
         value = [*map(serialize_version, usable)] if is_window else serialize_version(usable[0])

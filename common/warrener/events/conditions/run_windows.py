@@ -36,7 +36,7 @@ from warrener.scheduling.timetables.windows import MAX_WINDOW_MEMBERS, TimeWindo
 from warrener.workflow.planning.graph import format_cycle
 from warrener.workflow.spec.schedule import load_schedule
 
-_BEFORE_FIRST, _EXPECTED, _SKIPPED, _PURGED = "before the beginning", "expected", "skipped", "outcome forgotten"
+_BEFORE_FIRST, _EXPECTED, _SKIPPED, _PURGED = "before the first run", "expected", "skipped", "outcome purged"
 _RESTARTING = "about to run again"
 _FAILED_STATES = (RunState.FAILED, RunState.CANCELLED)
 _ADVICE = {_BEFORE_FIRST: "before_first: ignore", _SKIPPED: "skipped: ok"}
@@ -75,7 +75,9 @@ def check_run_window(
             wait.root, lambda run: awaited_runs if run == wait.root else _get_awaited_runs(check_context, run)
         ):
             check_context.cache["new", wait.root] = set()
-            raise TaskFailedError(FailureCause.REFUSED, f"runs wait for one another in a circle: {format_cycle(cycle)}")
+            raise TaskFailedError(
+                FailureCause.REFUSED, f"the runs wait for each other in a cycle: {format_cycle(cycle)}"
+            )
     return found
 
 
@@ -134,7 +136,7 @@ def _evaluate_window(
     ]
     return found._replace(
         message=found.message
-        + (f" (resolved anew for its version {members['version']})" if "version" in members else ""),
+        + (f" (recomputed for workflow version {members['version']})" if "version" in members else ""),
         interests=interests,
         recheck_at=journal.now + _RESTART_POLL
         if any(state == _RESTARTING for state, _ in member_states.values())
@@ -362,7 +364,9 @@ def _decide_window(condition: JsonObject, member_states: Mapping[str, _MemberSta
         )
         advice = f". Backfill the missing runs and retry, or accept them with {fields}" if fields else ""
         lacking = format_names(by_outcome["fail"] or by_outcome["ignore"])
-        return ConditionResult(WakeReason.UPSTREAM_FAILED, f"it awaits {message}; it cannot have {lacking}{advice}")
+        return ConditionResult(
+            WakeReason.UPSTREAM_FAILED, f"the wait cannot be satisfied: {message}; unavailable: {lacking}{advice}"
+        )
     active = [run for state, run in member_states.values() if run and state not in outcomes][:MAX_INTEREST_KEYS]
     running = {run for state, run in member_states.values() if state == RunState.RUNNING}
     loans = [(INHERITANCE_TOPIC, run) for run in active if run in running]

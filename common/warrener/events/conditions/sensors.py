@@ -42,7 +42,7 @@ def poll_sensor(
     """
     journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = datetime.fromisoformat(progress["seen_at"]) if "seen_at" in progress else None
-    message = progress.get("says", f"no worker of {request.task_queue} has looked yet")
+    message = progress.get("says", f"not yet checked by a {request.task_queue} worker")
     pending = ConditionResult(
         None,
         message,
@@ -52,7 +52,7 @@ def poll_sensor(
     )
     checked_at, result = check_context.sensors.results.get(name, (now, None))
     if result is not None and checked_at != last and checked_at >= min(wait.at, now):
-        state = "cannot be asked" if result.state == "down" else result.state
+        state = "unreachable" if result.state == "down" else result.state
         message = f"{state} at {format_timestamp(checked_at)}{': ' * bool(result.says)}{result.says}"
         failures = progress.get("faults", 0) + 1 if result.state == "down" else 0
         progress = {**progress, "seen_at": checked_at.isoformat(), "says": message, "faults": failures}
@@ -106,7 +106,7 @@ def check_sensor(
         if result.state == "there" and (check.done or stable_for >= condition["stable"] * SECOND):
             return ConditionResult(WakeReason.MET, display_location, result.output)
         pending = pending._replace(progress={**pending.progress, "mark": signature, "since": since})
-    hint = "; it has to rest for longer" * (pending.progress.get("mark", [""])[0] == "there")
+    hint = "; not yet stable for long enough" * (pending.progress.get("mark", [""])[0] == "there")
     return pending._replace(message=f"{display_location} ({pending.message}{hint})")
 
 
@@ -141,9 +141,11 @@ def check_deferred_result(
         result = json.loads(entries[0].body)
         if result.get("error") is not None:
             return ConditionResult(WakeReason.FAILED, result["error"], progress={"answer": entries[0].offset})
-        return ConditionResult(WakeReason.MET, "its answer", result.get("output"), {"answer": entries[0].offset})
+        return ConditionResult(
+            WakeReason.MET, "the deferred result", result.get("output"), {"answer": entries[0].offset}
+        )
     if "id" not in condition:
-        return ConditionResult(None, "its answer, by `warrener complete TOKEN`", interests=subjects)
+        return ConditionResult(None, "the deferred result, sent with `warrener complete TOKEN`", interests=subjects)
     job_result = _check_external_job(check_context, wait, condition, progress)
     return job_result._replace(interests=[*subjects, *job_result.interests])
 
@@ -163,9 +165,7 @@ def _check_external_job(
     )
     until = wait.at + condition["kill_after"] * SECOND if "kill_after" in condition else None
     if "ends" not in progress and until is not None and now >= until:
-        progress = build_cancel_progress(
-            f"took longer than its timeout of {format_duration(condition['kill_after'])}", now
-        )
+        progress = build_cancel_progress(f"exceeded its timeout of {format_duration(condition['kill_after'])}", now)
     cancel_reason = progress.get("ends")
     check = SensorCheck(
         what="end" if cancel_reason else "job",
@@ -181,11 +181,11 @@ def _check_external_job(
         return ConditionResult(WakeReason.MET, job, result.output)
     if result is not None and result.state in ("failed", "absent"):
         detail = (
-            f"{cancel_reason}, and was ended"
+            f"{cancel_reason}, and was terminated"
             if cancel_reason
             else "has failed"
             if result.state == "failed"
-            else "is unknown there"
+            else "is unknown to the external system"
         )
         return ConditionResult(
             WakeReason.TIMEOUT if cancel_reason else WakeReason.FAILED,
@@ -195,7 +195,8 @@ def _check_external_job(
         until = datetime.fromisoformat(progress["ends_since"]) + _CANCEL_TIMEOUT
     if (result is not None and result.state == "refused") or (until is not None and now >= until):
         return ConditionResult(
-            WakeReason.REFUSED, f"{job} {cancel_reason or 'cannot be looked at'}, and may still run: {pending.message}"
+            WakeReason.REFUSED,
+            f"{job} {cancel_reason or 'cannot be polled'}, and may still be running: {pending.message}",
         )
     recheck_at = min(filter(None, (pending.recheck_at, until)), default=None)
     return pending._replace(

@@ -47,7 +47,7 @@ def check_cache(
         progress = _update_stats(check_context, wait, counted, counted or "returned")
         made_by = {"run": result.run, "n": result.n, "attempt": result.attempt}
         hit = {"output": result.output, "made_by": made_by, "ticket": result.ticket, **progress}
-        return ConditionResult(WakeReason.HIT, f"from the cache, made by {result.run}/{result.task}", hit, progress)
+        return ConditionResult(WakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit, progress)
     result = CacheEntryRow(
         key,
         wait.project,
@@ -62,7 +62,7 @@ def check_cache(
     journal.rows.results.put(result)
     check_context.cache[CACHE_WAIT, key] = result
     journal.cache_stats[wait.project]["gone"] += is_missing
-    message = f"a miss of the cache{', as the files of its result are gone' * is_missing}; its key is {key}"
+    message = f"cache miss{', because the cached files no longer exist' * is_missing}; the key is {key}"
     value = {"has_followed": counted == "waited"}
     return ConditionResult(WakeReason.LEAD, message, value, _update_stats(check_context, wait, counted, "executed"))
 
@@ -73,7 +73,7 @@ def _follow_leader(
     """Wait for the leader of a key, and request a handover if it has been idle for too long."""
     ref, now = TaskRef(result.run, result.n), check_context.journal.now
     counted = _update_stats(check_context, wait, progress.get("counted", condition.get("counted")), "waited")
-    message = f"the same work, which runs in {result.run}/{result.task}"
+    message = f"the result of {result.run}/{result.task}, which has the same cache key"
     pending = ConditionResult(
         None, message, None, counted, [(CACHE_WAIT, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
     )
