@@ -77,7 +77,7 @@ WRONG_FILES = {
     "twice": ("tasks:\n  a: {job: {argv: [x]}}\n  a: {job: {argv: [y]}}\n", "twice.yaml:4", "first on line 3"),
     "template": ("tasks:\n  a: {job: {argv: ['{{ parms.x }}']}}\n", "template.yaml:3", "unknown name 'parms'"),
     "later": ("schedule: daily\ntasks:\n  a: {when: x, job: {argv: [x], image: y}}\n", "later.yaml:2: schedule",
-              "tasks.a.when", "tasks.a.job.image", "not built yet"),
+              "tasks.a.when", "tasks.a.job.image", "not supported yet"),
     "no-yaml": ("a: [1,\nb: {", "no-yaml.yaml:"),
 }  # fmt: skip
 

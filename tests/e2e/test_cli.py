@@ -374,11 +374,11 @@ def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tup
         (("submit", "hello.yaml", "--params", "nope.yaml"), "No such file"),
         (
             ("submit", "wrong.yaml"),
-            "2 problems\n  wrong.yaml:4: tasks.a.job: says no command: write argv: [PROGRAM",
+            "2 problems\n  wrong.yaml:4: tasks.a.job: the command is missing; write argv: [PROGRAM",
         ),
         (("validate", "wrong.yaml"), "wrong.yaml:4"),
         (("validate",), "give the FILE of a workflow, or --schema"),
-        (("import", "hello.yaml"), "warrener: hello.yaml: is no JSON: line 1, column 1"),
+        (("import", "hello.yaml"), "warrener: hello.yaml: invalid JSON: line 1, column 1"),
         (("import", "nope.json"), "nope.json: cannot be read: No such file or directory"),
         (("import", "executed.json", "--submit", "-o", "x.yaml"), "--submit and --output: choose one"),
         (("submit", "hello.yaml", "--rescue-to", "x"), "--rescue-to goes with --watch"),

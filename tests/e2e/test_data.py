@@ -95,7 +95,7 @@ def test_data_and_events_documentation_examples_work(terminal: Terminal, client:
     terminal.check_output("sources", "apply", "events0.yaml")
     terminal.check_output("ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
     wait_until_sync(lambda: client.list_deliveries("source", "granules"))
-    assert "the event is no JSON" in terminal.check_output("sources", "history", "granules")
+    assert "the event is not valid JSON" in terminal.check_output("sources", "history", "granules")
     assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("retract", "sst/2026-03-01")
 
 

@@ -127,7 +127,7 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
     with pytest.raises(TaskFailedError) as raised:
         client.call("sums.wait_for", name="never", task={"timeout": 0.2}).result(60)
     assert raised.value.cause is FailureCause.TIMEOUT
-    with pytest.raises(InvalidWorkflowError, match=r"'add' is no function such as images\.thumbnail"):
+    with pytest.raises(InvalidWorkflowError, match=r"'add' is not a valid function name.*images\.thumbnail"):
         client.call("add", a=1).result(60)
     with pytest.raises(InvalidWorkflowError, match="cannot be serialized as JSON"):
         client.call("sums.add", a=object()).result(60)

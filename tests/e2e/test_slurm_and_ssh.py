@@ -202,7 +202,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
         assert "Version 1 holds" in terminal.check_output("targets", "apply", "targets.yaml")
         refused = terminal.run("submit", "wrong.yaml")
         assert refused.returncode == 2
-        assert "jobs on hpc cannot have the partition 'small'; there are large" in refused.stderr
+        assert "jobs on hpc cannot use the partition 'small'; allowed values: large" in refused.stderr
         run = terminal.submit("named.yaml").split()[0]
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert terminal.check_output("logs", run, "sim").split() == ["loaded", "large", "50"]

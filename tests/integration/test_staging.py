@@ -298,7 +298,7 @@ async def test_truncated_body_fails_and_leaves_no_file(site: SiteLayout, web: We
     web.pages["/short"] = FakeResponse(b"half", announced_bytes=8)
     failed = await refusal(http(site, web), site, web.url("/short"))
     assert failed.cause is FailureCause.STAGE
-    assert str(failed).endswith("the other side broke off in the middle of its answer")
+    assert str(failed).endswith("the server closed the connection in the middle of its response")
 
 
 async def test_body_is_stored_without_content_decoding(site: SiteLayout, web: WebServer) -> None:
@@ -320,9 +320,11 @@ async def test_status_size_timeout_and_connection_errors_have_clear_messages(sit
     assert "no data for 0.2 s" in str(await refusal(quick, site, web.url("/slow")))
     nobody = HttpTransfer(site, ("127.0.0.1",))
     refused = str(await refusal(nobody, site, "http://127.0.0.1:1/a"))
-    assert refused.endswith("cannot connect to 127.0.0.1: nothing listens there, or no network leads to it")
+    assert refused.endswith(
+        "cannot connect to 127.0.0.1: nothing is listening at that address, or the host is unreachable"
+    )
     not_tls = str(await refusal(nobody, site, web.url("/big", scheme="https")))
-    assert not_tls.endswith("the other side speaks no TLS: is it http:, not https:?")
+    assert not_tls.endswith("the server does not use TLS: try http: instead of https:")
 
 
 async def test_download_from_trickling_server_times_out(site: SiteLayout, web: WebServer) -> None:
@@ -382,10 +384,10 @@ async def test_certificate_is_checked_against_host_name_not_address(
         allowed = (f"data.example:{web.port}", f"other.example:{web.port}")
         transfer = HttpTransfer(site, allowed, resolve=resolve)
         url = web.url("/a", "data.example", "https")
-        assert "this host does not trust its certificate" in str(await refusal(transfer, site, url))
+        assert "the server's TLS certificate is not trusted" in str(await refusal(transfer, site, url))
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
         wrong = web.url("/a", "other.example", "https")
-        assert "this host does not trust its certificate" in str(await refusal(transfer, site, wrong))
+        assert "the server's TLS certificate is not trusted" in str(await refusal(transfer, site, wrong))
         assert await fetch(transfer, site, url) == b"a"
 
 
@@ -423,8 +425,8 @@ async def test_stage_task_transfers_in_and_out_and_reports_files(
 @pytest.mark.parametrize(
     ("item", "text"),
     [
-        ({"from": "a", "to": "b"}, "needs a scheme"),
-        ({"from": "file:a", "to": "../b"}, "run's folder"),
+        ({"from": "a", "to": "b"}, "must be a URL"),
+        ({"from": "file:a", "to": "../b"}, "inside the run directory"),
         ({"from": "ftp://host/a", "to": "b"}, "ftp:"),
         ({"form": "file:a", "to": "b"}, "form"),
     ],

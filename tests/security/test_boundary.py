@@ -60,7 +60,7 @@ def test_out_of_range_logical_time_is_rejected_with_reply(
     harness.deliver(harness.make_delivery(raw, kind="submit/1", reply_to="replies.ada", correlation_id="x"))
     (result,) = harness._replies["x"].results
     assert (result.key, result.run) == ("mon", None)
-    assert "a moment lies between 0002-01-01 and 9998-12-31" in result.problems[0]
+    assert "a timestamp must be between 0002-01-01 and 9998-12-31" in result.problems[0]
     assert harness.list_runs() == []
     assert_other_run_finishes(harness, call_worker)
 
@@ -283,7 +283,7 @@ def test_planning_cost_of_one_submission_is_limited(
     results = harness.submit_and_get_reply(
         SubmitMessage(owner="ada", workflow={"workflow": "w", **COSTLY[costly]}, runs=runs)
     ).results
-    too_many = ["the runs before it take as long to plan as one submission may: submit it in another"]
+    too_many = ["the earlier runs in this submission used up its planning budget; submit this run separately"]
     assert 1 <= [result.problems == too_many for result in results].index(True) <= 20
     assert results[-1].problems == too_many
     harness.advance(seconds=1)

@@ -106,7 +106,8 @@ class DatabaseSyncedClock:
                 continue
             if adjustment:
                 log.warning(
-                    "the clock is not the database's; following that", behind_s=round(adjustment.total_seconds())
+                    "clock differs from the database clock, using the database's time",
+                    behind_s=round(adjustment.total_seconds()),
                 )
             return
 

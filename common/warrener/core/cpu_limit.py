@@ -28,8 +28,8 @@ _POLLS_PER_READING = 8
 """The clock is not read on every poll, because that system call costs as much as evaluating a simple template."""
 _OLDEST_GENERATION = 2
 _MESSAGE = (
-    f"it was stopped at the CPU time limit of {MAX_STEP_S:g} s, because other runs wait for it; simplify the"
-    " templates, move the computation into a task, or split the workflow"
+    f"stopped at the CPU time limit of {MAX_STEP_S:g} s so that other runs are not delayed; "
+    "simplify the templates, move the computation into a task, or split the workflow"
 )
 
 

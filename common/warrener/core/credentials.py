@@ -75,7 +75,7 @@ def redact_passwords(text: str) -> str:
 
 SECRET_PREFIX: Final = "secret://"  # noqa: S105
 SECRET_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
-SECRET_NAME_RULE: Final = "a name has 1 to 64 letters, digits, '.', '_', '-', and begins with a letter or digit"  # noqa: S105
+SECRET_NAME_RULE: Final = "a name must have 1 to 64 letters, digits, '.', '_' or '-', and begin with a letter or digit"  # noqa: S105
 
 
 def is_secret_reference(text: str) -> bool:

@@ -85,7 +85,7 @@ def to_utc(timestamp: datetime) -> datetime:
     except OverflowError:
         found = None
     if found is None or not MIN_DATETIME <= found <= MAX_DATETIME:
-        raise ValueError(f"a moment lies between {MIN_DATETIME.date()} and {MAX_DATETIME.date()}, in UTC")
+        raise ValueError(f"a timestamp must be between {MIN_DATETIME.date()} and {MAX_DATETIME.date()} in UTC")
     return found
 
 
@@ -94,7 +94,7 @@ def _validate_datetime(value: Any, handler: Any) -> datetime:
         timestamp: datetime = handler(value)
     except ValidationError:
         raise PydanticCustomError(
-            "instant", "a moment has a date, a time and an offset from UTC, such as 2026-12-18T09:30:00Z"
+            "instant", "a timestamp must have a date, a time and a UTC offset, such as 2026-12-18T09:30:00Z"
         ) from None
     try:
         return to_utc(timestamp)
@@ -116,4 +116,4 @@ def validate_email_address(text: str) -> str:
             return Address(addr_spec=text).addr_spec
     except (MessageError, IndexError, ValueError):  # The `email` package can raise any of these.
         pass
-    raise ValueError(f"{text[:80]!r} is no address of mail; write one as ada@example.org")
+    raise ValueError(f"{text[:80]!r} is not an email address such as ada@example.org")

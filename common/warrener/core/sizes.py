@@ -33,7 +33,7 @@ def parse_size(text: str) -> int:
     """
     found = _SIZE_PATTERN.fullmatch(text.strip())
     if found is None:
-        raise ValueError(f"{text[:40]!r} is no size; write 500MB, 10GB, 2TB, or 10GiB")
+        raise ValueError(f"{text[:40]!r} is not a valid size; write 500MB, 10GB, 2TB, or 10GiB")
     number, unit, binary = found.groups()
     step = 1024 if binary else 1000
     return int(float(number) * float(step ** _UNITS.index(unit.lower() or " ")))

@@ -55,7 +55,7 @@ class Transition(StrEnum):
     REOPEN = "reopen"  # A user retries the run.
 
 
-TAKEN_OUT = "the new workflow does not have it"
+TAKEN_OUT = "removed from the workflow"
 """The message of a task that was skipped because a revision removed it from its run."""
 
 

@@ -96,19 +96,21 @@ def parse_datetime(text: str, zone: ZoneInfo, *, is_end: bool = False) -> dateti
     try:
         parsed = datetime.fromisoformat(text if match else "")
     except ValueError:
-        raise ValueError(f"'{format_name(text)}' is no moment; write 2026-12-01, or 2026-12-01T10:00Z") from None
+        raise ValueError(
+            f"'{format_name(text)}' is not a valid date or time; write 2026-12-01, or 2026-12-01T10:00Z"
+        ) from None
     if parsed.year not in SUPPORTED_YEARS:
-        raise ValueError(f"{format_name(text)} lies outside the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}")
+        raise ValueError(f"{format_name(text)} is outside the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}")
     if match and not match["time"]:
         return get_start_of_day(parsed.date() + is_end * DAY, zone)
     if parsed.tzinfo is not None:
         return parsed.astimezone(UTC)
     first, second = get_utc_candidates(parsed, zone)
     if first > second:
-        raise ValueError(f"{format_name(text)} does not exist in {zone.key}: the clocks jump over it")
+        raise ValueError(f"{format_name(text)} does not exist in {zone.key}: a clock change skips it")
     if first < second:
         both = " or ".join(candidate.astimezone(zone).isoformat() for candidate in (first, second))
-        raise ValueError(f"{format_name(text)} comes twice in {zone.key}; write {both}")
+        raise ValueError(f"{format_name(text)} occurs twice in {zone.key}; write {both}")
     return first
 
 

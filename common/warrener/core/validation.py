@@ -130,7 +130,13 @@ def describe_value(value: Json) -> str:
         return f"the text {value[:40]!r}"
     if isinstance(value, (int, float)):
         return f"the number {str(value)[:40]}" if abs(value) < 10**40 else "a huge number"
-    return "a list" if isinstance(value, (list, tuple)) else "a mapping" if isinstance(value, Mapping) else "no JSON"
+    return (
+        "a list"
+        if isinstance(value, (list, tuple))
+        else "a mapping"
+        if isinstance(value, Mapping)
+        else "a non-JSON value"
+    )
 
 
 def find_non_json(value: Any, path: JsonPath = ()) -> Iterator[Problem]:
@@ -142,7 +148,7 @@ def find_non_json(value: Any, path: JsonPath = ()) -> Iterator[Problem]:
     while pending:
         item, item_path = pending.pop()
         if len(item_path) > MAX_DEPTH:
-            yield Problem(item_path[:6], f"nested deeper than {MAX_DEPTH}")
+            yield Problem(item_path[:6], f"nested more than {MAX_DEPTH} levels deep")
         elif isinstance(item, str):
             yield from _find_unstorable_text(item, item_path)
         elif isinstance(item, dict):
@@ -151,7 +157,7 @@ def find_non_json(value: Any, path: JsonPath = ()) -> Iterator[Problem]:
                     yield from _find_unstorable_text(key, item_path)
                 else:
                     yield Problem(
-                        item_path, f"{describe_value(key)} is used as a name; names are text, put it in quotes"
+                        item_path, f"{describe_value(key)} is used as a key; keys must be text, so put it in quotes"
                     )
             pending.extend((inner, (*item_path, str(key))) for key, inner in item.items())
         elif isinstance(item, (list, tuple)):
@@ -159,10 +165,10 @@ def find_non_json(value: Any, path: JsonPath = ()) -> Iterator[Problem]:
         elif isinstance(item, float) and not math.isfinite(item):
             yield Problem(item_path, "a number must be finite")
         elif isinstance(item, int) and abs(item) >= 2**63 and not isinstance(item, bool):
-            yield Problem(item_path, "a whole number lies between -2^63 and 2^63; write a larger one as text")
+            yield Problem(item_path, "a whole number must be between -2^63 and 2^63; write a larger one as text")
         elif item is not None and not isinstance(item, (bool, int, float)):
             yield Problem(
-                item_path, f"a Python {type(item).__name__} is no JSON value; use text, numbers, lists and mappings"
+                item_path, f"a Python {type(item).__name__} is not a JSON value; use text, numbers, lists and mappings"
             )
 
 
@@ -172,7 +178,7 @@ def _find_unstorable_text(text: str, path: JsonPath) -> Iterator[Problem]:
     try:
         text.encode()
     except UnicodeEncodeError:
-        yield Problem(path, "text contains half a character (a lone surrogate)")
+        yield Problem(path, "text contains invalid Unicode (a lone surrogate)")
 
 
 # Conversion of pydantic's validation errors to readable messages.
@@ -181,7 +187,7 @@ _EXPECTED_TYPES = {
     "string_type": "text",
     "int_type": "a whole number",
     "int_parsing": "a whole number",
-    "int_parsing_size": "a whole number of fewer digits",
+    "int_parsing_size": "a whole number with fewer digits",
     "int_from_float": "a whole number",
     "float_type": "a number",
     "float_parsing": "a number",
@@ -203,13 +209,13 @@ _FOREIGN_FIELD_HINTS = {
     ),
     **dict.fromkeys(
         ("command", "cmd", "run", "script", "exec", "entrypoint", "bash", "sh"),
-        "a command is job: {argv: [PROGRAM, ARGUMENT, …]} or job: {shell: SCRIPT}",
+        "write job: {argv: [PROGRAM, ARGUMENT, …]} or job: {shell: SCRIPT}",
     ),
     **dict.fromkeys(
         ("times", "attempts", "max_attempts", "max_retries", "retries", "tries", "limit"), "write retry: 3"
     ),
     **dict.fromkeys(
-        ("cwd", "workdir", "working_dir", "chdir", "dir"), "a job runs in the folder of its run; cd in shell"
+        ("cwd", "workdir", "working_dir", "chdir", "dir"), "a job starts in the run directory; use cd in shell"
     ),
     **dict.fromkeys(
         ("gpus", "gpu", "memory", "mem", "ram", "cpus", "cpu", "cores", "ntasks", "nodes", "threads"),
@@ -217,30 +223,30 @@ _FOREIGN_FIELD_HINTS = {
     ),
     **dict.fromkeys(
         ("with_items", "with_sequence", "loop", "for_each", "sweep", "array", "scatter", "expand"),
-        "a task has for_each: [ITEM, …]",
+        "write for_each: [ITEM, …] in a task",
     ),
     **dict.fromkeys(
         ("cron", "every", "interval", "schedule_interval", "at"),
-        "a workflow has schedule: {cron: LINE} or {every: 1h}; see docs/schedules.md",
+        "write schedule: {cron: EXPRESSION} or {every: 1h} at the top level; see docs/schedules.md",
     ),
     **dict.fromkeys(("steps", "jobs", "stages", "dag", "rules", "processes"), "write tasks: {NAME: …}"),
     **dict.fromkeys(
         ("on_failure", "on_success", "on_error", "on_exit", "trigger_rule", "ignore_errors", "allow_failure"),
-        "a task that follows a failure has join: all_done; see docs/branches.md",
+        "to run a task after a failure, write join: all_done; see docs/branches.md",
     ),
-    **dict.fromkeys(("if", "unless", "condition"), "a task has when: EXPRESSION"),
-    "start_date": "a schedule has from: DATE",
-    "catchup": "a schedule has misfire: all, and catch_up: 3d; `warrener backfill` runs the past",
-    "sources": "a file of sources is checked by `warrener sources apply FILE --dry-run`",
-    "hold": "a task that waits for a person has approve: true",
-    "switch": "a task of its own is switch: {cases: {EXPRESSION: NAME}}",
-    "limits": "a task has limits: [NAME], beside its job:",
+    **dict.fromkeys(("if", "unless", "condition"), "write when: EXPRESSION in a task"),
+    "start_date": "write from: DATE in the schedule",
+    "catchup": "write misfire: all and catch_up: 3d in the schedule; use `warrener backfill` for past dates",
+    "sources": "validate a sources file with `warrener sources apply FILE --dry-run`",
+    "hold": "to wait for manual approval, write approve: true in the task",
+    "switch": "write a separate task with switch: {cases: {EXPRESSION: NAME}}",
+    "limits": "write limits: [NAME] in the task, next to job:",
     **dict.fromkeys(("vars", "variables", "inputs", "parameters", "arguments", "with"), "write params: {NAME: VALUE}"),
     **dict.fromkeys(("time_limit", "walltime", "max_time", "timeout_s", "time"), "write timeout: 10m"),
-    **dict.fromkeys(("docker", "singularity", "apptainer"), "containers are not built yet"),
+    **dict.fromkeys(("docker", "singularity", "apptainer"), "containers are not supported yet"),
     **dict.fromkeys(("pip", "dependencies_file", "pip_install"), "write env: {requirements: [PACKAGE==VERSION]}"),
-    "name": "a name stands before its colon: workflow: NAME, tasks: {NAME: …}",
-    "id": "a name stands before its colon: workflow: NAME, tasks: {NAME: …}",
+    "name": "names are written as workflow: NAME and tasks: {NAME: …}",
+    "id": "names are written as workflow: NAME and tasks: {NAME: …}",
 }
 """Field names from other workflow systems, each with a hint about Warrener's equivalent."""
 
@@ -271,7 +277,7 @@ def convert_validation_error(
 
 def _format_missing_field(name: str) -> str:
     if name == "argv":
-        return "says no command: write argv: [PROGRAM, ARGUMENT, …] or shell: SCRIPT"
+        return "the command is missing; write argv: [PROGRAM, ARGUMENT, …] or shell: SCRIPT"
     return f"the field '{name}' is missing"
 
 
@@ -297,16 +303,16 @@ def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR091
         return f"must be {_BOUND_DESCRIPTIONS[kind]} {context[_BOUND_CONTEXT_KEYS[kind]]}, not {format_name(value)}"
     if kind == "string_pattern_mismatch":
         return (
-            f"{describe_value(value)} cannot be taken: "
-            f"{_PATTERN_DESCRIPTIONS.get(context['pattern'], 'some sign in it has no place here')}"
+            f"{describe_value(value)} is not valid: "
+            f"{_PATTERN_DESCRIPTIONS.get(context['pattern'], 'it contains a character that is not allowed')}"
         )
     if kind in ("too_short", "string_too_short"):
         min_length = context.get("min_length", 1)
         return "must not be empty" if min_length == 1 else f"must have at least {min_length} {_get_length_unit(kind)}"
     if kind in ("too_long", "string_too_long"):
-        return f"may have {context['max_length']:,} {_get_length_unit(kind)} at most"
+        return f"must have at most {context['max_length']:,} {_get_length_unit(kind)}"
     if kind.startswith(("datetime", "timezone")):
-        return f"expected a moment with its time zone, such as 2026-11-21T00:00:00Z, got {describe_value(value)}"
+        return f"expected a timestamp with a time zone, such as 2026-11-21T00:00:00Z, got {describe_value(value)}"
     if kind == "instant":
         return str(detail["msg"])
     if kind == "json_invalid":
@@ -315,7 +321,7 @@ def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR091
         return "there is no such field"
     if kind == "missing":
         return "is missing"
-    return f"{describe_value(value)} cannot be taken here"
+    return f"{describe_value(value)} is not valid here"
 
 
 _BOUND_DESCRIPTIONS = {
@@ -324,12 +330,14 @@ _BOUND_DESCRIPTIONS = {
 }  # fmt: skip
 _BOUND_CONTEXT_KEYS = {"greater_than_equal": "ge", "greater_than": "gt", "less_than_equal": "le", "less_than": "lt"}
 _PATTERN_DESCRIPTIONS = {
-    r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$": "a name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -",
+    r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$": "a name must have 1 to 64 characters of a-z, 0-9 and -, "
+    "and must not begin or end with -",
     r"^[^\x00-\x1f\x7f]+$": "it must be one line, without control characters",
     r"^[^\x00-\x08\x0b-\x1f\x7f]*$": "it must be plain text, without control characters",
-    r"^[^\x00-\x20\x7f,]{1,64}$": "a tag is one word of up to 64 characters, without blanks and commas",
-    r"^[0-9a-hjkmnp-tv-z]{16}$": "the id of a run has 16 letters and digits",
-    r"^[A-Za-z_][A-Za-z0-9_]{0,254}$": "a variable's name has letters, digits and _, and begins with no digit",
+    r"^[^\x00-\x20\x7f,]{1,64}$": "a tag must have up to 64 characters, without spaces or commas",
+    r"^[0-9a-hjkmnp-tv-z]{16}$": "a run ID has 16 letters and digits",
+    r"^[A-Za-z_][A-Za-z0-9_]{0,254}$": "a variable name must consist of letters, digits and _, "
+    "and must not begin with a digit",
 }
 """A human-readable description of each regular expression that validates a field."""
 
@@ -344,7 +352,7 @@ def _parse_choices(expected: str) -> list[str]:
 
 def _format_known_fields(fields: Sequence[str]) -> str:
     """Return a hint that lists the valid fields, or an empty string unless the list is short."""
-    return f"; there are {', '.join(fields)}" if 1 < len(fields) <= _MAX_LISTED_FIELDS else ""
+    return f"; valid fields: {', '.join(fields)}" if 1 < len(fields) <= _MAX_LISTED_FIELDS else ""
 
 
 def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) -> list[str]:

@@ -61,7 +61,9 @@ class Reference:
         raise TypeError(f"{self} is known only when the task runs; it cannot be iterated")
 
     def __bool__(self) -> NoReturn:
-        raise TypeError(f"{self} is known only when the task runs; join conditions by & and |, and negate one by ~")
+        raise TypeError(
+            f"{self} is known only when the task runs; combine conditions with & and |, and negate them with ~"
+        )
 
     def __str__(self) -> str:
         return f"{{{{ {self._expression} }}}}"
@@ -120,7 +122,7 @@ def _format_literal(value: Any) -> str:
         return f"[{', '.join(map(_format_literal, value))}]"
     if value is None or isinstance(value, (bool, int, float)):
         return repr(value).lower()  # none, true, false or a number
-    raise TypeError(f"an expression cannot hold {value!r}; it knows text, numbers, true, false, null and lists")
+    raise TypeError(f"an expression cannot contain {value!r}; use strings, numbers, booleans, None or lists")
 
 
 def _quote_string(text: str) -> str:
@@ -271,7 +273,7 @@ class _ReferenceMap(Mapping[str, Reference]):
 
     def __getitem__(self, name: str) -> Reference:
         if name not in self._names:
-            raise KeyError(f"{self._root} has no {name!r}; it has {', '.join(self._names) or 'nothing'}")
+            raise KeyError(f"{self._root} has no {name!r}; available names: {', '.join(self._names) or 'none'}")
         return Reference(self._root + format_accessor(name))
 
     def __iter__(self) -> Any:
@@ -366,7 +368,7 @@ class Workflow:
         """
         if isinstance(path_or_text, str) and "\n" not in path_or_text and path_or_text.endswith((".yaml", ".yml")):
             raise InvalidWorkflowError(
-                [f"a str is the text of a workflow; for a file, give Path({path_or_text[:200]!r})"]
+                [f"a str argument is parsed as YAML text; to load a file, pass Path({path_or_text[:200]!r})"]
             )
         loaded = load_workflow(path_or_text).definition
         header = {
@@ -395,7 +397,9 @@ class Workflow:
             InvalidWorkflowError: If the workflow already has a task with this name.
         """
         if task.name in self._tasks:
-            raise InvalidWorkflowError([f"tasks.{task.name}: the workflow has a task of this name; choose another"])
+            raise InvalidWorkflowError(
+                [f"tasks.{task.name}: a task with this name already exists; choose another name"]
+            )
         self._tasks[task.name] = task
         return task
 
@@ -470,7 +474,7 @@ class Workflow:
 
     def _build_definition(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
         if self in outer:
-            raise InvalidWorkflowError([f"workflows.{self.name}: runs itself in a circle; use repeat or for_each"])
+            raise InvalidWorkflowError([f"workflows.{self.name}: a workflow cannot run itself; use repeat or for_each"])
         header: dict[str, Json] = _to_json(
             {**self._loaded, **{name: value for name, value in self._header.items() if value}}
         )

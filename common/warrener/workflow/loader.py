@@ -77,13 +77,17 @@ def _load_sub_workflow(
         problems.append(Problem(path, str(error)))
         return {}
     if not isinstance(found, dict):
-        problems.append(Problem(path, f"{name}: a workflow is a mapping with tasks:"))
+        problems.append(Problem(path, f"{name}: a workflow must be a mapping with tasks:"))
         return {}
     return inline_files(found, directory, lambda inner: _reject_nested_file(inner, path, problems), problems)
 
 
 def _reject_nested_file(name: str, path: JsonPath, problems: list[Problem]) -> Json:
-    problems.append(Problem(path, f"a workflow in a file of its own cannot name another one; name {name} beside it"))
+    problems.append(
+        Problem(
+            path, f"a sub-workflow file cannot reference another workflow file; list {name} in the top-level workflows:"
+        )
+    )
     return {}
 
 
@@ -145,35 +149,35 @@ def find_control_character(text: str) -> tuple[int, str]:
     """Return the line number of the first character that YAML forbids, and an error message."""
     found = _FORBIDDEN_CHAR_PATTERN.search(text)
     if found is None:
-        return 1, "this is no YAML"
+        return 1, "invalid YAML"
     code = ord(found[0])
-    return text.count("\n", 0, found.start()) + 1, f"YAML takes no character U+{code:04X}; remove it"
+    return text.count("\n", 0, found.start()) + 1, f"the character U+{code:04X} is not allowed in YAML; remove it"
 
 
 _YAML_ERROR_MESSAGES = (
     (r"expected ',' or '\]'", "a comma or the closing ] is missing in the list that begins on line {}"),
     (r"expected ',' or '\}'", "a comma or the closing }} is missing in the mapping that begins on line {}"),
-    (r"unexpected .* quoted", "the text in quotes that begins on line {} has no closing quote"),
+    (r"unexpected .* quoted", "the quoted text that begins on line {} has no closing quote"),
     (
         r"expected ':'|mapping values",
         "a colon or the space after it is missing here, or text with a colon needs quotes",
     ),
-    (r"escape|hexdecimal", "double quotes take \\ for the beginning of an escape; use single quotes, or write \\\\"),
+    (r"escape|hexdecimal", "in double quotes, \\ starts an escape sequence; use single quotes, or write \\\\"),
     (r"an alias|an anchor", "text that begins with * or & needs quotes"),
     (r"\btag\b", "text that begins with ! needs quotes"),
     (
         r"start any token",
-        "a tab or a reserved sign begins a word here; indent with spaces, and put text with signs in quotes",
+        "a tab or a reserved character is not allowed here; indent with spaces, and quote text with special characters",
     ),
-    (r"sequence entries", "a list of - items begins on a line of its own"),
-    (r"block scalar", "after | or > the text begins on the next line"),
+    (r"sequence entries", "a list of - items must begin on a new line"),
+    (r"block scalar", "after | or >, the text must begin on the next line"),
     (
         r"expected key|expected '-'|<block end>",
-        "this does not fit the part from line {} on: it is indented otherwise, or quotes or brackets end too early",
+        "unexpected content in the block that begins on line {}; check the indentation, quotes and brackets",
     ),
 )
 """Patterns for the error messages of libyaml and of the Python parser, each with a clearer replacement."""
-_DEFAULT_YAML_ERROR = "a name or a value is expected here; text with signs in it needs quotes"
+_DEFAULT_YAML_ERROR = "expected a key or a value; quote text that contains special characters"
 
 
 def format_yaml_error(error: yaml.MarkedYAMLError) -> str:
@@ -225,9 +229,9 @@ def load_workflow(
         name, text = source or "workflow", path_or_text
     value, lines = parse_yaml(text, name)
     if value is None:
-        raise InvalidWorkflowError([f"{name}: is empty; a workflow has workflow: and tasks:"])
+        raise InvalidWorkflowError([f"{name}: the file is empty; a workflow needs workflow: and tasks:"])
     if not isinstance(value, dict):
-        raise InvalidWorkflowError([f"{name}:1: a workflow is a mapping with workflow: and tasks:"])
+        raise InvalidWorkflowError([f"{name}:1: a workflow must be a mapping with workflow: and tasks:"])
     locate = build_locator(name, lines)
     if isinstance(path_or_text, Path):
         problems: list[Problem] = []
@@ -247,11 +251,11 @@ def read_source_file(path: Path, name: str) -> str:
         return read_text_limited(path)
     except OSError as error:
         if "\n" in name:
-            reason = "a text is the name of a file, and this one has several lines"
-            raise InvalidWorkflowError([f"workflow: {reason}; write it to a file, or give a mapping"]) from error
+            reason = "expected a file name, got text with several lines"
+            raise InvalidWorkflowError([f"workflow: {reason}; write it to a file, or pass a mapping"]) from error
         raise InvalidWorkflowError([f"{name}: cannot be read: {error.strerror or error}"]) from error
     except UnicodeDecodeError as error:
-        raise InvalidWorkflowError([f"{name}: is no text in UTF-8 (byte {error.start})"]) from error
+        raise InvalidWorkflowError([f"{name}: is not valid UTF-8 (byte {error.start})"]) from error
 
 
 def build_locator(name: str, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
@@ -357,7 +361,7 @@ class _YamlTreeBuilder:
         elif isinstance(event, yaml.DocumentStartEvent):
             self._documents += 1
             if self._documents > 1:
-                raise _UnsupportedYamlError(event, "a second document begins here; keep one workflow in a file")
+                raise _UnsupportedYamlError(event, "a second YAML document begins here; a file can contain only one")
 
     def _handle_scalar(self, event: yaml.ScalarEvent) -> None:
         container = self._stack[-1] if self._stack else None
@@ -377,16 +381,14 @@ class _YamlTreeBuilder:
             self._anchors[event.anchor] = (key, 1, len(key))
         if key in mapping:
             first = self.lines[(*container.path, key)]
-            raise _UnsupportedYamlError(
-                event, f"'{key[:60]}' is here a second time (first on line {first}); remove one"
-            )
+            raise _UnsupportedYamlError(event, f"duplicate key '{key[:60]}' (first on line {first}); remove one")
         container.key = key
         container.merging = key == _MERGE_KEY and event.implicit[0]
         self.lines[(*container.path, key)] = get_mark_line(event.start_mark)
 
     def _parse_scalar(self, event: yaml.ScalarEvent, path: JsonPath) -> Json:
         if event.tag is not None and event.tag not in _STRING_TAGS:
-            raise _UnsupportedYamlError(event, f"the tag {event.tag[:60]} is not part of workflows; remove it")
+            raise _UnsupportedYamlError(event, f"the YAML tag {event.tag[:60]} is not supported; remove it")
         if event.tag is not None or not event.implicit[0]:
             return event.value
         value = parse_plain_scalar(event.value)
@@ -400,14 +402,12 @@ class _YamlTreeBuilder:
 
     def _handle_start(self, event: yaml.MappingStartEvent | yaml.SequenceStartEvent) -> None:
         if event.tag is not None and not event.implicit:
-            raise _UnsupportedYamlError(event, f"the tag {event.tag[:60]} is not part of workflows; remove it")
+            raise _UnsupportedYamlError(event, f"the YAML tag {event.tag[:60]} is not supported; remove it")
         container = self._stack[-1] if self._stack else None
         if container and isinstance(container.value, dict) and container.key is None:
-            raise _UnsupportedYamlError(
-                event, "a list or mapping cannot be a name; put names in quotes if they begin with { or ["
-            )
+            raise _UnsupportedYamlError(event, "a list or mapping cannot be a key; quote keys that begin with { or [")
         if len(self._stack) >= MAX_DEPTH:
-            raise _UnsupportedYamlError(event, f"nested deeper than {MAX_DEPTH}")
+            raise _UnsupportedYamlError(event, f"nested more than {MAX_DEPTH} levels deep")
         self._count_nodes(event, 1)
         path = self._record_path(event)
         value: dict[str, Json] | list[Json] = {} if isinstance(event, yaml.MappingStartEvent) else []
@@ -428,12 +428,12 @@ class _YamlTreeBuilder:
         name = event.anchor or ""
         if name not in self._anchors:
             raise _UnsupportedYamlError(
-                event, f"*{name[:60]}: there is no finished anchor &{name[:60]} before this line"
+                event, f"*{name[:60]}: there is no complete anchor &{name[:60]} before this line"
             )
         value, nodes, characters = self._anchors[name]
         container = self._stack[-1] if self._stack else None
         if container and isinstance(container.value, dict) and container.key is None:
-            raise _UnsupportedYamlError(event, "an alias cannot be a name; write the name")
+            raise _UnsupportedYamlError(event, "an alias cannot be a key; write the key itself")
         self._count_nodes(event, nodes)
         self._characters += characters
         self._alias_chars += characters
@@ -447,9 +447,7 @@ class _YamlTreeBuilder:
     def _count_nodes(self, event: yaml.Event, nodes: int) -> None:
         self._nodes += nodes
         if self._nodes > MAX_NODES:
-            raise _UnsupportedYamlError(
-                event, f"more than {MAX_NODES} values, anchors counted as often as they are used"
-            )
+            raise _UnsupportedYamlError(event, f"the file has more than {MAX_NODES} values after expanding aliases")
 
     def _record_path(self, event: yaml.Event) -> JsonPath:
         """Return the path of the value that starts at this event, and record its line number."""

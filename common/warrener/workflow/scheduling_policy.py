@@ -62,9 +62,7 @@ Priority = Annotated[int, Field(ge=0, le=9, strict=True)]
 def _validate_keys(entries: dict[str, Any]) -> dict[str, Any]:
     for name in entries:
         if name != DEFAULT_SHARE_KEY and not is_valid_name(name):
-            raise ValueError(
-                f"{format_name(name)!r} is no name: write one of a-z, 0-9 and -, or '*' for each of the others"
-            )
+            raise ValueError(f"{format_name(name)!r} is not a valid name; use a-z, 0-9 and -, or '*' for the default")
     return entries
 
 
@@ -81,12 +79,12 @@ class ReserveSpec(SpecModel):
     @classmethod
     def _group_by_queue(cls, value: Json) -> Json:
         if not isinstance(value, dict):
-            raise ValueError(f"expected slots by lane, such as {{job: 2}}, got {describe_value(value)}")  # noqa: TRY004
+            raise ValueError(f"expected slots per task queue, such as {{job: 2}}, got {describe_value(value)}")  # noqa: TRY004
         slots = {task_queue: number for task_queue, number in value.items() if task_queue not in ("strict", "lend")}
         for task_queue, number in slots.items():
             if not _TASK_QUEUE_PATTERN.fullmatch(task_queue):
                 raise ValueError(
-                    f"{format_name(task_queue)!r} is no lane: write env, stage, job, job.TARGET or call.APP"
+                    f"{format_name(task_queue)!r} is not a task queue; use env, stage, job, job.TARGET or call.APP"
                 )
             if type(number) is not int or not 1 <= number <= MAX_LIMIT_VALUE:
                 raise ValueError(f"expected a number of slots for {task_queue}, got {describe_value(number)}")
@@ -122,24 +120,25 @@ class TaskClassSpec(SpecModel):
     @classmethod
     def _reject_unsupported(cls, value: Json) -> Json:
         if isinstance(value, dict) and "preemptible" in value:
-            raise ValueError("'preemptible' is not built yet; remove it, as this version could only ignore it")
+            raise ValueError("'preemptible' is not supported yet; remove it")
         return value
 
     @model_validator(mode="after")
     def _reject_task_specific(self) -> Self:
         if any(TEMPLATE_OPEN in use.name for use in self.limits):
-            raise ValueError("the limits of a class have no templates")
+            raise ValueError("the limits of a class cannot contain templates")
         if self.retry is not None and (self.retry.grow or self.retry.change):
-            raise ValueError("`grow` and `change` of a retry belong into the task")
+            raise ValueError("`grow` and `change` can be set only in the retry of a task, not in a class")
         return self
 
 
 def _validate_rule_condition(text: str) -> str:
     for name in sorted(parse_requirement(text).names - {*_RULE_ATTRIBUTES}):
         if name == "dataset":
-            raise ValueError("data sets are not built yet")
+            raise ValueError("rules cannot match on data sets yet")
         raise ValueError(
-            f"rules know workflow, owner and project, not '{format_name(name)}'{suggest_name(name, _RULE_ATTRIBUTES)}"
+            "rules can use workflow, owner and project, "
+            f"not '{format_name(name)}'{suggest_name(name, _RULE_ATTRIBUTES)}"
         )
     return text
 
@@ -173,9 +172,7 @@ def _parse_low_priority_share(value: Json) -> int:
     """Convert the `floor` percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables it."""
     found = re.fullmatch(r"([0-9]{1,2}(?:\.[0-9])?) ?%", value) if isinstance(value, str) else None
     if found is None or float(found[1]) > _MAX_LOW_PRIORITY_PERCENT:
-        raise ValueError(
-            f"expected a part of the starts, from 0% to {_MAX_LOW_PRIORITY_PERCENT}%, got {describe_value(value)}"
-        )
+        raise ValueError(f"expected a percentage from 0% to {_MAX_LOW_PRIORITY_PERCENT}%, got {describe_value(value)}")
     return int(100 / float(found[1])) if float(found[1]) else 0
 
 
@@ -282,11 +279,11 @@ def parse_scheduling_policy(value: Json, locate: Callable[[JsonPath], str] = for
     fields = {} if value is None else value
     if not isinstance(fields, dict):
         raise InvalidWorkflowError(
-            [f"a scheduling file is a mapping with classes:, rules: or shares:, not {describe_value(value)}"]
+            [f"a scheduling file must be a mapping with classes:, rules: or shares:, not {describe_value(value)}"]
         )
     problems = list(find_non_json(fields))
     if not problems and len(dump_json(fields)) > MAX_POLICY_BYTES:
-        raise InvalidWorkflowError([f"a scheduling file has at most {MAX_POLICY_BYTES // 1024} KiB"])
+        raise InvalidWorkflowError([f"a scheduling file can be at most {MAX_POLICY_BYTES // 1024} KiB"])
     found = None if problems else validate_model(SchedulingPolicy, fields, (), problems)
     if found is not None:
         problems.extend(_validate_rules(found))
@@ -302,11 +299,13 @@ def _validate_rules(policy: SchedulingPolicy) -> Iterator[Problem]:
                 ("rules", n, "class"), f"there is no class '{rule.task_class}'", rule.task_class, policy.classes
             )
         if not rule.task_class and rule.priority is None:
-            yield Problem(("rules", n), "it assigns nothing: give it a class or a priority")
+            yield Problem(("rules", n), "the rule has no effect; give it a class or a priority")
         if n < len(policy.rules) - 1 and re.fullmatch(
             r"""true|\w+ like ['"]\*+['"]""", parse_requirement(rule.when).text
         ):
-            yield Problem(("rules", n, "when"), "it matches every run, and the first match wins: make it the last rule")
+            yield Problem(
+                ("rules", n, "when"), "the rule matches every run, and the first match wins; make it the last rule"
+            )
 
 
 _EMPTY_CLASS = TaskClassSpec()
@@ -355,7 +354,7 @@ def _get_class_error(name: str, run: RunContext, scheduling_policy: SchedulingPo
     if name not in scheduling_policy.classes:
         return (
             f"class: there is no class '{name}'{suggest_name(name, scheduling_policy.classes)}; "
-            f"there are {', '.join(scheduling_policy.classes)}"
+            f"available classes: {', '.join(scheduling_policy.classes)}"
         )
     allow, is_inherited = scheduling_policy.classes[name].allow, run.is_child and run.task_class
     if allow is None or is_inherited or run.owner in allow.owners or run.project in allow.projects:
@@ -381,7 +380,9 @@ def _get_class_overrides(
         priority = min(next(candidate for candidate in (*defaults, priority) if candidate is not None), max_priority)
     if priority > max_priority:
         where = f"tasks.{task.name}.priority" if run.priority is None else "priority"
-        raise InvalidWorkflowError([f"{where}: {priority} is more than the class {name} allows: {max_priority}"])
+        raise InvalidWorkflowError(
+            [f"{where}: {priority} exceeds the maximum priority of the class {name}: {max_priority}"]
+        )
     policy = task.policy.model_copy(
         update={
             "task_class": name,

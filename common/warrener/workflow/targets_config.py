@@ -81,9 +81,9 @@ MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The maximum size of the targets file as JSON."""
 
 _WORKER_SETTING_HINT = (
-    "belongs to the settings of the workers of this target (WARRENER_JOBS_AT, WARRENER_BATCH_SYSTEM); remove it"
+    "belongs in the settings of this target's workers (WARRENER_JOBS_AT, WARRENER_BATCH_SYSTEM); remove it"
 )
-_UNSUPPORTED_HINT = "is not built yet; remove it, as this version could only ignore it"
+_UNSUPPORTED_HINT = "is not supported yet; remove it"
 _MISPLACED_FIELD_HINTS = {
     **dict.fromkeys(
         ("reach", "ssh", "queue", "root", "python", "at_once", "asks_per_minute", "host_keys"), _WORKER_SETTING_HINT
@@ -92,7 +92,8 @@ _MISPLACED_FIELD_HINTS = {
 }
 """Fields that are not valid in this file, each with advice on what to do instead."""
 _APPLICATION_NAME_RULE = NameRule(
-    re.compile(APPLICATION_NAME_REGEX.strip("^$")), "a program's name has 1 to 64 letters, digits, ., _, + and -"
+    re.compile(APPLICATION_NAME_REGEX.strip("^$")),
+    "an application name must have 1 to 64 letters, digits, ., _, + and -",
 )
 _MODULE_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*")
 _MAX_LINE_LENGTH = 500
@@ -109,14 +110,18 @@ def _validate_line(value: str) -> str:
 
 def _validate_module(value: str) -> str:
     if len(value) > _MAX_LINE_LENGTH or not _MODULE_PATTERN.fullmatch(value):
-        raise ValueError(f"{format_name(value)!r} is no module such as gromacs/2024: letters, digits, ., _, +, - and /")
+        raise ValueError(
+            f"{format_name(value)!r} is not a valid module name such as gromacs/2024: use letters, digits, ., "
+            "_, +, - and /"
+        )
     return value
 
 
 def _validate_account(value: str) -> str:
     if not is_valid_name(value) or len(value) > _MAX_ACCOUNT_LENGTH:
         raise ValueError(
-            f"{format_name(value)!r} is no name of an account: 1 to {_MAX_ACCOUNT_LENGTH} of a-z, 0-9 and -"
+            f"{format_name(value)!r} is not a valid account name: "
+            f"use 1 to {_MAX_ACCOUNT_LENGTH} characters of a-z, 0-9 and -"
         )
     return value
 
@@ -150,11 +155,11 @@ class TargetSpec(SpecModel):
     @model_validator(mode="after")
     def _validate_accounts(self) -> TargetSpec:
         if self.account == "service" and self.accounts:
-            raise ValueError("`accounts` need `account: per owner`; without it, all jobs run under one account")
+            raise ValueError("`accounts` requires `account: per owner`; without it, all jobs run under one account")
         if self.account == "per owner" and not self.trust_owners:
             raise ValueError(
-                "owners are only claimed, so whoever may submit could run jobs under any of its accounts;"
-                " if you trust all who may submit, add `trust_owners: true`"
+                "owners are not authenticated, so anyone who can submit could run jobs under any of these "
+                "accounts; if you trust all submitters, add `trust_owners: true`"
             )
         if self.account == "per owner" and not self.accounts:
             raise ValueError("`account: per owner` needs the account of each owner: accounts: {ada: ada42}")
@@ -165,7 +170,9 @@ class TargetSpec(SpecModel):
         for name in ("memory", "disk", "time"):
             maximum, default = getattr(self.largest, name), getattr(self.defaults, name)
             if maximum is not None and default is None:
-                raise ValueError(f"largest.{name} needs a defaults.{name}: a job that says nothing would have no bound")
+                raise ValueError(
+                    f"largest.{name} requires defaults.{name}; otherwise a job that does not set it would have no limit"
+                )
         for name, maximum in (dict(self.largest) | self.max_resources).items():
             default = getattr(self.defaults, name)
             if maximum is not None and default is not None and default > maximum:
@@ -259,16 +266,14 @@ def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format
         )
     problems = list(find_non_json(dict(value)))
     if not problems and len(dump_json(dict(value))) > MAX_TARGETS_FILE_BYTES:
-        problems.append(Problem((), f"it has more than {MAX_TARGETS_FILE_BYTES // 1024} KiB"))
+        problems.append(Problem((), f"is larger than {MAX_TARGETS_FILE_BYTES // 1024} KiB"))
     if problems:
         raise InvalidWorkflowError(format_problems(problems, locate))
     found = validate_model(TargetsConfig, _reject_misplaced_fields(value, problems), (), problems)
     _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "programs"), problems)
     for name, target in found.targets.items() if found is not None else ():
         if target.accounts and (name == LOCAL_TARGET or len(name) > _MAX_ACCOUNT_TARGET_LENGTH):
-            message = (
-                f"a target with accounts needs a name of its own, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
-            )
+            message = f"a target with accounts needs its own name, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
             problems.append(Problem(("targets", name), message))
     if problems or found is None:
         raise InvalidWorkflowError(format_problems(sort_problems(problems, value), locate))
@@ -278,7 +283,9 @@ def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format
 def _validate_names(targets: Mapping[str, Json], applications: Mapping[str, Json], problems: list[Problem]) -> None:
     for name in targets:
         if not is_target_name(name):
-            message = f"{format_name(name)!r} is no name of a target: 1 to 64 of a-z, 0-9 and single -"
+            message = (
+                f"{format_name(name)!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9 and single -"
+            )
             problems.append(Problem(("targets", name), message))
     for name, installations in applications.items():
         validate_name(name, _APPLICATION_NAME_RULE, ("programs", name), problems)
@@ -367,7 +374,7 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
         len(task.spec_json) - len(old.spec_json) for task, old in zip(tasks, plan.tasks, strict=True)
     )
     if size > MAX_PLAN_BYTES:
-        message = f"with what their targets give them, the jobs of this run have more than {MAX_PLAN_BYTES:,} bytes"
+        message = f"the jobs of this run exceed {MAX_PLAN_BYTES:,} bytes after their targets' settings are applied"
         applier.problems.append(Problem(("tasks",), message))
     if applier.problems:
         raise InvalidWorkflowError(format_problems(applier.problems))
@@ -483,17 +490,17 @@ def _resolve_target_settings(
     name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("program")
     installations = targets_config.programs.get(application or "", {})
     if application is not None and application not in targets_config.programs:
-        message = f"there is no program '{format_name(application)}' in this deployment"
-        hint = "" if targets_config.programs else "; an admin describes programs by `warrener targets apply`"
+        message = f"there is no application '{format_name(application)}' in this installation"
+        hint = "" if targets_config.programs else "; an admin can define applications with `warrener targets apply`"
         problems.append(Problem((*path, "program"), message + hint, application, targets_config.programs))
     target = targets_config.get_target(name)
     if target is None:
-        message = f"there is no target '{format_name(name)}' in this deployment"
+        message = f"there is no target '{format_name(name)}' in this installation"
         problems.append(Problem((*path, "target"), message, name, [*targets_config.targets, LOCAL_TARGET]))
         return TargetJobSettings(name)
     if installations and name not in installations:
         message = (
-            f"{format_name(application)} is on {' and '.join(sorted(installations))}, "
+            f"{format_name(application)} is available on {' and '.join(sorted(installations))}, "
             f"not on {name}{_format_target_hint(name)}"
         )
         problems.append(Problem((*path, "program"), message))
@@ -511,7 +518,7 @@ def _resolve_target_settings(
 
 
 def _format_target_hint(name: str) -> str:
-    return " (where jobs run that name no target)" if name == LOCAL_TARGET else ""
+    return " (the default target)" if name == LOCAL_TARGET else ""
 
 
 def _validate_options(options: Mapping[str, str], name: str, target: TargetSpec, path: JsonPath) -> Iterator[Problem]:
@@ -519,11 +526,11 @@ def _validate_options(options: Mapping[str, str], name: str, target: TargetSpec,
         option_path, allowed = (*path, "options", option), target.options.get(option)
         if allowed is None:
             offers = f"it offers {', '.join(target.options)}" if target.options else "it offers no options"
-            yield Problem(
-                option_path, f"jobs on {name} cannot choose their {option}{_format_target_hint(name)}; {offers}"
-            )
+            yield Problem(option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}")
         elif value not in allowed:
-            message = f"jobs on {name} cannot have the {option} '{format_name(value)}'; there are {', '.join(allowed)}"
+            message = (
+                f"jobs on {name} cannot use the {option} '{format_name(value)}'; allowed values: {', '.join(allowed)}"
+            )
             yield Problem(option_path, message, value, allowed)
 
 
@@ -548,13 +555,13 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
     path, grow, limits = ("tasks", task.name), task.policy.retry.grow, target.largest
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
-        message = f"{format_duration(timeout_s)} is longer than a job may run on {name}: {format_duration(max_time_s)}"
+        message = f"{format_duration(timeout_s)} exceeds the time limit on {name}: {format_duration(max_time_s)}"
         yield Problem((*path, "timeout"), message)
     if _get_last_step(grow.timeout if grow else None) > max_time_s:
-        message = f"its last step is longer than a job may run on {name}: {format_duration(max_time_s)}"
+        message = f"the last step exceeds the time limit on {name}: {format_duration(max_time_s)}"
         yield Problem((*path, "retry", "grow", "timeout"), message)
     if limits.memory is not None and _get_last_step(grow.memory if grow else None) > limits.memory:
-        message = f"its last step is more than a job may have on {name}: {format_binary_size(limits.memory)}"
+        message = f"the last step exceeds the maximum per job on {name}: {format_binary_size(limits.memory)}"
         yield Problem((*path, "retry", "grow", "memory"), message)
 
 

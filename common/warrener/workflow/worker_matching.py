@@ -137,7 +137,7 @@ def explain_no_match(candidate: PlacementCandidate, workers: Sequence[PlacementN
     if any(explain_mismatch(candidate, worker) is None for worker in workers):
         return None
     if not workers:
-        return "there is none of its kind"
+        return "there are no workers of this kind"
     counted, _ = count_mismatches(candidate, workers)
     return (
         f"{len(workers):,} worker{'s' * (len(workers) != 1)}: "
@@ -173,8 +173,8 @@ def _describe_unmet_requirement(candidate: PlacementCandidate, workers: Sequence
 def _format_attribute_hint(name: str, text: str) -> str:
     """Suggest the syntax that was probably intended when no worker has the attribute `name`."""
     if re.search(rf"\bnot\s+{re.escape(name)}\b", text):
-        return f"; `not {name} | default(false)` takes those without it"
-    return f"; text stands in quotes: '{name}'" if re.search(rf"[=!]=\s*{re.escape(name)}\b", text) else ""
+        return f"; use `not {name} | default(false)` to match workers without it"
+    return f"; put text in quotes: '{name}'" if re.search(rf"[=!]=\s*{re.escape(name)}\b", text) else ""
 
 
 def format_attribute_value(name: str, value: AttributeValue) -> str:

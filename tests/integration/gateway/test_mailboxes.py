@@ -19,7 +19,7 @@ async def test_address_change_requires_admin_and_latest_confirmation_code(client
 
     with pytest.raises(InvalidRequestError, match="cannot change their own"):
         await client.set_mailbox("ada@example.org")
-    with pytest.raises(InvalidRequestError, match="no address of mail"):
+    with pytest.raises(InvalidRequestError, match="not an email address"):
         await code_for("ada@example.org\nBcc: eve@example.org")
     void, used = await code_for("a@example.org"), await code_for("b@example.org")
     await client.confirm_mailbox(used)

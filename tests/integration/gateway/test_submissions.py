@@ -177,7 +177,7 @@ async def test_malformed_json_and_wrong_content_type_have_different_statuses(raw
 async def test_out_of_range_logical_time_is_rejected(client: AsyncClient, raw: httpx.AsyncClient, moment: str) -> None:
     answer = await raw.post("/runs", json={"workflow": WORKFLOW, "params": {"day": "d"}, "logical_time": moment})
     assert answer.status_code == 422
-    assert "a moment lies between 0002-01-01 and 9998-12-31" in answer.json()["problems"][0]
+    assert "a timestamp must be between 0002-01-01 and 9998-12-31" in answer.json()["problems"][0]
     submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
     assert [run.id for run in (await client.list_runs()).runs] == [submitted.id]
 
@@ -213,7 +213,7 @@ async def test_run_keeps_tags_and_note_from_first_submission(client: AsyncClient
 
 async def test_tags_and_notes_have_size_limits(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     for wrong in ("two words", "a,b", "", "a" * 65):
-        with pytest.raises(InvalidWorkflowError, match=r"tags\.0: .*a tag is one word of up to 64 characters"):
+        with pytest.raises(InvalidWorkflowError, match=r"tags\.0: .*a tag must have up to 64 characters"):
             await client.submit(WORKFLOW, tags=[wrong])
     for fields in ({"tags": [str(n) for n in range(21)]}, {"note": "a" * 1001}):
         assert (await raw.post("/runs", json={"workflow": WORKFLOW, **fields})).status_code == 422

@@ -45,7 +45,7 @@ async def test_submission_is_validated_against_targets_file(client: AsyncClient,
     await client.apply_targets(FILE, after=0)
     with pytest.raises(InvalidWorkflowError, match=r"tasks.t.job.target: there is no target 'hcp'.*did you mean 'hpc'"):
         await client.submit({**workflow(argv=["a"], target="hcp"), **more})
-    with pytest.raises(InvalidWorkflowError, match="there is no program 'sin'"):
+    with pytest.raises(InvalidWorkflowError, match="there is no application 'sin'"):
         await client.submit({**workflow(program="sin", target="hpc"), **more})
     await client.submit({**workflow(program="sim", target="hpc", options={"partition": "batch"}), **more})
 

@@ -56,7 +56,7 @@ def test_preview_uses_time_zone_of_file_and_includes_end_date(tmp_path: Path) ->
     [
         ([], "either the FILE"),
         (["w.yaml", "--zone=UTC"], "either the FILE"),
-        (["--every=1h", "--to=soon"], "is no moment"),
+        (["--every=1h", "--to=soon"], "is not a valid date or time"),
         (["--every=1h", "--to=2001-01-01"], "lies before"),
         (["--every=1h", "--zone=Europe/Berln"], "--zone: .* 'Europe/Berlin'"),
     ],

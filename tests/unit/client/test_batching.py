@@ -109,7 +109,7 @@ async def test_submission_cancelled_before_sending_is_not_sent() -> None:
     assert gateway.requests == [["first"], ["stays"]]
 
 
-@pytest.mark.parametrize("value", ["\ud800", json.loads("[" * 240 + "]" * 240)], ids=["half a character", "depth"])
+@pytest.mark.parametrize("value", ["\ud800", json.loads("[" * 240 + "]" * 240)], ids=["invalid Unicode", "depth"])
 async def test_unserializable_run_does_not_fail_rest_of_batch(value: Any) -> None:
     gateway = Gateway()
     together = SubmissionBatcher(gateway)

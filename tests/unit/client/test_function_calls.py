@@ -44,7 +44,7 @@ class Gateway:
         answers = {"/runs": self._submit, "/runs/results": self._results, "/runs/cancel": self._cancel}
         answer = await answers[make_request.path](make_request)
         if make_request.path == self.outage:
-            raise GatewayUnavailableError("the other side broke off without an answer")
+            raise GatewayUnavailableError("the server closed the connection without responding")
         return answer
 
     async def _submit(self, make_request: HttpRequest) -> Any:
@@ -203,5 +203,5 @@ def test_every_valid_function_name_yields_valid_workflow(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["", "add", ".", "../x", "A B.c"])
 def test_invalid_function_name_is_rejected_with_example(name: str) -> None:
-    with pytest.raises(InvalidWorkflowError, match=r"is no function such as images\.thumbnail"):
+    with pytest.raises(InvalidWorkflowError, match=r"is not a valid function name.*images\.thumbnail"):
         WorkflowDefinition.parse_json(RemoteFunction.create(name).definition)

@@ -70,8 +70,8 @@ def test_missing_socket_error_suggests_warrener_up() -> None:
 @pytest.mark.parametrize(
     ("gateway", "why"),
     [
-        ("http://127.0.0.1:1", "nothing listens there"),
-        ("http://no.invalid", "there is no host of this name|name service does not answer"),
+        ("http://127.0.0.1:1", "nothing is listening at that address"),
+        ("http://no.invalid", "unknown host name|DNS lookup failed"),
     ],
 )
 def test_connection_error_describes_cause(gateway: str, why: str) -> None:
@@ -92,11 +92,11 @@ def test_other_server_at_gateway_address_is_reported() -> None:
 
 async def test_connection_error_traceback_has_no_httpx_frames() -> None:
     with (
-        pytest.raises(GatewayUnavailableError, match="nothing listens there") as here,
+        pytest.raises(GatewayUnavailableError, match="nothing is listening at that address") as here,
         Client("http://127.0.0.1:1") as client,
     ):
         client.list_runs()
-    with pytest.raises(GatewayUnavailableError, match="nothing listens there") as there:
+    with pytest.raises(GatewayUnavailableError, match="nothing is listening at that address") as there:
         async with AsyncClient("http://127.0.0.1:1") as client_on_asyncio:
             await client_on_asyncio.list_runs()
     for error in (here.value, there.value):
@@ -167,12 +167,12 @@ def deep(levels: int = 5_000) -> list[Any]:
 
 @pytest.mark.parametrize("wrong", [deep(), {1, 2}])
 def test_params_that_are_not_json_serializable_are_rejected(wrong: object) -> None:
-    with pytest.raises(InvalidWorkflowError, match=r"params.*(JSON|nested deeper than 64)"):
+    with pytest.raises(InvalidWorkflowError, match=r"params.*(JSON|nested more than 64 levels deep)"):
         requests.serialize_run(requests.build_run_request({"x": wrong}))  # type: ignore[dict-item]
 
 
 def test_lone_surrogate_in_param_is_reported_with_its_path() -> None:
-    with pytest.raises(InvalidWorkflowError, match=r"^params\.x: text contains half a character"):
+    with pytest.raises(InvalidWorkflowError, match=r"^params\.x: text contains invalid Unicode"):
         requests.serialize_run(requests.build_run_request({"x": "\ud800"}))
 
 

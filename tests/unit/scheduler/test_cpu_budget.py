@@ -382,5 +382,5 @@ def test_constant_templates_of_definition_share_one_budget(is_split: bool) -> No
     WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
     more = {f"u{n}": call(args={"x": text}) for n in range(5)}
     rest = {"tasks": {**tasks, "s": {"workflow": "s"}}, "workflows": {"s": {"tasks": more}}}
-    with pytest.raises(InvalidWorkflowError, match="may look through"):
+    with pytest.raises(InvalidWorkflowError, match="may scan at most"):
         WorkflowDefinition.parse({"workflow": "w", **(rest if is_split else {"tasks": tasks | more})})

@@ -94,7 +94,7 @@ def test_literal_or_secret_parameter_references_secret(events_harness: EventsHar
         ({"tasks": {"a": job_with("secret://{{ run.owner }}")}}, "a template cannot choose a secret"),
         ({"tasks": {"a": job_with("{{ params.p | replace('a', run.owner) }}")}}, "params.p is a secret"),
         ({"tasks": {"a": job_with("secret://../x")}}, "not a valid secret name"),
-        ({"tasks": {"a": {"job": {"argv": ["true"], "secrets": {"X": "{{ run.owner }}"}}}}}, "name a secret in env"),
+        ({"tasks": {"a": {"job": {"argv": ["true"], "secrets": {"X": "{{ run.owner }}"}}}}}, "declare secrets in env"),
         ({"tasks": {"a": {"workflow": "inner", "params": {"p": "{{ run.owner }}"}}}}, "a template cannot choose"),
         ({"tasks": {"a": {"workflow": "inner", "params": "{{ params }}"}}}, "params"),
         (
@@ -137,7 +137,7 @@ def test_generated_tasks_can_use_only_secrets_named_by_workflow(
     if declared == DB:
         assert dispatched_job(events_harness).body["secrets"] == {"X": DB}
     else:
-        assert f"does not name {DB}" in (events_harness.get_task(run).message or "")
+        assert f"does not reference {DB}" in (events_harness.get_task(run).message or "")
 
 
 @pytest.mark.parametrize("is_inner", [False, True])
@@ -145,7 +145,7 @@ def test_generated_tasks_can_use_only_secrets_named_by_workflow(
     ("task", "description"),
     [
         (call(limits=["missing"]), "there is no limit missing"),
-        (call(awaits=[{"workflow": "missing", "runs": "TODAY"}]), "no workflow missing is deployed"),
+        (call(awaits=[{"workflow": "missing", "runs": "TODAY"}]), "the workflow missing is not deployed"),
     ],
 )
 def test_generated_tasks_that_could_never_run_are_rejected(

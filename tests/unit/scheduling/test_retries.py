@@ -163,7 +163,7 @@ def test_growth_steps_are_applied_in_order():
         ("2x", "expected a mapping of the resources"), ({}, "specifies no resource to increase"),
         ({"timeout": "1x"}, "write 2x"),
         ({"timeout": "101x"}, "at most 100x"), ({"timeout": 2}, "expected a factor such as 2x"),
-        ({"timeout": ["2h", "1h"]}, "larger than the one before"), ({"memory": ["much"]}, "is no size"),
+        ({"timeout": ["2h", "1h"]}, "larger than the one before"), ({"memory": ["much"]}, "is not a valid size"),
         ({"memory": [True, 2]}, "expected a size, such as 4GiB"), ({"memory": [2.5]}, "expected a size"),
         ({"memory": [0]}, "between 1 byte and 1024 TiB"),
         ({"memory": "2x", "timeout": "2x", "max": "4h"}, "max: {memory: 256GiB, timeout: 4h}"),

@@ -68,7 +68,7 @@ def test_items_file_of_included_workflow_is_inlined(tmp_path: Path) -> None:
 
 def test_included_workflow_cannot_include_another_file(tmp_path: Path) -> None:
     written(tmp_path, "parts/inner.yaml", OUTER)
-    with pytest.raises(InvalidWorkflowError, match="cannot name another one"):
+    with pytest.raises(InvalidWorkflowError, match="cannot reference another workflow file"):
         load_workflow(written(tmp_path, "w.yaml", OUTER))
 
 
@@ -85,5 +85,5 @@ def test_files_outside_workflow_directory_are_not_read(tmp_path: Path, name: str
 def test_workflow_given_as_text_cannot_read_files(tmp_path: Path) -> None:
     file = written(tmp_path, "secret", "x")
     for text in (MAP % f"lines: {file}", OUTER.replace("parts/inner.yaml", str(file))):
-        with pytest.raises(InvalidWorkflowError, match=r"only who submits|expected a mapping"):
+        with pytest.raises(InvalidWorkflowError, match=r"only the submitting client|expected a mapping"):
             load_workflow(text)

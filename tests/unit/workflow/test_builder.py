@@ -78,7 +78,7 @@ def test_calls_are_named_after_their_function():
 def test_duplicate_task_name_is_rejected():
     flow = Workflow("w")
     flow.call("app.count", name="a")
-    with pytest.raises(InvalidWorkflowError, match=r"tasks\.a: the workflow has a task of this name"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.a: a task with this name already exists"):
         flow.call("app.count", name="a")
 
 
@@ -89,7 +89,7 @@ def test_call_accepts_task_fields():
 
 
 def test_unknown_parameter_is_rejected_immediately():
-    with pytest.raises(KeyError, match="params has no 'yaer'; it has year"):
+    with pytest.raises(KeyError, match="params has no 'yaer'; available names: year"):
         weather().params["yaer"]
 
 
@@ -192,9 +192,9 @@ def test_condition_operators_evaluate_as_in_python() -> None:
     wf.call("x.y", name="not", task={"when": n == [3, True]})
     planned = wf.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
     assert [task.is_unresolved for task in planned] == [False] * len(holds) + [True]
-    with pytest.raises(TypeError, match="join conditions by & and"):
+    with pytest.raises(TypeError, match="combine conditions with & and"):
         bool(n > 2)
-    with pytest.raises(TypeError, match="cannot hold"):
+    with pytest.raises(TypeError, match="cannot contain"):
         n == object()  # noqa: B015
 
 
@@ -245,7 +245,7 @@ def test_different_workflows_with_same_name_are_rejected_at_any_depth() -> None:
 def test_recursive_workflow_is_rejected() -> None:
     wf = Workflow("w")
     wf.task("again", workflow=_running("i", wf))
-    with pytest.raises(InvalidWorkflowError, match="runs itself"):
+    with pytest.raises(InvalidWorkflowError, match="cannot run itself"):
         wf.parse()
 
 
@@ -258,7 +258,7 @@ def test_workflow_from_yaml_keeps_empty_fields_and_can_be_extended() -> None:
 
 
 def test_file_name_passed_to_from_yaml_suggests_using_path() -> None:
-    with pytest.raises(InvalidWorkflowError, match=r"give Path\('plots.yaml'\)"):
+    with pytest.raises(InvalidWorkflowError, match=r"pass Path\('plots.yaml'\)"):
         Workflow.from_yaml("plots.yaml")
 
 

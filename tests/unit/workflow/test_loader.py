@@ -63,7 +63,7 @@ def test_unreadable_file_is_reported(tmp_path):
     with pytest.raises(InvalidWorkflowError, match=r"none\.yaml: cannot be read: No such file"):
         load_workflow(tmp_path / "none.yaml")
     (tmp_path / "bytes.yaml").write_bytes(b"workflow: \xff")
-    with pytest.raises(InvalidWorkflowError, match="no text in UTF-8"):
+    with pytest.raises(InvalidWorkflowError, match="not valid UTF-8"):
         load_workflow(tmp_path / "bytes.yaml")
 
 
@@ -84,7 +84,7 @@ tasks:
         to: y
 """
     *others, last = problems(text)
-    assert last.startswith("f.yaml:12: tasks.b.stage[1]: from or to needs a scheme")
+    assert last.startswith("f.yaml:12: tasks.b.stage[1]: from or to must be a URL")
     assert others == [
         "f.yaml:7: tasks.a.job.argv[1]: params.x: the workflow has no such parameter",
         "f.yaml:9: tasks.b.needs[1]: there is no task 'c'",
@@ -94,41 +94,41 @@ tasks:
 @pytest.mark.parametrize(
     ("text", "description"),
     [
-        ("", "f.yaml: is empty; a workflow has workflow: and tasks:"),
+        ("", "f.yaml: the file is empty; a workflow needs workflow: and tasks:"),
         ("# nothing\n", "f.yaml: is empty"),
-        ("- a", "f.yaml:1: a workflow is a mapping"),
-        ("hello", "f.yaml:1: a workflow is a mapping"),
+        ("- a", "f.yaml:1: a workflow must be a mapping"),
+        ("hello", "f.yaml:1: a workflow must be a mapping"),
         ("workflow: w", "f.yaml:1: the field 'tasks' is missing"),
-        ("a: 1\nb: 2\na: 3", "f.yaml:3: 'a' is here a second time (first on line 1); remove one"),
+        ("a: 1\nb: 2\na: 3", "f.yaml:3: duplicate key 'a' (first on line 1); remove one"),
         ("a:\n\tb: 1", "f.yaml:2: a tab"),
         ("a: b: c", "f.yaml:1: a colon or the space after it is missing here, or text with a colon needs quotes"),
         ("a: 1\nb", "a colon or the space after it is missing here"),
         ("a: [1", "a comma or the closing ] is missing in the list that begins on line 1"),
         ("a: {b: 1\nc: d", "f.yaml:2: a comma or the closing } is missing in the mapping that begins on line 1"),
-        ("a: 'x", "f.yaml:1: the text in quotes that begins on line 1 has no closing quote"),
-        ("a: 'it's'", "f.yaml:1: this does not fit the part from line 1 on: it is indented otherwise, or quotes"),
-        ("a:\n  - 1\n  b: 2", "f.yaml:3: this does not fit the part from line 2 on: it is indented otherwise"),
-        ("a: - 1", "f.yaml:1: a list of - items begins on a line of its own"),
+        ("a: 'x", "f.yaml:1: the quoted text that begins on line 1 has no closing quote"),
+        ("a: 'it's'", "f.yaml:1: unexpected content in the block that begins on line 1; check the indentation, quotes"),
+        ("a:\n  - 1\n  b: 2", "f.yaml:3: unexpected content in the block that begins on line 2; check the indentation"),
+        ("a: - 1", "f.yaml:1: a list of - items must begin on a new line"),
         ("a: *.txt", "f.yaml:1: text that begins with * or & needs quotes"),
         ("a: !x!y z", "f.yaml:1: text that begins with ! needs quotes"),
-        ('a: "\\d"', "f.yaml:1: double quotes take \\ for the beginning of an escape; use single quotes"),
-        ("a: |x\n b", "f.yaml:1: after | or > the text begins on the next line"),
-        ("a: ,", "f.yaml:1: a name or a value is expected here; text with signs in it needs quotes"),
-        ("a: *b", "f.yaml:1: *b: there is no finished anchor &b"),
-        ("a: &a [*a]", "f.yaml:1: *a: there is no finished anchor &a"),
-        ("a: !!python/object/apply:os.system [id]", "is not part of workflows; remove it"),
-        ("a: !!int x", "is not part of workflows; remove it"),
-        ("a: 1\n---\nb: 2", "f.yaml:2: a second document begins here"),
-        ("{[a]: b}", "f.yaml:1: a list or mapping cannot be a name"),
+        ('a: "\\d"', "f.yaml:1: in double quotes, \\ starts an escape sequence; use single quotes"),
+        ("a: |x\n b", "f.yaml:1: after | or >, the text must begin on the next line"),
+        ("a: ,", "f.yaml:1: expected a key or a value; quote text that contains special characters"),
+        ("a: *b", "f.yaml:1: *b: there is no complete anchor &b"),
+        ("a: &a [*a]", "f.yaml:1: *a: there is no complete anchor &a"),
+        ("a: !!python/object/apply:os.system [id]", "is not supported; remove it"),
+        ("a: !!int x", "is not supported; remove it"),
+        ("a: 1\n---\nb: 2", "f.yaml:2: a second YAML document begins here"),
+        ("{[a]: b}", "f.yaml:1: a list or mapping cannot be a key"),
         ("<<: 1", "f.yaml:1: <<: takes a mapping"),
-        ("a: " + "[" * 70 + "]" * 70, "f.yaml:1: nested deeper than 64"),
-        ("[" * 100_000, "f.yaml:1: nested deeper than 64"),
+        ("a: " + "[" * 70 + "]" * 70, "f.yaml:1: nested more than 64 levels deep"),
+        ("[" * 100_000, "f.yaml:1: nested more than 64 levels deep"),
         ("a: [echo, {{ params.y }}]", 'f.yaml:1: put the template in quotes: "{{ params.y }}"'),
         ('a:\n  {{ params.y | default("b") }}', "f.yaml:2: put the template in quotes: '{{ params.y | default"),
         ("params: {v: 1.10}", "f.yaml:1: 1.10 would become 1.1; put it in quotes if it is text, or write 1.1"),
         ("params:\n  v: {default: 1e3}", "f.yaml:2: 1e3 would become 1000.0; put it in quotes"),
-        ("a: 1\nb: \x01", "f.yaml:2: YAML takes no character U+0001; remove it"),
-        ("a: \ud800", "f.yaml:1: YAML takes no character U+D800; remove it"),
+        ("a: 1\nb: \x01", "f.yaml:2: the character U+0001 is not allowed in YAML; remove it"),
+        ("a: \ud800", "f.yaml:1: the character U+D800 is not allowed in YAML; remove it"),
     ],
 )
 @pytest.mark.parametrize("loader", [yaml.SafeLoader, _LOADER])

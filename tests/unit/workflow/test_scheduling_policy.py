@@ -44,7 +44,7 @@ def test_class_fills_only_unset_fields() -> None:
 
 def test_task_cannot_bypass_restrictions_of_its_class() -> None:
     assert planned({"class": "io", "limits": "disk"}).task_queue == "disk*2@job"
-    with pytest.raises(InvalidWorkflowError, match="more than the class batch allows: 6"):
+    with pytest.raises(InvalidWorkflowError, match="exceeds the maximum priority of the class batch: 6"):
         planned({"class": "batch", "priority": 9})
     file = parse_scheduling_policy({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})
     tasks = {name: job(**{"class": name}) for name in file.classes}
@@ -78,10 +78,10 @@ def test_forbidden_or_unknown_class_and_excess_priority_are_rejected(fields: dic
     ("file", "description"),
     [
         ({"rules": [{"when": "ownr == 'a'", "priority": 1}]}, "did you mean 'owner'"),
-        ({"rules": [{"when": "owner like '*'", "priority": 1}] * 2}, r"rules\[0\].when: it matches every run"),
+        ({"rules": [{"when": "owner like '*'", "priority": 1}] * 2}, r"rules\[0\].when: the rule matches every run"),
         ({"rules": [{"when": "true", "class": "bach"}]}, "did you mean 'batch'"),
-        ({"classes": {"a": {"reserve": {"jobs": 1}}}}, "classes.a.reserve: 'jobs' is no lane"),
-        ({"classes": {"a": {"preemptible": True}}}, "not built yet"),
+        ({"classes": {"a": {"reserve": {"jobs": 1}}}}, "classes.a.reserve: 'jobs' is not a task queue"),
+        ({"classes": {"a": {"preemptible": True}}}, "not supported yet"),
         ({"shares": {"weights": {"ada": 0}}}, "shares.weights.ada"),
         ({"floor": "60%"}, "from 0% to 25%"),
     ],

@@ -40,17 +40,17 @@ def test_owner_without_account_is_rejected():
 
 @pytest.mark.parametrize("described", [DESCRIBED, EMPTY_TARGETS_CONFIG])
 def test_job_cannot_select_account_through_target_name(described):
-    with pytest.raises(InvalidWorkflowError, match="is no name of a target"):
+    with pytest.raises(InvalidWorkflowError, match="is not a valid target name"):
         get_task_queue("eve", "hpc--ada42", described)
 
 
 @pytest.mark.parametrize(("targets", "description"), [
     ({"hpc": HPC | {"trust_owners": False}}, "add `trust_owners: true`"),
-    ({"hpc": HPC | {"account": "service"}}, "need `account: per owner`"),
+    ({"hpc": HPC | {"account": "service"}}, "requires `account: per owner`"),
     ({"hpc": HPC | {"accounts": {}}}, "needs the account of each owner"),
-    ({"hpc": HPC | {"accounts": {"ada": "a.#"}}}, "is no name of an account"),
-    ({"here": HPC}, "needs a name of its own"),
-    ({"hpc": HPC, "hpc--ada42": {}}, "is no name of a target"),
+    ({"hpc": HPC | {"accounts": {"ada": "a.#"}}}, "is not a valid account name"),
+    ({"here": HPC}, "needs its own name"),
+    ({"hpc": HPC, "hpc--ada42": {}}, "is not a valid target name"),
 ])  # fmt: skip
 def test_invalid_account_configuration_is_rejected(targets, description):
     with pytest.raises(InvalidWorkflowError, match=description):

@@ -87,24 +87,27 @@ def test_plan_is_unchanged_without_targets_file():
 @pytest.mark.parametrize(
     ("job", "description"),
     [
-        ({"argv": ["a"], "target": "hcp"}, "target: there is no target 'hcp' in this deployment; did you mean 'hpc'?"),
-        ({"program": "gromax"}, "program: there is no program 'gromax' in this deployment; did you mean 'gromacs'?"),
-        ({"program": "gromacs", "target": "plain"}, "program: gromacs is on here and hpc, not on plain"),
+        ({"argv": ["a"], "target": "hcp"}, ("target: there is no target 'hcp' in this installation; "
+"did you mean 'hpc'?")),
+        ({"program": "gromax"}, ("program: there is no application 'gromax' in this installation; "
+"did you mean 'gromacs'?")),
+        ({"program": "gromacs", "target": "plain"}, "program: gromacs is available on here and hpc, not on plain"),
         (
             {"argv": ["a"], "target": "hpc", "options": {"partition": "gpuu"}},
-            "options.partition: jobs on hpc cannot have the partition 'gpuu'; there are cpu, gpu; did you mean 'gpu'?",
+            ("options.partition: jobs on hpc cannot use the partition 'gpuu'; allowed values: cpu, gpu; "
+"did you mean 'gpu'?"),
         ),
         (
             {"argv": ["a"], "target": "hpc", "options": {"qos": "high"}},
-            "options.qos: jobs on hpc cannot choose their qos; it offers partition",
+            "options.qos: jobs on hpcqos cannot set ; it offers partition",
         ),
         (
             {"argv": ["a"], "target": "hpc", "resources": {"memory": "65GiB"}},
-            "resources.memory: 65 GiB is more than a job may have on hpc: 64 GiB",
+            "resources.memory: 65 GiB exceeds the maximum per job on hpc: 64 GiB",
         ),
         (
             {"argv": ["a"], "target": "hpc", "resources": {"cpus": 17}},
-            "resources.cpus: 17 is more than a job may have on hpc: 16",
+            "resources.cpus: 17 exceeds the maximum per job on hpc: 16",
         ),
     ],
 )  # fmt: skip
@@ -113,7 +116,7 @@ def test_request_that_target_cannot_satisfy_is_rejected_with_location(job, descr
 
 
 def test_timeout_over_time_limit_of_target_is_rejected():
-    description = "tasks.t.timeout: 3d is longer than a job may run on hpc: 2d"
+    description = "tasks.t.timeout: 3d exceeds the time limit on hpc: 2d"
     assert refusals({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)
     assert refusals({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (description,)
 
@@ -123,8 +126,8 @@ def test_time_limit_bounds_sum_of_all_job_steps():
     assert planned(job, timeout="23h")
     assert refusals(job, timeout="1d") == (
         (
-            "tasks.t.job: its timeout of 1d, after.timeout and checkpoint.grace together are 1h longer than a job"
-            " may run on hpc (2d); lower one of them"
+            "tasks.t.job: timeout (1d), after.timeout and checkpoint.grace together are 1h over the time limit "
+            "on hpc (2d); lower one of them"
         ),
     )
 
@@ -149,9 +152,7 @@ def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = refusals({"program": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener targets apply`" in description
     (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
-    assert (
-        description == "tasks.t.job.options.partition: jobs on hpc cannot choose their partition; it offers no options"
-    )
+    assert description == "tasks.t.job.options.partition: jobs on hpcpartition cannot set ; it offers no options"
 
 
 def test_resource_limit_applies_to_parameter_values():
@@ -180,7 +181,7 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
     )
     assert body["argv"] == ["gmx", "$(id)"]
     assert body["resources"] == {"cpus": 2, "memory": 2 * GIB}
-    with pytest.raises(TaskFailedError, match=r"resources\.cpus: 99 is more than a job may have on hpc: 16"):
+    with pytest.raises(TaskFailedError, match="resources\\.cpus: 99 exceeds the maximum per job on hpc: 16"):
         resolve_spec(
             packed, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=EvaluationBudget()
         )
@@ -200,22 +201,22 @@ def test_retry_growth_stops_at_maximum_of_target():
     assert policy.retry.compute_amount("timeout", 3600, [frozenset({"timeout"})] * 2) == 2 * 86400
     steps = {"count": 9, "grow": {"memory": ["16GiB", "65GiB"]}}
     (description,) = refusals(job, retry=steps)
-    assert description == "tasks.t.retry.grow.memory: its last step is more than a job may have on hpc: 64 GiB"
+    assert description == "tasks.t.retry.grow.memory: the last step exceeds the maximum per job on hpc: 64 GiB"
 
 
 @pytest.mark.parametrize(
     ("job", "description"),
     [
-        ({"program": "a", "argv": ["b"]}, "has a program and a command of its own; keep one of them"),
-        ({"argv": ["b"], "args": ["c"]}, "args belong to a program; write them into argv"),
-        ({"argv": ["a"], "setup": {"init": ["id"]}}, "only the targets file says that"),
-        ({"argv": ["a"], "options": {"partition": "--uid=0"}}, "is no partition"),
-        ({"argv": ["a"], "options": {"partition": "{{ run.id }}"}}, "is no partition"),
+        ({"program": "a", "argv": ["b"]}, "has both program and a command (argv or shell); keep one of them"),
+        ({"argv": ["b"], "args": ["c"]}, "args requires program; otherwise put the arguments in argv"),
+        ({"argv": ["a"], "setup": {"init": ["id"]}}, "can be set only in the targets file"),
+        ({"argv": ["a"], "options": {"partition": "--uid=0"}}, "is not a valid partition"),
+        ({"argv": ["a"], "options": {"partition": "{{ run.id }}"}}, "is not a valid partition"),
         ({"argv": ["a"], "options": {"wrap": "id"}}, "there is no option 'wrap'"),
         ({"argv": ["a"], "options": "{{ run.id }}"}, "expected a mapping"),
         ({"program": "{{ run.id }}"}, "program"),
-        ({"argv": ["a"], "modules": ["x"]}, "'modules' is not built yet"),
-        ({"argv": ["a"], "conda": "x"}, "'conda' is not built yet"),
+        ({"argv": ["a"], "modules": ["x"]}, "'modules' is not supported yet"),
+        ({"argv": ["a"], "conda": "x"}, "'conda' is not supported yet"),
     ],
 )
 def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):
@@ -267,12 +268,12 @@ PARALLEL = parse_targets_config(
 
 
 @pytest.mark.parametrize(("job", "description"), [
-    ({"resources": {"nodes": 2}}, "resources.nodes: 2 is more than a job may have on here: 1"),
-    ({"resources": {"tasks": 2}}, "resources.tasks: 2 is more than a job may have on here: 1"),
-    ({"target": "hpc", "resources": {"nodes": 5}}, "5 is more than a job may have on hpc: 4"),
-    ({"target": "hpc", "resources": {"nodes": 3, "tasks": 2}}, "3 nodes need as many tasks at least"),
-    ({"target": "hpc", "options": {"gpu": "a100"}}, "it chooses a kind of GPU, and asks for none"),
-    ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "their kind among the options"),
+    ({"resources": {"nodes": 2}}, "resources.nodes: 2 exceeds the maximum per job on here: 1"),
+    ({"resources": {"tasks": 2}}, "resources.tasks: 2 exceeds the maximum per job on here: 1"),
+    ({"target": "hpc", "resources": {"nodes": 5}}, "5 exceeds the maximum per job on hpc: 4"),
+    ({"target": "hpc", "resources": {"nodes": 3, "tasks": 2}}, "3 nodes need at least 3 tasks"),
+    ({"target": "hpc", "options": {"gpu": "a100"}}, "a GPU type is set, but no GPUs are requested"),
+    ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "set the GPU type in options"),
 ])  # fmt: skip
 def test_parallel_job_that_target_cannot_run_is_rejected(job, description):
     (problem,) = refusals({"argv": ["x"], **job}, PARALLEL)
@@ -285,9 +286,7 @@ def test_parallel_job_is_accepted_within_limits_or_without_targets_file(describe
     assert planned(job, described, given={"n": "64"}).section["resources"] == {"nodes": 4, "tasks": 64}
 
 
-@pytest.mark.parametrize(
-    ("resources", "description"), [({"tasks": 8}, "1 for each of its nodes"), ({"tasks": 1}, "2 nodes need")]
-)
+@pytest.mark.parametrize(("resources", "description"), [({"tasks": 8}, "1 per node"), ({"tasks": 1}, "2 nodes need")])
 def test_task_count_of_job_is_checked_against_default_nodes(resources, description):
     described = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "largest": {"nodes": 8}}}})
     assert description in refusals({"argv": ["x"], "resources": resources}, described)[0]

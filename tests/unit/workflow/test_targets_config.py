@@ -47,9 +47,9 @@ def test_all_problems_are_reported_together_with_locations():
     }
     text = "\n".join(refusals(wrong))
     for one in (
-        "targets.HPC: 'HPC' is no name of a target",
+        "targets.HPC: 'HPC' is not a valid target name",
         "targets.hpc.defualts: unknown field 'defualts'; did you mean 'defaults'?",
-        "targets.hpc.options: 'a b' is no partition",
+        "targets.hpc.options: 'a b' is not a valid partition",
         "programs.gromacs.hcp: there is no target 'hcp' in targets:; did you mean 'hpc'?",
         "programs.gromacs.hcp.argv: ",
         "more: unknown field 'more'",
@@ -67,7 +67,7 @@ def test_option_value_must_be_plain_name(option, value):
 
 def test_only_known_options_can_be_offered():
     (description,) = hpc(options={"uid": ["0"]})
-    assert description == "targets.hpc.options: there is no option 'uid'; there are partition, qos, account, gpu"
+    assert description == "targets.hpc.options: there is no option 'uid'; valid options: partition, qos, account, gpu"
     assert hpc(options={"partition": []})
 
 
@@ -86,10 +86,7 @@ def test_init_command_must_be_single_printable_line(line):
 @pytest.mark.parametrize("token", ["containers", "image", "conda"])
 def test_unimplemented_fields_are_rejected_by_name(token):
     (description,) = hpc(**{token: "per owner"})
-    assert (
-        description
-        == f"targets.hpc.{token}: '{token}' is not built yet; remove it, as this version could only ignore it"
-    )
+    assert description == f"targets.hpc.{token}: '{token}' is not supported yet; remove it"
 
 
 def test_connection_field_error_points_to_worker_setting():
@@ -100,7 +97,7 @@ def test_connection_field_error_points_to_worker_setting():
 def test_maximum_requires_default_that_does_not_exceed_it():
     (description,) = hpc(largest={"memory": "4GiB"})
     assert description == (
-        "targets.hpc: largest.memory needs a defaults.memory: a job that says nothing would have no bound"
+        "targets.hpc: largest.memory requires defaults.memory; otherwise a job that does not set it would have no limit"
     )
     assert hpc(largest={"time": "1h"}, defaults={"time": "2h"}) == (
         "targets.hpc: defaults.time is more than largest.time",
@@ -114,7 +111,7 @@ def test_malformed_structure_is_rejected(value):
 
 def test_file_size_is_limited():
     many = {f"t{n}": {"init": ["x" * 500] * 20} for n in range(30)}
-    assert refusals({"targets": many}) == ("the targets file: it has more than 256 KiB",)
+    assert refusals({"targets": many}) == ("the targets file: is larger than 256 KiB",)
 
 
 def test_diff_lists_each_changed_path():

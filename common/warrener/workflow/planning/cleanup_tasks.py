@@ -45,15 +45,15 @@ def add_cleanup_edges(
     successors = _build_successors(edges, set(cleanups))
     earlier = _find_preceding_cleanups(edges, successors, cleanups)
     if earlier is None:
-        message = "there are too many paths between tasks with a cleanup to put their cleanups in order"
-        problems.append(Problem(("tasks",), f"{message}: let one cleanup do the work of several"))
+        message = "there are too many paths between the tasks that have cleanups to determine the cleanup order"
+        problems.append(Problem(("tasks",), f"{message}; merge some of the cleanup tasks"))
         return tasks, edges
     edge_count = sum(len(successors[subject]) + len(earlier[subject]) for subject in cleanups.values())
     if edge_count > _MAX_CLEANUP_EDGES:
         message = (
             f"the cleanup tasks have {edge_count:,} dependencies in total, and the maximum is {_MAX_CLEANUP_EDGES:,}"
         )
-        problems.append(Problem(("tasks",), f"{message}: let one of them do the work of several"))
+        problems.append(Problem(("tasks",), f"{message}; merge some of them"))
         return tasks, edges
     all_edges, all_tasks = list(edges), list(tasks)
     for n, subject in cleanups.items():
@@ -106,14 +106,16 @@ def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[
         if task.cleanup_of is not None:
             reason = "a cache hit would leave the resource in place"
         elif task.name in cleanup_of:
-            reason = f"a cache hit would stand for something that '{cleanup_of[task.name]}' has already cleaned up"
+            reason = f"a cache hit would reuse something that '{cleanup_of[task.name]}' has already cleaned up"
         else:
             continue
         if "cache" in task.data:
             yield Problem((*task.task_path, "cache"), f"{reason}; remove cache from this task")
         elif task.kind is TaskKind.WORKFLOW and task.section["name"] in cached_workflows:
             advice = "move the cached task out of that workflow, or remove its cache"
-            yield Problem((*task.task_path, "workflow"), f"its workflow has a task with cache, and {reason}; {advice}")
+            yield Problem(
+                (*task.task_path, "workflow"), f"the sub-workflow has a task with cache, and {reason}; {advice}"
+            )
 
 
 def _find_unknown_targets(tasks: Sequence[TaskSpec], numbers: Mapping[str, int]) -> Iterator[Problem]:
@@ -131,12 +133,17 @@ def _validate_cleanups(
     for n, target in cleanups.items():
         task, subject = tasks[n], tasks[target]
         if target in cleanups or subject.policy.closes:
-            yield Problem(_get_cleanup_path(task), f"'{subject.name}' belongs to the end of the run itself")
+            yield Problem(
+                _get_cleanup_path(task),
+                f"'{subject.name}' is itself a cleanup or finally task, so it cannot have a cleanup",
+            )
         if edges[n].keys() - {target} or task.needs:
-            yield Problem(task.task_path, f"it begins by itself after '{subject.name}', and can need no other task")
+            yield Problem(
+                task.task_path, f"a cleanup task starts automatically after '{subject.name}' and cannot have needs"
+            )
     for n, task_edges in enumerate(edges):
         for need in task_edges.keys() & cleanups.keys():
-            yield Problem(tasks[n].task_path, f"it needs '{tasks[need].name}', which belongs to the end of the run")
+            yield Problem(tasks[n].task_path, f"cannot depend on '{tasks[need].name}', which is a cleanup task")
 
 
 def _get_cleanup_path(task: TaskSpec) -> JsonPath:

@@ -105,9 +105,9 @@ class _ConverterInserter:
         if converter is None:
             raise TaskFailedError(
                 FailureCause.REFUSED,
-                f"{format_name(writer)} ({first.system}) writes {' and '.join(first.writes)}, but {format_name(reader)}"
-                f" ({second.system}) reads {' or '.join(second.reads)}; install a converter ({CONVERTER_GROUP}), put a"
-                " task between them, or write reads: [] if no data passes",
+                f"{format_name(writer)} ({first.system}) writes {' and '.join(first.writes)}, but "
+                f"{format_name(reader)} ({second.system}) reads {' or '.join(second.reads)}; install a "
+                f"converter ({CONVERTER_GROUP}), put a task between them, or set reads: [] if no data is passed",
             )
         name = f"{writer}-as-{converter.writes}"
         if name in self._result and name not in self._raw_tasks:
@@ -127,7 +127,8 @@ class _ConverterInserter:
                 raise ValueError(problem.message)
         if name in self._raw_tasks:
             raise TaskFailedError(
-                FailureCause.REFUSED, f"its converter needs the name of the task {format_name(name)}; rename that"
+                FailureCause.REFUSED,
+                f"the task name {format_name(name)} is needed for a converter task; rename the existing task",
             )
         self._result[name] = task
         return name

@@ -153,7 +153,7 @@ class WorkflowDefinition:
         """
         if not isinstance(definition, Mapping):
             raise InvalidWorkflowError(
-                [f"a workflow is a mapping with workflow: and tasks:, not {describe_value(definition)}"]
+                [f"a workflow must be a mapping with workflow: and tasks:, not {describe_value(definition)}"]
             )
         problems = list(find_non_json(dict(definition)))
         if problems:
@@ -169,7 +169,8 @@ class WorkflowDefinition:
             raise InvalidWorkflowError([f"{locate(())}: {message}"])
         if definition.get("workflows") and (length := len(dump_json(dict(definition)))) > _MAX_CACHED_LENGTH:
             message = (
-                f"a workflow with others within it has {_MAX_CACHED_LENGTH:,} characters at most, this one {length:,}"
+                f"a workflow with sub-workflows can have at most {_MAX_CACHED_LENGTH:,} characters, "
+                f"and this one has {length:,}"
             )
             raise InvalidWorkflowError([f"{locate(('workflows',))}: {message}"])
         if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
@@ -232,7 +233,8 @@ class WorkflowDefinition:
         total_tasks = _count_total_tasks(tasks, children)
         if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
             message = (
-                f"with the workflows that it runs, it has {total_tasks:,} tasks; {MAX_TOTAL_TASKS:,} are taken at most"
+                f"the workflow has {total_tasks:,} tasks including its sub-workflows; "
+                f"the maximum is {MAX_TOTAL_TASKS:,}"
             )
             problems.append(Problem(("workflows",), message))
         if problems or child_errors or workflow is None:
@@ -301,7 +303,7 @@ class WorkflowDefinition:
             InvalidWorkflowError: If there is no such sub-workflow, or if it is invalid with the inherited settings.
         """
         if workflow not in self.children:
-            raise InvalidWorkflowError([f"its run was changed, and has no workflow {workflow} any more"])
+            raise InvalidWorkflowError([f"the run was edited and no longer has the sub-workflow {workflow}"])
 
         def resolve(use: LimitUse) -> LimitUse:
             if TEMPLATE_OPEN not in use.name:
@@ -355,7 +357,7 @@ def _validate_schedule_and_trigger(
     """Validate the schedule and the event trigger of a workflow."""
     if is_inner:
         outer = (name for name in ("schedule", "on", "datasets") if name in definition)
-        problems.extend(Problem((name,), "only the outermost workflow has one") for name in outer)
+        problems.extend(Problem((name,), "allowed only in the top-level workflow") for name in outer)
         return
     if (schedule := parse_schedule(definition, problems)) is not None and workflow is not None:
         problems.extend(validate_schedule_params(schedule, workflow.params))
@@ -398,7 +400,9 @@ def _validate_child_concurrency(children: Mapping[str, WorkflowDefinition]) -> I
     """Yield a problem for each sub-workflow with `concurrency`, because it could end up waiting for its parent."""
     for name, child in children.items():
         if child.concurrency is not None:
-            yield Problem(("workflows", name, "concurrency"), "only the outermost workflow has it; use limits here")
+            yield Problem(
+                ("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead"
+            )
 
 
 def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
@@ -466,7 +470,7 @@ def _validate_sub_workflow_task(
     name = task.section["name"]
     if name in inner and name not in children:
         yield Problem(
-            (*task.task_path, "workflow"), f"its workflow {format_name(name)} has a problem, named beside this one"
+            (*task.task_path, "workflow"), f"the sub-workflow {format_name(name)} is invalid; see the other errors"
         )
     elif name not in children:
         message = f"there is no workflow {describe_value(name).removeprefix('the text ')} in workflows:"
@@ -475,10 +479,10 @@ def _validate_sub_workflow_task(
         yield from validate_call_params(task.section["params"], children[name].params, (*task.task_path, "params"))
         for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
             message = (
-                f"a task of {format_name(name)} names the group '{format_name(group)}', "
-                "whose max holds in this run only"
+                f"a task of {format_name(name)} uses the group '{format_name(group)}', "
+                "whose max does not apply to sub-workflows"
             )
-            advice = "give that workflow its own entry in groups:, or share a limit between the two"
+            advice = "give the sub-workflow its own entry in groups:, or use a limit that both workflows share"
             yield Problem((*task.task_path, "workflow"), f"{message}; {advice}")
 
 

@@ -52,7 +52,7 @@ def find_file_conflicts(
         task = tasks[file.n]
         if file.is_output and _has_parallel_items(task) and not _are_serialized(task, task, groups):
             item = task.for_each.name if task.for_each else task.chain.item_name if task.chain else ""
-            message = f"each item would write {file.text}: let the name tell them apart, as {{{{ {item} }}}} does"
+            message = f"every item would write {file.text}; make the name unique, for example with {{{{ {item} }}}}"
             yield Problem((*task.spec_path, "outputs"), message)
     ordering = _TaskOrdering(edges)
     for writer, file in islice(_iter_overlapping_pairs(files), _MAX_SEARCH_STEPS):
@@ -64,7 +64,10 @@ def find_file_conflicts(
             and first.policy.closes == other.policy.closes
         )
         if is_certain and not _are_serialized(first, other, groups) and not ordering.has_ordering(writer.n, file.n):
-            message = f"'{first.name}' may write {writer.text} at the same time: let one of the two need the other"
+            message = (
+                f"'{first.name}' may write {writer.text} at the same time; "
+                "make one of the two tasks depend on the other"
+            )
             yield Problem((*other.spec_path, "outputs" if file.is_output else "inputs"), f"{file.text}: {message}")
 
 
@@ -90,7 +93,7 @@ def _conflicting_destinations(
             item = task.for_each.name if task.for_each else task.chain.item_name if task.chain else ""
             varies = TEMPLATE_OPEN in source and item in compile_template(source).references.names
             if varies and _has_parallel_items(task) and not _are_serialized(task, task, groups):
-                says = f"each item would write {to}: let the name tell them apart, as {{{{ {item} }}}} does"
+                says = f"every item would write {to}; make the name unique, for example with {{{{ {item} }}}}"
                 yield Problem(task.spec_path, says)
             writers[to][source].append(n)
     if reachability is None:
@@ -110,7 +113,7 @@ def _conflicting_destinations(
             and first.policy.closes == other.policy.closes
         )
         if is_sure and not _are_serialized(first, other, groups) and not ordering.has_ordering(n, m):
-            says = f"'{first.name}' may stage another file to {to} at the same time: give each a name of its own"
+            says = f"'{first.name}' may stage another file to {to} at the same time; use different destinations"
             yield Problem(other.spec_path, says)
 
 
@@ -157,8 +160,8 @@ def _find_embedded_conflicts(
             )
             if not is_safe or ordering.is_exhausted or pairs > _MAX_SEARCH_STEPS:
                 message = (
-                    f"'{other.name}' writes a different {path} into the run directory, and may do so while this task"
-                    " runs: rename one of the files, or declare `outputs` to give this task a directory of its own"
+                    f"'{other.name}' may write a different {path} to the run directory while this task runs; "
+                    "rename one of the files, or declare `outputs` to give this task its own directory"
                 )
                 yield Problem((*first.spec_path, "files", path), message)
                 break

@@ -53,9 +53,7 @@ def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) ->
     if on != ON_CASE or not upstream.section:
         return
     if upstream.kind is not TaskKind.SWITCH:
-        yield Problem(
-            path, f"'{upstream.name}' has no cases, because it is no switch; write on: succeeded, failed or done"
-        )
+        yield Problem(path, f"'{upstream.name}' is not a switch, so it has no cases; use on: succeeded, failed or done")
         return
     names = _list_cases(upstream)
     for case in cases.split(","):
@@ -103,8 +101,8 @@ def compute_reachability(
                     if fork in edge_reachability
                 )
                 message = (
-                    f"it would always be skipped: of {named} one at most goes on, as '{tasks[fork].name}' decides; to"
-                    " go on after whichever it was, write join: none_failed"
+                    f"the task would always be skipped: {named} are mutually exclusive branches of "
+                    f"'{tasks[fork].name}'; to run after whichever branch is taken, set join: none_failed"
                 )
                 problems.append(Problem(tasks[n].task_path, message))
                 reachability[n] = {}
@@ -148,20 +146,21 @@ def validate_finally_tasks(
 ) -> Iterator[Problem]:
     """Check that `finally` tasks depend only on each other, and that no other task depends on them."""
     if finally_tasks and len(finally_tasks) == len(tasks):
-        yield Problem(("finally",), "every task is for the end of the run; at least one has to come before")
+        yield Problem(("finally",), "all tasks are in finally; at least one must be a regular task")
     for task, task_edges in zip(tasks, edges, strict=True) if finally_tasks else ():
         is_finally = task.name in finally_tasks
         for need in task_edges:
             upstream_name = tasks[need].name
             if is_finally and upstream_name not in finally_tasks:
                 message = (
-                    f"it is in finally, and begins once all others have ended: it cannot need '{upstream_name}' besides"
+                    "a finally task starts after all regular tasks have finished, "
+                    f"so it cannot depend on '{upstream_name}'"
                 )
-                yield Problem(task.task_path, f"{message}; read tasks.NAME.state in its when")
+                yield Problem(task.task_path, f"{message}; use tasks.NAME.state in its when condition instead")
             elif not is_finally and upstream_name in finally_tasks:
                 yield Problem(
                     task.task_path,
-                    f"it needs '{upstream_name}', which begins after all others: put it into finally, too",
+                    f"cannot depend on the finally task '{upstream_name}'; add this task to finally too",
                 )
 
 
@@ -226,7 +225,7 @@ def collect_references(
         found |= _collect_template_references(templates, workflow, numbers, problems, *variables, *extra_names)
     problems.extend(_validate_retry_changes(task, found, workflow.params))
     if "cache" in task.data and (found.attempt or task.policy.retry.change):
-        message = "its text differs from attempt to attempt, and its key cannot; leave out attempt and retry.change"
+        message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
         problems.append(Problem((*task.task_path, "cache"), message))
     if for_each is None:
         return TaskReferences(found)
@@ -312,7 +311,9 @@ def _validate_retry_changes(
             if name not in params:
                 yield Problem(path, "the workflow has no such parameter", name, params)
             elif references.params.isdisjoint({name, "*"}):
-                yield Problem(path, f"no template of the task uses params.{name}: the next try would be like the last")
+                yield Problem(
+                    path, f"no template of the task uses params.{name}, so changing it would not affect the retry"
+                )
             else:
                 yield from validate_param_value(params[name], value, path)
 
@@ -352,9 +353,7 @@ def build_edges(
             states.intersection(workflow.finally_tasks),
         )
     elif references.run_status:
-        message = (
-            f"run.{min(references.run_status)}: only a task of finally knows how its run went; name this one in finally"
-        )
+        message = f"run.{min(references.run_status)}: available only in finally tasks; add this task to finally"
         problems.append(Problem(task.task_path, message))
     found: dict[int, str | None] = {numbers[name]: None for name in referenced if name in numbers}
     for i, (name, condition) in enumerate(task.needs):
@@ -366,9 +365,7 @@ def build_edges(
         elif len(problems) <= MAX_PROBLEMS:
             problems.append(Problem(need_path, f"there is no task '{name}'", name, numbers))
     for name in sorted(states - {task.cleanup_of, *(need.task for need in task.needs)}):
-        message = (
-            f"tasks.{name}.state: add '{name}' to needs, and say which of its ends are meant: {{task: {name}, on: …}}"
-        )
+        message = f"tasks.{name}.state: add '{name}' to needs, with the outcome to wait for: {{task: {name}, on: …}}"
         problems.append(Problem(task.task_path, message))
     return dict(sorted(found.items())) if len(found) > 1 else found
 
@@ -392,4 +389,4 @@ def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[in
     if not cycle:
         return []
     names = format_cycle([tasks[n].name for n in cycle])
-    return [Problem(tasks[cycle[0]].task_path, f"needs itself in a circle: {names}; remove one of these needs")]
+    return [Problem(tasks[cycle[0]].task_path, f"dependency cycle: {names}; remove one of these dependencies")]

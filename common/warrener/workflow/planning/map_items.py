@@ -59,7 +59,9 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
         items = [items[n : n + size] for n in range(0, len(items), size)]
     max_items = fields.get("max_items", 1_000)
     if len(items) > max_items:
-        raise TemplateError(f"{len(items):,} items; max_items allows {max_items:,}: raise it if they are meant")
+        raise TemplateError(
+            f"{len(items):,} items exceed max_items ({max_items:,}); raise max_items if this is intended"
+        )
     if "key" in fields:
         _validate_unique_keys(fields, items, context, budget.eval_budget)
     return items
@@ -93,7 +95,9 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
     for axis in values.values():
         size *= len(axis)
     if size > max_items * 10:  # This is the size before `exclude` is applied.
-        raise TemplateError(f"{size:,} combinations; max_items allows {max_items:,}: raise it if they are meant")
+        raise TemplateError(
+            f"{size:,} combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
+        )
     excluded = fields.get("exclude", ())
     _charge_matrix_cost(
         size * (2 * ITEM_COST * len(values) + _EXCLUDE_COMPARISON_COST * len(dump_json(excluded))), budget.eval_budget
@@ -110,9 +114,7 @@ def _charge_matrix_cost(cost: int, eval_budget: EvaluationBudget) -> None:
     try:
         eval_budget.consume(cost)
     except TemplateError:
-        message = (
-            "the matrices of a run take too long to combine: let a task make the list, and name its output in over:"
-        )
+        message = "the run's matrices take too long to expand; generate the list in a task, and use its output in over:"
         raise TemplateError(message) from None
 
 
@@ -124,9 +126,7 @@ def _validate_unique_keys(
     fields: Mapping[str, Json], items: Sequence[Json], context: Mapping[str, Json], eval_budget: EvaluationBudget
 ) -> None:
     if len(items) > MAX_KEYED_ITEMS:
-        message = (
-            f"{len(items):,} items are too many to compare their keys; leave key out: the place in the list is the key"
-        )
+        message = f"{len(items):,} items are too many for a custom key; remove key to identify items by their index"
         raise TemplateError(message)
     first: dict[str, int] = {}
     for n, item in enumerate(items):
@@ -146,7 +146,7 @@ def get_item_key(
     if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:
         message = (
             f"the key of item {n} is {describe_value(key)}; "
-            f"a key has 1 to {_MAX_KEY_LENGTH} printable letters, and no ']'"
+            f"a key must have 1 to {_MAX_KEY_LENGTH} printable characters, and no ']'"
         )
         raise TemplateError(message)
     return key
@@ -248,9 +248,9 @@ def _check_file_version(file: BinaryIO, expected: str | None) -> str:
     stats = os.fstat(file.fileno())
     version = f"{stats.st_size}-{stats.st_mtime_ns}"
     if expected not in (None, version):
-        raise ValueError("it has changed while it was read; let the map need every task that writes it")
+        raise ValueError("the file changed while it was being read; add every task that writes it to needs")
     if stats.st_size > MAX_ITEM_FILE_BYTES:
-        raise ValueError(f"it has {stats.st_size:,} bytes, and {MAX_ITEM_FILE_BYTES:,} are read at most; split it")
+        raise ValueError(f"the file has {stats.st_size:,} bytes, and the maximum is {MAX_ITEM_FILE_BYTES:,}; split it")
     return version
 
 

@@ -183,7 +183,7 @@ def plan_tasks(
         tasks.append(planned)
         size += len(planned.spec_json) + sum(len(text) for _, text in planned.items)
         if size > MAX_PLAN_BYTES:
-            message = f"the sections of this run have more than {MAX_PLAN_BYTES:,} bytes: pass large data in files"
+            message = f"the task specs of this run exceed {MAX_PLAN_BYTES:,} bytes in total; pass large data in files"
             problems.append(Problem(("tasks",), message))
         if len(problems) > MAX_PROBLEMS or size > MAX_PLAN_BYTES or (problems and eval_budget.is_exhausted):
             break
@@ -257,7 +257,7 @@ def get_spec_size_error(spec: str) -> str | None:
     """Return an error message if a task spec, given as ASCII JSON, is too large to dispatch, and otherwise None."""
     if len(spec) <= MAX_SPEC_BYTES:
         return None
-    return f"it has {len(spec):,} bytes, and an order carries {MAX_SPEC_BYTES:,} at most: pass large data in files"
+    return f"the task spec has {len(spec):,} bytes, and the maximum is {MAX_SPEC_BYTES:,}; pass large data in files"
 
 
 def _render_or_defer(
@@ -381,7 +381,8 @@ def resolve_limit(
     name = _render_name(use.name, context, eval_budget, path)
     if not LIMIT_NAME_PATTERN.fullmatch(name) or name.startswith(QUOTA_PREFIX):
         message = (
-            f"{describe_value(name)} is no name of a limit: up to 64 letters and digits, with . _ : - between them"
+            f"{describe_value(name)} is not a valid limit name; use up to 64 letters and digits, with . _ : "
+            "- between them"
         )
         raise InvalidWorkflowError(format_problems([Problem(path, message)]))
     return use._replace(name=name)
@@ -397,7 +398,7 @@ def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budg
         raise InvalidWorkflowError(
             [
                 (
-                    f"concurrency.key: expected a text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, "
+                    f"concurrency.key: expected text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, "
                     f"got {describe_value(key)}"
                 )
             ]

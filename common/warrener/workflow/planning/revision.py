@@ -29,7 +29,7 @@ def add_tasks(definition: Mapping[str, Any], additions: Mapping[str, Json]) -> d
         InvalidWorkflowError: If a name is already taken, or if `additions` has no tasks or has other fields.
     """
     problems = [
-        f"{name}: only tasks and workflows can be added to a run; change it for the rest"
+        f"{name}: only tasks and workflows can be added to a run; edit the run to change other fields"
         for name in additions
         if name not in _ADDABLE_FIELDS
     ]
@@ -51,8 +51,11 @@ def add_tasks(definition: Mapping[str, Any], additions: Mapping[str, Json]) -> d
 
 def _format_name_conflict(other: Json) -> str:
     if (parent := _get_parent(other)) is None:
-        return "the run has one of this name; choose another"
-    return f"'{parent[:128]}' has added one of this name; choose another, which may begin with that of the adding task"
+        return "the run already uses this name; choose another"
+    return (
+        f"'{parent[:128]}' has already added a task with this name; choose another, "
+        "for example prefixed with the adding task's name"
+    )
 
 
 def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping[str, Json]) -> dict[str, Json]:
@@ -80,7 +83,10 @@ def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: J
     if not isinstance(additions, dict) or not isinstance(additions.get("tasks"), dict):
         raise InvalidWorkflowError([f"expected {{tasks: …}}, got {describe_value(additions)}"])
     if (named := find_secret_references(additions)) and (new := named - find_secret_references(definition)):
-        message = f"added tasks can only use secrets that the workflow itself names, and it does not name {min(new)}"
+        message = (
+            "added tasks can use only secrets that the workflow itself references, "
+            f"and it does not reference {min(new)}"
+        )
         raise InvalidWorkflowError(
             [f"tasks: {message}; declare a parameter of type secret, and use that in the added task"]
         )
@@ -91,8 +97,13 @@ def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: J
         sum(len(_get_needs(task)) + len(added) for task in remaining.values() if _find_with_added_need(task, parent))
         > _MAX_TOTAL_NEEDS
     ):
-        message = f"those that need '{parent}' with_added would have more than {_MAX_TOTAL_NEEDS:,} needs together"
-        raise InvalidWorkflowError([f"tasks: {message}; let one task wait for the added ones, and the others for it"])
+        message = (
+            f"the tasks that depend on '{parent}' with with_added would have more than {_MAX_TOTAL_NEEDS:,} "
+            "dependencies in total"
+        )
+        raise InvalidWorkflowError(
+            [f"tasks: {message}; use with_added in one task, and make the others depend on that task"]
+        )
     revised = {
         **definition,
         "tasks": {name: _add_generated_needs(task, parent, replaced, added) for name, task in remaining.items()},

@@ -34,7 +34,7 @@ def propagate_code(bodies: Json, code: Json, problems: list[Problem]) -> Json:
         return bodies
     inner = {name: body for name, body in bodies.items() if isinstance(body, dict)}
     problems.extend(
-        Problem(("workflows", name, "code"), "only the outermost workflow has code; those within it share that")
+        Problem(("workflows", name, "code"), "allowed only in the top-level workflow; sub-workflows share its code")
         for name, body in inner.items()
         if body.get("code", code) != code
     )
@@ -53,7 +53,7 @@ def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, proble
     calls = [[numbers[callee] for callee in call_graph[name] if callee in numbers] for name in names]
     if cycle := find_cycle(calls):
         chain = format_cycle([names[n] for n in cycle])
-        problems.append(Problem(("workflows", names[cycle[0]]), f"runs itself in a circle: {chain}"))
+        problems.append(Problem(("workflows", names[cycle[0]]), f"the sub-workflows form a cycle: {chain}"))
         return []
     depth: dict[int, int] = {}
     sorted_names: list[str] = []
@@ -68,7 +68,7 @@ def sort_sub_workflows(bodies: Mapping[str, Json], call_graph: CallGraph, proble
             depth[n] = 1 + max((depth[callee] for callee in calls[n]), default=0)
             sorted_names.append(names[n])
     if depth and max(depth.values()) > MAX_NESTING_DEPTH:
-        problems.append(Problem(("workflows",), f"they run one another more than {MAX_NESTING_DEPTH} levels deep"))
+        problems.append(Problem(("workflows",), f"sub-workflows are nested more than {MAX_NESTING_DEPTH} levels deep"))
     return sorted_names
 
 
@@ -91,7 +91,7 @@ def validate_call_params(
     """Yield a problem for each unknown or missing parameter in a call of a sub-workflow."""
     for name in given:
         if name not in specs:
-            yield Problem((*path, name), "that workflow has no such parameter", name, specs)
+            yield Problem((*path, name), "the sub-workflow has no such parameter", name, specs)
     for name, spec in specs.items():
         if spec.required and name not in given:
             yield Problem(path, f"'{name}' is required, and none was given")

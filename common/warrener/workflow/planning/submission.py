@@ -53,7 +53,9 @@ class SubmissionPlanner:
     ) -> RunRow:
         """Build the row for the next run. Raise `InvalidWorkflowError` if its concurrency key or times are invalid."""
         if request.expires and request.not_before and request.expires <= request.not_before:
-            raise InvalidWorkflowError(["expires: the run would expire before it may begin; give a later moment"])
+            raise InvalidWorkflowError(
+                ["expires: the run would expire before it is allowed to start; choose a later time"]
+            )
         key = None
         if self._definition.concurrency is not None:
             run_context = RunContext("", owner, request.logical_time)
@@ -75,7 +77,7 @@ class SubmissionPlanner:
     def _run_within_budget(self, func: Callable[[EvaluationBudget], T]) -> T:
         if self.cost > _MAX_SUBMISSION_COST:
             raise InvalidWorkflowError(
-                ["the runs before it take as long to plan as one submission may: submit it in another"]
+                ["the earlier runs in this submission used up its planning budget; submit this run separately"]
             )
         eval_budget = EvaluationBudget()
         try:
@@ -176,11 +178,8 @@ class RunQuotaTracker:
             self._counts, self._counted_at = Counter(tx.runs.count_unfinished_by_owner()), now
             self._ttl = _COUNT_TTL + _COUNT_TTL_PER_RUN * self._counts.total()
         if self._counts[owner] + runs > max_queued:
-            summary = (
-                f"{owner} has {self._counts[owner]:,} unfinished runs, "
-                f"and may have {max_queued:,} (the quota max_queued)"
-            )
-            return f"{summary}; submit {'it' if runs == 1 else f'these {runs:,}'} when some have ended"
+            summary = f"{owner} has {self._counts[owner]:,} unfinished runs, and the quota max_queued is {max_queued:,}"
+            return f"{summary}; submit {'this run' if runs == 1 else f'these {runs:,} runs'} after some have finished"
         self._counts[owner] += runs
         return None
 
@@ -204,6 +203,4 @@ def format_concurrency_full(run: RunRow, others: Sequence[RunRow]) -> str:
     """Return the message that a run's concurrency key has reached its limit."""
     key, max_runs = format_name((run.concurrency or "").partition("/")[2]), run.most_runs or 1
     holders = ", ".join(other.id for other in others[:3]) or "runs of this submission"
-    return (
-        f"{max_runs} run{'s' * (max_runs > 1)} with the key '{key}' may go on at a time, and it is taken by {holders}"
-    )
+    return f"the key '{key}' allows {max_runs} concurrent run{'s' * (max_runs > 1)}, and is held by {holders}"

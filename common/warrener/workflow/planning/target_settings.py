@@ -67,7 +67,7 @@ def apply_target_settings(
     problems.extend(validate_total_time(body, settings, path))
     problems.extend(_validate_task_count(resources, settings, path))
     if "gpu" in body.get("options", ()) and not resources.get("gpus"):
-        message = "it chooses a kind of GPU, and asks for none; add `gpus` to its `resources`"
+        message = "a GPU type is set, but no GPUs are requested; add `gpus` to `resources`"
         problems.append(Problem((*path, "options", "gpu"), message))
     if resources:
         result["resources"] = resources
@@ -84,7 +84,7 @@ def validate_resource_limits(
         maximum = settings.max_resources.get(name)
         if requested is not None and maximum is not None and requested > maximum:
             message = (
-                f"{_format_amount(name, requested)} is more than a job may have on {settings.target}: "
+                f"{_format_amount(name, requested)} exceeds the maximum per job on {settings.target}: "
                 f"{_format_amount(name, maximum)}"
             )
             found.append(Problem((*path, "resources", name), message))
@@ -98,9 +98,9 @@ def _validate_task_count(
     tasks_path, nodes = (*path, "resources", "tasks"), resources.get("nodes") or 1
     tasks = resources.get("tasks") or nodes
     if tasks < nodes:
-        yield Problem(tasks_path, f"{nodes} nodes need as many tasks at least, and there are {tasks}")
+        yield Problem(tasks_path, f"{nodes} nodes need at least {nodes} tasks, got {tasks}")
     elif tasks > nodes and "nodes" in settings.max_resources and "tasks" not in settings.max_resources:
-        yield Problem(tasks_path, f"{tasks} is more than a job may have on {settings.target}: 1 for each of its nodes")
+        yield Problem(tasks_path, f"{tasks} exceeds the maximum per job on {settings.target}: 1 per node")
 
 
 def get_extra_time_s(spec: Mapping[str, Json]) -> float:
@@ -125,10 +125,9 @@ def validate_total_time(spec: Mapping[str, Json], settings: TargetJobSettings, p
     extra_s = get_extra_time_s(spec)
     if settings.max_time_s is not None and settings.timeout_s <= settings.max_time_s < settings.timeout_s + extra_s:
         message = (
-            f"its timeout of {format_duration(settings.timeout_s)}, after.timeout and checkpoint.grace together are"
-            f" {format_duration(settings.timeout_s + extra_s - settings.max_time_s)} longer than a job may run "
-            f"on {settings.target}"
-            f" ({format_duration(settings.max_time_s)}); lower one of them"
+            f"timeout ({format_duration(settings.timeout_s)}), after.timeout and checkpoint.grace together "
+            f"are {format_duration(settings.timeout_s + extra_s - settings.max_time_s)} over the time limit on "
+            f"{settings.target} ({format_duration(settings.max_time_s)}); lower one of them"
         )
         yield Problem(path, message)
 

@@ -98,5 +98,5 @@ def _check_length(name: str, items: int, length: int) -> None:
 
 
 def _build_too_long_error(items: str, length: int) -> TaskFailedError:
-    message = f"the outputs of {items} have {length:,} bytes, and an order carries {MAX_SPEC_BYTES:,} at most"
-    return TaskFailedError(FailureCause.TEMPLATE, f"{message}: let the items write files, and read those")
+    message = f"the outputs of {items} have {length:,} bytes, and the maximum for a task spec is {MAX_SPEC_BYTES:,}"
+    return TaskFailedError(FailureCause.TEMPLATE, f"{message}; write the results to files instead")

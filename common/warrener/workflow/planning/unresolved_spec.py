@@ -197,7 +197,7 @@ def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults, *
     try:
         if on is None:
             found = next((name for text, name in cases.items() if evaluate_condition(text, context, budget)), default)
-            value = "no case holds"
+            value = "no case matches"
         else:
             value = to_text(compile_expression(on).render(context, budget), budget)
             found = cases.get(value, default)
@@ -208,7 +208,7 @@ def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults, *
         ) from problem
     if found is None:
         raise TaskFailedError(
-            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}': {value}, and it has no default"
+            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}': {value}, and the switch has no default"
         )
     return str(found)
 

@@ -26,15 +26,13 @@ UNSUPPORTED_FIELDS = {
 }  # fmt: skip
 """Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
 _MISPLACED_FIELD_HINTS = {
-    "workflow": dict.fromkeys(
-        ("on_site_lost", "requires", "prefer", "spread", "together"), "into defaults, or into a task"
-    ),
+    "workflow": dict.fromkeys(("on_site_lost", "requires", "prefer", "spread", "together"), "in defaults or in a task"),
     "task": {
-        "target": "into the job: job: {target: hpc, …}",
-        **dict.fromkeys(("concurrency", "schedule", "datasets"), "at the top, beside tasks:"),
+        "target": "in the job: job: {target: hpc, …}",
+        **dict.fromkeys(("concurrency", "schedule", "datasets"), "at the top level, next to tasks:"),
     },
-    "job": {"site": "into the task, beside job:"},
-    "env": {"site": "into the task, beside env:"},
+    "job": {"site": "in the task, next to job:"},
+    "env": {"site": "in the task, next to env:"},
 }
 """Fields that are often written at the wrong level, each with a hint about where it belongs."""
 M = TypeVar("M", bound=BaseModel)
@@ -64,7 +62,7 @@ def reject_unsupported_fields(
 ) -> dict[str, Json]:
     """Remove unimplemented and misplaced fields, and add a problem for each. Return the remaining fields."""
     problems.extend(
-        Problem((*path, name), f"'{name}' is not built yet; remove it, as this version could only ignore it")
+        Problem((*path, name), f"'{name}' is not supported yet; remove it")
         for name in fields
         if name in UNSUPPORTED_FIELDS[level]
     )
@@ -80,7 +78,7 @@ def reject_unsupported_fields(
 def validate_name(name: str, rule: NameRule, path: JsonPath, problems: list[Problem]) -> None:
     """Add a problem if a name does not match its rule."""
     if not rule.pattern.fullmatch(name):
-        problems.append(Problem(path, f"{name[:80]!r} is no name: {rule.description}"))
+        problems.append(Problem(path, f"{name[:80]!r} is not a valid name: {rule.description}"))
 
 
 class SpecModel(BaseModel):

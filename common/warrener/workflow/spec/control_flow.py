@@ -46,13 +46,13 @@ _RESERVED_NAMES = (
 
 def _validate_variable_name(name: str) -> str:
     if name in _RESERVED_NAMES:
-        raise ValueError(f"'{name}' has a meaning in expressions already; choose another name")
+        raise ValueError(f"'{name}' is reserved in expressions; choose another name")
     return name
 
 
 def _validate_tolerance(value: int | str) -> int | str:
     if isinstance(value, str) and not _PERCENT_PATTERN.fullmatch(value):
-        raise ValueError("tolerate is a number of items, or a share of them such as 5%")
+        raise ValueError("tolerate must be a number of items, or a percentage such as 5%")
     return value
 
 
@@ -110,25 +110,28 @@ def parse_for_each(raw: Json, path: JsonPath, problems: list[Problem]) -> ForEac
         _validate_generated_file(found, path, problems)
     elif file := found.lines or found.json_lines:
         message = (
-            f"only who submits can read {file[:80]}: submit the file of the workflow, or write the items into over:"
+            f"only the submitting client can read {file[:80]}; submit the workflow as a file, "
+            "or list the items in over:"
         )
-        problems.append(Problem(path, f"{message}; if a task makes the file, add made_by: TASK"))
+        problems.append(Problem(path, f"{message}; if a task creates the file, add made_by: TASK"))
     elif ("over" in fields) == bool(found.matrix):
-        problems.append(Problem(path, "say either over: with a list, or matrix: with lists to combine"))
+        problems.append(Problem(path, "set either over: with a list, or matrix: with lists to combine"))
     if not found.matrix and (found.include or found.exclude):
-        problems.append(Problem(path, "include and exclude belong to a matrix; put items into over:"))
+        problems.append(Problem(path, "include and exclude require matrix; otherwise list the items in over:"))
     return found
 
 
 def _validate_generated_file(for_each: ForEachSpec, path: JsonPath, problems: list[Problem]) -> None:
     """Validate an item file that another task produces, as far as that is possible before rendering."""
     if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
-        problems.append(Problem(path, "made_by goes with one file: say lines: or json_lines:, and no other items"))
+        problems.append(
+            Problem(path, "made_by requires exactly one of lines: and json_lines:, and no other source of items")
+        )
     for field, file in for_each.files.items():
         try:
             _PATH_ADAPTER.validate_python(file, context=UNRENDERED_CONTEXT)
         except ValidationError:
-            message = f"{file[:80]!r} must be the path of a file below the run's folder: relative, without '..'"
+            message = f"{file[:80]!r} must be a relative path inside the run directory, without '..'"
             problems.append(Problem((*path, field), message))
 
 
@@ -169,7 +172,7 @@ def parse_dependencies(raw: Json, path: JsonPath, problems: list[Problem]) -> tu
         if need is None or len(problems) > MAX_PROBLEMS:
             continue
         if found.setdefault(need.task, need) != need:
-            message = f"'{need.task}' stands here twice, with two conditions; keep one, or write case: [one, other]"
+            message = f"'{need.task}' is listed twice with different conditions; keep one, or write case: [one, other]"
             problems.append(Problem((*path, n), message))
     return tuple(found.values())
 
@@ -183,12 +186,16 @@ def _parse_dependency(item: Json, path: JsonPath, problems: list[Problem]) -> De
         return None
     if need.each:
         if need.on or need.case:
-            problems.append(Problem(path, "each: its items follow those that succeeded; leave out on and case"))
+            problems.append(
+                Problem(path, "each cannot be combined with on or case: it follows only the items that succeeded")
+            )
         return Dependency(need.task, ON_EACH)
     if need.case is None:
         return Dependency(need.task, None if need.on in (None, "succeeded") else need.on)
     if need.on is not None:
-        problems.append(Problem(path, "has on and case; a case is only chosen by a switch that succeeded: keep case"))
+        problems.append(
+            Problem(path, "on cannot be combined with case, which already implies that the switch succeeded; remove on")
+        )
     return Dependency(need.task, f"{ON_CASE}:{','.join(need.case)}")
 
 

@@ -47,7 +47,7 @@ def _validate_timezone(name: str) -> str:
 
 def _validate_within_retention(duration: timedelta) -> timedelta:
     if duration > EVENT_RETENTION:
-        raise ValueError(f"events are kept for {EVENT_RETENTION.days} days; write at most {EVENT_RETENTION.days}d")
+        raise ValueError(f"events are kept for {EVENT_RETENTION.days} days; the maximum is {EVENT_RETENTION.days}d")
     return duration
 
 
@@ -78,9 +78,12 @@ class _WindowConditionSpec(ConditionSpec):
     def _validate_window_size(self, text: str, *, is_counted: bool) -> None:
         window = parse_window(text)
         if window.last > 0 and self.timeout is None:
-            raise ValueError(f"{text} lies in the future, so it needs a timeout, such as timeout: 2d")
+            raise ValueError(f"{text} is in the future, so it needs a timeout, such as timeout: 2d")
         if (is_counted or window.counts_runs) and (self.at_least or 0) > window.size:
-            raise ValueError(f"it can never be met: at_least is {self.at_least}, and there are {window.size}")
+            raise ValueError(
+                f"the condition can never be met: at_least is {self.at_least}, "
+                f"but the window contains only {window.size}"
+            )
 
 
 class RunsConditionSpec(_WindowConditionSpec):
@@ -124,9 +127,9 @@ class DatasetConditionSpec(_WindowConditionSpec):
         if (self.days and self.times) or window.counts_runs or (window.unit == "TODAY") == bool(self.times):
             raise ValueError("write either days: with TODAY, or times: with HOUR, MINUTE or SECOND")
         if window.size > MAX_WINDOW_MEMBERS * self.step:
-            raise ValueError(f"a window has at most {MAX_WINDOW_MEMBERS:,} partitions")
+            raise ValueError(f"a window can have at most {MAX_WINDOW_MEMBERS:,} partitions")
         if (self.days or self.times) and TEMPLATE_OPEN not in self.dataset:
-            raise ValueError("each partition of its window needs a name: write NAME/{{ day }}, or NAME/{{ time }}")
+            raise ValueError("each partition in the window needs its own name; write NAME/{{ day }} or NAME/{{ time }}")
         self._validate_window_size(text, is_counted=not is_listed)
         return self
 
@@ -143,9 +146,11 @@ class EventConditionSpec(ConditionSpec):
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
         if len({*self.event}) < len(self.event):
-            raise ValueError("an event is named twice; for several of one name write first: 2")
+            raise ValueError("an event is listed twice; to wait for several events with the same name, set first: 2")
         if 1 < len(self.event) < (self.first or 0):
-            raise ValueError(f"it can never be met: first is {self.first}, and it names {len(self.event)} events")
+            raise ValueError(
+                f"the condition can never be met: first is {self.first}, but only {len(self.event)} events are listed"
+            )
         return self
 
 
@@ -164,7 +169,7 @@ class FileSensorSpec(_SensorSpec):
     @model_validator(mode="after")
     def _reject_wildcard(self) -> Self:
         if "*" in self.file and TEMPLATE_OPEN not in self.file:
-            raise ValueError("a sensor knows no *; name one file, or its folder with stable: or done:")
+            raise ValueError("a sensor does not support *; specify one file, or its directory with stable: or done:")
         return self
 
 
@@ -301,7 +306,7 @@ def parse_task_data(
 def _enumerate_items(raw: Json, max_items: int, path: JsonPath, problems: list[Problem]) -> list[tuple[JsonPath, Json]]:
     items = [] if raw is None else ensure_list(raw)
     if len(items) > max_items:
-        problems.append(Problem(path, f"it has {len(items):,} items, and {max_items} are taken"))
+        problems.append(Problem(path, f"has {len(items):,} items, and the maximum is {max_items}"))
     return [((*path, n), item) for n, item in enumerate(items[:max_items])]
 
 
@@ -310,13 +315,16 @@ def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: 
         if name in data and (
             kind not in (TaskKind.JOB, TaskKind.CALL) or any(map(fields.get, ("repeat", "adds", "abort_on")))
         ):
-            yield name, "it goes with a job or a call, and not with repeat, adds or abort_on"
+            yield name, "allowed only for a job or a call, and not together with repeat, adds or abort_on"
     if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
-        yield "produces", "only a task that does some work produces data"
+        yield "produces", "a switch or approval task cannot produce data"
     if "cache" in data and (found := _ATTEMPT_ENV_VAR_PATTERN.search(dump_json(fields.get(kind)))):
         yield (
             "cache",
-            f"the task uses {found[0][:40]}, which is no part of its key: another run would get a wrong result",
+            (
+                f"the task uses {found[0][:40]}, which is not part of the cache key, "
+                "so another run could get a wrong result"
+            ),
         )
 
 

@@ -37,12 +37,12 @@ def convert_to_call(
     problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
-        message = "the job of a framework always defers, up to the timeout of its task; write only {every: …} here"
+        message = "a framework task always defers until the task's timeout; only {every: …} is allowed here"
         problems.append(Problem((*path, "defer"), message))
     conflicts: list[JsonPath] = [(name,) for name in ("repeat", "adds", "abort_on") if fields.get(name)]
     if isinstance(retry, dict) and "grow" in retry:
         conflicts.append(("retry", "grow"))
-    problems.extend(Problem((*path, *subpath), "it does not go with framework; leave it out") for subpath in conflicts)
+    problems.extend(Problem((*path, *subpath), "cannot be combined with framework; remove it") for subpath in conflicts)
     if len(problems) > problem_count:
         return None
     call = {

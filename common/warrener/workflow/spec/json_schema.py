@@ -42,7 +42,8 @@ EXTERNAL_JOB_SCHEMA = _build_model_schema(ExternalJobSpec)
 TASK_DATA_PROPERTIES = {
     "awaits": _AWAITS,
     "produces": _build_one_or_many(
-        _build_model_schema(ProducedDatasetSpec, "string"), "The partitions that it announces when it succeeds."
+        _build_model_schema(ProducedDatasetSpec, "string"),
+        "The data set partitions that the task announces when it succeeds.",
     ),
     "cache": _build_model_schema(CacheSpec, "boolean"),
     "defer": _build_model_schema(DeferSpec, "boolean"),
@@ -53,7 +54,7 @@ WORKFLOW_DATA_PROPERTIES = {
     "datasets": {
         "type": "object",
         "additionalProperties": _build_model_schema(DatasetSpec),
-        "description": "How fresh they are.",
+        "description": "Freshness requirements for data sets, by name.",
     },
 }
 
@@ -72,7 +73,7 @@ def build_json_schema() -> Schema:
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Warrener workflow",
-        "description": "Tasks and how they depend on one another.",
+        "description": "A set of tasks and the dependencies between them.",
         **_build_object(_WORKFLOW_PROPERTIES, required=("workflow", "tasks")),
         "$defs": _DEFS,
     }
@@ -124,7 +125,7 @@ def _build_size(description: str) -> Schema:
 
 def _build_cleanup(description: str) -> Schema:
     return {
-        **_build_object({"of": _build_string("The name of the task.")}, required=("of",)),
+        **_build_object({"of": _build_string("The name of the task to clean up after.")}, required=("of",)),
         "description": description,
     }
 
@@ -133,25 +134,33 @@ def _build_weight(default: int, description: str, minimum: int = 0) -> Schema:
     return {"type": "integer", "minimum": minimum, "maximum": 100, "default": default, "description": description}
 
 
-_PLACEMENT_ATTRIBUTE = _build_string("The attribute of workers that makes a place.", default="host")
+_PLACEMENT_ATTRIBUTE = _build_string("The worker attribute that defines a location.", default="host")
 _PREFERENCE_PROPERTIES = {
-    "if": _build_string("A requirement."),
-    "weight": _build_weight(10, "The seconds that it is worth.", -100),
+    "if": _build_string("A condition on the worker's attributes."),
+    "weight": _build_weight(10, "The penalty in seconds for a worker that does not meet the condition.", -100),
 }
 _PREFERENCE: Schema = {
-    "anyOf": [_build_string("A requirement."), _build_object(_PREFERENCE_PROPERTIES, required=("if",))]
+    "anyOf": [
+        _build_string("A condition on the worker's attributes."),
+        _build_object(_PREFERENCE_PROPERTIES, required=("if",)),
+    ]
 }
 _LIMIT: Schema = {
     "anyOf": [
-        _build_string("Its name."),
+        _build_string("The name of the limit."),
         _build_object(
             {
-                "name": _build_string("Its name."),
-                "weight": {"type": "integer", "minimum": 1, "default": 1, "description": "How much of it is taken."},
+                "name": _build_string("The name of the limit."),
+                "weight": {
+                    "type": "integer",
+                    "minimum": 1,
+                    "default": 1,
+                    "description": "How many units the task uses.",
+                },
                 "keep": {
                     "enum": ["attempt", "task"],
                     "default": "attempt",
-                    "description": "Until the end of what.",
+                    "description": "Whether the limit is held until the attempt or the whole task ends.",
                 },
             },
             required=("name",),
@@ -161,71 +170,98 @@ _LIMIT: Schema = {
 
 _DEFAULTS_PROPERTIES: Schema = {
     "priority": {
-        "type": "integer", "minimum": 0, "maximum": 9, "default": 4, "description": "Higher goes first.",
+        "type": "integer",
+        "minimum": 0,
+        "maximum": 9,
+        "default": 4,
+        "description": "Tasks with a higher priority start first.",
     },
     "weight": {
-        "type": "integer", "minimum": 1, "maximum": 10_000, "default": 1,
-        "description": "How many slots of a worker it takes.",
+        "type": "integer",
+        "minimum": 1,
+        "maximum": 10_000,
+        "default": 1,
+        "description": "How many worker slots the task uses.",
     },
     "timeout": _build_duration("How long one attempt may run."),
-    "lease": _build_duration("How long an attempt may go without a heartbeat; minutes for work that outlives outages."),
-    "grace": _build_duration("How late it may start; after that it expires."),
-    "grace_from": _build_string("The beginning of its grace.", enum=["ready", "run", "logical"], default="ready"),
-    "deadline_at": _build_string("The time of day at which its result is due: 06:00, or 06:00 Europe/Berlin."),
-    "deadline": _build_duration("When its result is due, counted from the run's beginning."),
-    "expect": _build_duration("The expected run time; without it, earlier runs tell."),
+    "lease": _build_duration(
+        "How long an attempt may go without a heartbeat. Use several minutes for work that should survive outages."
+    ),
+    "grace": _build_duration("The start timeout. The task expires if it has not started by then."),
+    "grace_from": _build_string(
+        "The time from which `grace` is counted.", enum=["ready", "run", "logical"], default="ready"
+    ),
+    "deadline_at": _build_string("The time of day at which the result is due: 06:00, or 06:00 Europe/Berlin."),
+    "deadline": _build_duration("When the result is due, counted from the start of the run."),
+    "expect": _build_duration("The expected run time. By default it is estimated from earlier runs."),
     "retry": {"$ref": "#/$defs/retry"},
     "on_lost": {
-        "enum": ["retry", "hold", "fail"], "default": "retry",
-        "description": "What happens when its worker is lost: placed anew, held for a person, or failed.",
+        "enum": ["retry", "hold", "fail"],
+        "default": "retry",
+        "description": "What happens if the task's worker is lost: the task is requeued, "
+        "held for an operator, or failed.",
     },
     "on_site_lost": {
-        "enum": ["wait", "fail"], "default": "wait",
-        "description": "What happens when its run's site is lost: it waits, or it fails.",
+        "enum": ["wait", "fail"],
+        "default": "wait",
+        "description": "Whether the task waits or fails if its run's site becomes unavailable.",
     },
     "limits": {
         "anyOf": [_LIMIT, {"type": "array", "items": _LIMIT, "maxItems": 8}],
-        "description": "How many tasks with the same name here go on at a time, over all runs, is set by"
-        " `warrener limits set`.",
+        "description": "Named concurrency limits that are shared by all runs. "
+        "Set their values with `warrener limits set`.",
     },
-    "class": _build_string("Its class, such as urgent or batch: it fills the fields that nobody wrote."),
+    "class": _build_string(
+        "The task class, such as urgent or batch. It provides defaults for fields that are not set."
+    ),
     "requires": {
-        "type": ["string", "array"], "items": {"type": "string"},
-        "description": "What has to be true of its worker, such as memory >= 64GiB.",
+        "type": ["string", "array"],
+        "items": {"type": "string"},
+        "description": "Conditions that the worker must meet, such as memory >= 64GiB.",
     },
     "prefer": {
         "anyOf": [_PREFERENCE, {"type": "array", "items": _PREFERENCE}],
-        "description": "What should be true of its worker.",
+        "description": "Conditions that the worker should preferably meet.",
     },
     "spread": _build_object(
         {
-            "over": {"enum": ["run"], "default": "run", "description": "The tasks that count."},
+            "over": {"enum": ["run"], "default": "run", "description": "The scope within which tasks are spread."},
             "by": _PLACEMENT_ATTRIBUTE,
-            "max": {"type": "integer", "minimum": 1, "description": "The most at a time in one place."},
-            "weight": _build_weight(10, "The seconds that each other one in a place counts for."),
+            "max": {
+                "type": "integer",
+                "minimum": 1,
+                "description": "The maximum number of concurrent tasks per location.",
+            },
+            "weight": _build_weight(10, "The penalty in seconds for each such task already at a location."),
         },
-        description="The tasks of a run that say this keep apart.",
+        description="Anti-affinity: spreads the tasks of a run that have this field across locations.",
     ),
     "together": _build_object(
         {
-            "with": {"type": ["string", "array"], "items": {"type": "string"}, "description": "Some of its needs."},
+            "with": {
+                "type": ["string", "array"],
+                "items": {"type": "string"},
+                "description": "The upstream tasks to run near. They must be listed in needs.",
+            },
             "by": _PLACEMENT_ATTRIBUTE,
-            "weight": _build_weight(20, "The seconds that another place counts for."),
-            "must": {"type": "boolean", "default": False, "description": "It runs nowhere else."},
+            "weight": _build_weight(20, "The penalty in seconds for any other location."),
+            "must": {
+                "type": "boolean",
+                "default": False,
+                "description": "Whether the same location is required, not just preferred.",
+            },
         },
-        description="It runs where other tasks of its run ran.",
+        description="Affinity: runs the task where other tasks of its run ran.",
     ),
-}  # fmt: skip
+}
 
 _KIND_PROPERTIES: Schema = {name: {"$ref": f"#/$defs/{name}"} for name in ("env", "stage", "job", "call", "switch")} | {
-    "workflow": _build_string(
-        "The workflow that it runs: one of workflows: at the top. Its parameters are beside it, in params."
-    ),
+    "workflow": _build_string("The sub-workflow to run, from the top-level workflows:. Pass its parameters in params."),
     "framework": EXTERNAL_JOB_SCHEMA,
 }
 
 _TASK_PROPERTIES: Schema = {
-    "params": {"type": "object", "description": "The parameters of the workflow that it runs."},
+    "params": {"type": "object", "description": "The parameters for the sub-workflow."},
     "needs": {
         "type": "array",
         "items": {
@@ -233,38 +269,42 @@ _TASK_PROPERTIES: Schema = {
                 {"type": "string"},
                 _build_object(
                     {
-                        "task": _build_string("The task that is needed."),
+                        "task": _build_string("The upstream task."),
                         "on": {
                             "enum": ["succeeded", "failed", "done", "skipped"],
                             "default": "succeeded",
-                            "description": "How it must have ended; done: it ran, whatever came of it.",
+                            "description": "The required outcome of the upstream task. "
+                            "`done` means that it succeeded or failed.",
                         },
                         "with_added": {
                             "type": "boolean",
                             "default": False,
-                            "description": "The tasks that it adds are needed, too.",
+                            "description": "Whether to also depend on the tasks that the upstream task adds.",
                         },
                         "each": {
                             "type": "boolean",
                             "default": False,
-                            "description": "It runs for each item of that task, as soon as the item has succeeded.",
+                            "description": "Whether to run once per item of the upstream task, "
+                            "as soon as that item has succeeded.",
                         },
                         "case": {
                             "type": ["string", "array"],
                             "items": {"type": "string"},
-                            "description": "The case that it must have chosen, if it is a switch; or several.",
+                            "description": "The case, or list of cases, that the upstream switch must select.",
                         },
                     },
                     required=("task",),
                 ),
             ]
         },
-        "description": "Tasks that must succeed first; those that its templates and its environment name are added.",
+        "description": "The tasks that must succeed first. "
+        "Tasks that are referenced in templates or in environment are added automatically.",
     },
     "join": {
         "enum": ["all_succeeded", "none_failed", "any", "all_done"],
         "default": "all_succeeded",
-        "description": "Which ends of its needs let it run: all, at least one and no failure, the first, or any.",
+        "description": "Which dependencies must be met: all, at least one with none failed, any one, "
+        "or all finished with any outcome.",
     },
     "when": {
         "type": ["string", "boolean"],
@@ -273,49 +313,58 @@ _TASK_PROPERTIES: Schema = {
     },
     "for_each": {
         "anyOf": [{"type": ["string", "array"]}, {"$ref": "#/$defs/for_each"}],
-        "description": "It runs once for each item of a list, or of an expression that gives one.",
+        "description": "Runs the task once for each item of a list, or of an expression that evaluates to a list.",
     },
-    "delay": _build_duration("How long it waits once it could begin."),
+    "delay": _build_duration("How long the task waits after it could otherwise start."),
     "approve": {
         "anyOf": [
             {"type": "boolean"},
             _build_object(
                 {
-                    "timeout": _build_duration("How long it waits for an answer."),
+                    "timeout": _build_duration("How long to wait for a response."),
                     "default": {
                         "enum": ["approve", "reject"],
                         "default": "reject",
-                        "description": "What happens after that.",
+                        "description": "The decision that applies after the timeout.",
                     },
                     "fields": _build_map(
-                        {"$ref": "#/$defs/param"}, "What the person is asked; the answer is the output of the task."
+                        {"$ref": "#/$defs/param"},
+                        "The input fields to request. The response becomes the task's output.",
                     ),
                 }
             ),
         ],
-        "description": "It begins once a person has approved it; or, with fields, the answer is all that it does.",
+        "description": "Requires manual approval before the task starts. With fields, "
+        "the task only collects the response.",
     },
     **TASK_DATA_PROPERTIES,
     "repeat": {
         **_build_object(
             {
-                "max": {"type": "integer", "minimum": 1, "maximum": 100_000, "description": "How often at most."},
+                "max": {
+                    "type": "integer",
+                    "minimum": 1,
+                    "maximum": 100_000,
+                    "description": "The maximum number of iterations.",
+                },
                 "until": _build_string(
                     "An expression, such as output.error < 0.01; once it is true, the task is done."
                 ),
-                "delay": _build_duration("How long it waits in between."),
+                "delay": _build_duration("The delay between iterations."),
             },
             required=("max",),
         ),
-        "description": "It runs again and again; templates know iteration and former, the output before.",
+        "description": "Runs the task in a loop. Templates can use `iteration`, and `former` for the previous output.",
     },
     "adds": {
         "type": "boolean",
         "default": False,
-        "description": "Its output has further tasks for its run: {tasks: {…}}.",
+        "description": "Whether the task's output contains tasks to add to the run: {tasks: {…}}.",
     },
-    "added_by": _build_string("The name of the task that this one was added by; Warrener writes it."),
-    "cleanup": _build_cleanup("It cleans up after that task, once everything that needs the task has ended."),
+    "added_by": _build_string("The name of the task that added this one. Warrener sets this field."),
+    "cleanup": _build_cleanup(
+        "Makes this a cleanup task, which runs after the named task and all its direct dependents have finished."
+    ),
     "abort_on": {
         **_build_object(
             {
@@ -324,26 +373,27 @@ _TASK_PROPERTIES: Schema = {
             },
             required=("exit",),
         ),
-        "description": "An exit code that ends the whole run at once.",
+        "description": "An exit code that immediately ends the whole run.",
     },
     "decides": {
         "type": "boolean",
         "default": False,
-        "description": "Its end is that of the run; only for tasks of finally.",
+        "description": "Whether the task's outcome becomes the run's outcome. Allowed only for finally tasks.",
     },
-    "site": _build_string("The site where it works, if that is not the site of its run."),
-    "group": _build_string("Its group: groups: at the top say how many of them go on at once."),
+    "site": _build_string("The site where the task runs, if it differs from the run's site."),
+    "group": _build_string("The task's group. The top-level groups: limits how many of its tasks run concurrently."),
     "recovers": {
         "type": "boolean",
         "default": False,
-        "description": "Its success makes up for the failures that it follows, so the run can succeed.",
+        "description": "Whether the task handles the upstream failures that it follows, "
+        "so that the run can still succeed.",
     },
     "allow_failure": {
         "type": "boolean",
         "default": False,
-        "description": "The run can succeed although this task fails.",
+        "description": "Whether the run can succeed even if this task fails.",
     },
-    "description": _build_string("For people."),
+    "description": _build_string("A description of the task."),
     **_DEFAULTS_PROPERTIES,
     **_KIND_PROPERTIES,
 }
@@ -351,97 +401,136 @@ _TASK_PROPERTIES: Schema = {
 _STRING_OR_LIST: Schema = {"type": ["string", "array"], "items": {"type": "string"}}
 
 _SCHEDULE_PROPERTIES: Schema = {
-    "cron": {**_STRING_OR_LIST, "description": "Minute, hour, day, month and weekday; one line, or several."},
-    "every": _build_duration("Even steps of real time."),
-    "anchor": _build_string("One of the instants of every; default: from, else the beginning of 1970 in UTC."),
-    "at": {**_STRING_OR_LIST, "description": "Single moments."},
-    "zone": _build_string("A zone of the tz database.", default="UTC"),
-    "days": _build_string("Which day fields of a cron line a day has to match.", enum=["either", "both"]),
+    "cron": {**_STRING_OR_LIST, "description": "One or more cron expressions: minute, hour, day, month and weekday."},
+    "every": _build_duration("A fixed interval of elapsed time."),
+    "anchor": _build_string("The time to which `every` is aligned. Defaults to `from`, or else to 1970-01-01 UTC."),
+    "at": {**_STRING_OR_LIST, "description": "One or more specific times."},
+    "zone": _build_string("An IANA time zone.", default="UTC"),
+    "days": _build_string(
+        "Whether a day must match either or both day fields of a cron expression.", enum=["either", "both"]
+    ),
     "clock": _build_object(
         {
-            "missing": _build_string("For a wall time that the clocks jump over.", enum=["after", "skip"]),
-            "repeated": _build_string("For a wall time that comes twice.", enum=["first", "both"]),
+            "missing": _build_string("How to treat a local time that is skipped.", enum=["after", "skip"]),
+            "repeated": _build_string("How to treat a local time that occurs twice.", enum=["first", "both"]),
         },
-        description="The rules for a change of clocks.",
+        description="The rules for daylight saving time changes.",
     ),
-    "except": {**_STRING_OR_LIST, "description": "Days without fires: calendars, dates, ranges, or cron lines."},
-    "shift": _build_string("Where the fires of such a day go.", enum=["skip", "next", "previous"]),
-    "from": _build_string("Its first day or moment."),
-    "until": _build_string("Its last day, or the moment at which it ends."),
-    "misfire": _build_string("Which missed fires still run.", enum=["latest", "skip", "all"]),
-    "late": _build_duration("A later fire is missed; 5m unless said."),
-    "catch_up": _build_duration("An older missed fire never runs."),
+    "except": {
+        **_STRING_OR_LIST,
+        "description": "The days to exclude: calendar names, dates, date ranges or cron expressions.",
+    },
+    "shift": _build_string(
+        "Whether occurrences on an excluded day are skipped or moved to another day.", enum=["skip", "next", "previous"]
+    ),
+    "from": _build_string("The date or time at which the schedule starts."),
+    "until": _build_string("The last day of the schedule, or the time at which it ends."),
+    "misfire": _build_string("Which missed occurrences still run.", enum=["latest", "skip", "all"]),
+    "late": _build_duration("An occurrence that is later than this counts as missed. Default: 5m."),
+    "catch_up": _build_duration("Missed occurrences that are older than this never run."),
     "overlap": {
-        "description": "The fate of a fire while an earlier run goes on, or how many runs go on at once.",
+        "description": "What happens to an occurrence while an earlier run is active, "
+        "or the maximum number of concurrent runs.",
         "anyOf": [{"enum": ["queue", "skip", "replace_waiting", "cancel_running", "allow"]}, {"type": "integer"}],
     },
-    "order": _build_string("Which waiting fire starts next.", enum=["oldest_first", "newest_first"]),
-    "max_waiting": {"type": "integer", "description": "While so many fires wait, the next ones are made later."},
-    "label": _build_string("Schedules with one label are paused and resumed as one."),
-    "jitter": _build_duration("The longest delay by which its fires are spread."),
-    "params": {"type": "object", "description": "The parameters of its runs; templates know logical, previous, next."},
+    "order": _build_string("Which waiting occurrence starts next.", enum=["oldest_first", "newest_first"]),
+    "max_waiting": {
+        "type": "integer",
+        "description": "The maximum number of waiting occurrences. Further ones are created later.",
+    },
+    "label": _build_string("Schedules with the same label can be paused and resumed together."),
+    "jitter": _build_duration("The maximum delay that is added to spread out start times."),
+    "params": {
+        "type": "object",
+        "description": "The parameters of the scheduled runs. Templates can use logical, previous and next.",
+    },
 }
 
 _WORKFLOW_PROPERTIES: Schema = {
     "workflow": _build_string("The workflow's name.", pattern="^[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?$"),
-    "version": _build_string("A label of this version, in quotes.", maxLength=64),
-    "description": _build_string("For people."),
+    "version": _build_string("A label for this version, in quotes.", maxLength=64),
+    "description": _build_string("A description of the workflow."),
     "params": _build_map(
         {"$ref": "#/$defs/param"}, "Parameters: a default, or {type, default, required, description}."
     ),
-    "values": _build_map({"type": "object"}, "Other defaults of parameters, under names such as prod."),
-    "values_for": _build_string("The name of the values that hold; --env writes it."),
+    "values": _build_map({"type": "object"}, "Named sets of parameter defaults, such as prod."),
+    "values_for": _build_string("The name of the set in `values` to use. --env sets this field."),
     "code": _build_object(
-        {"digest": _build_string("Its SHA-256.", pattern="^[0-9a-f]{64}$"), "source": _build_string("For people.")},
+        {
+            "digest": _build_string("The SHA-256 digest of the package.", pattern="^[0-9a-f]{64}$"),
+            "source": _build_string("The origin of the package, for display."),
+        },
         required=("digest",),
-        description="The pack with the files of all jobs; --folder writes it.",
+        description="The code package with the files of all jobs. --folder sets this field.",
     ),
     "notify": _build_object(
         {
-            "on": {"type": "array", "items": {"enum": ["ended", "failed", "late"]}, "description": "The occasions."},
-            "to": {"enum": ["owner"], "default": "owner", "description": "Admins set the address of an owner."},
+            "on": {
+                "type": "array",
+                "items": {"enum": ["ended", "failed", "late"]},
+                "description": "When to send an email.",
+            },
+            "to": {
+                "enum": ["owner"],
+                "default": "owner",
+                "description": "The recipient. Administrators set each owner's address.",
+            },
         },
         required=("on",),
-        description="Mails to the owner of a run.",
+        description="Email notifications for the owner of a run.",
     ),
-    "site": _build_string("The site with the folder of the run; default: that of its first task."),
-    "class": _build_string("The class of its tasks, unless they name another."),
+    "site": _build_string("The site that holds the run directory. Defaults to the site of the first task."),
+    "class": _build_string("The default class of the workflow's tasks."),
     "concurrency": _build_object(
         {
-            "key": _build_string("A text with templates over params and run."),
-            "max": {"type": "integer", "minimum": 1, "maximum": 1_000, "default": 1, "description": "How many."},
+            "key": _build_string("The concurrency key. Its templates can use params and run."),
+            "max": {
+                "type": "integer",
+                "minimum": 1,
+                "maximum": 1_000,
+                "default": 1,
+                "description": "The maximum number of active runs.",
+            },
             "when_full": {
                 "enum": ["queue", "reject", "replace_waiting", "cancel_running"],
                 "default": "queue",
-                "description": "What becomes of one more run.",
+                "description": "What happens to a new run when the maximum is reached.",
             },
         },
         required=("key",),
-        description="How many runs with the same key go on at once.",
+        description="Limits the number of active runs with the same key.",
     ),
-    "schedule": _build_object(_SCHEDULE_PROPERTIES, description="When it runs, once it is deployed.")
+    "schedule": _build_object(_SCHEDULE_PROPERTIES, description="When the workflow runs after it has been deployed.")
     | {"type": ["object", "string"]},
     **WORKFLOW_DATA_PROPERTIES,
-    "calendars": _build_map(_STRING_OR_LIST, "Days by a name, for the except of the schedule."),
-    "defaults": _build_object(_DEFAULTS_PROPERTIES, description="The defaults of all tasks."),
+    "calendars": _build_map(_STRING_OR_LIST, "Named sets of days, for use in the schedule's `except`."),
+    "defaults": _build_object(_DEFAULTS_PROPERTIES, description="Default values for all tasks."),
     "finally": {
         "type": "array",
         "items": {"type": "string"},
-        "description": "Tasks that begin once all others have ended, whatever happened.",
+        "description": "Tasks that start after all other tasks have finished, regardless of their outcome.",
     },
-    "max_parallel": {"type": "integer", "minimum": 1, "description": "How many tasks of a run go on at once."},
+    "max_parallel": {
+        "type": "integer",
+        "minimum": 1,
+        "description": "The maximum number of concurrent tasks in a run.",
+    },
     "groups": _build_map(
-        _build_object({"max": {"type": "integer", "minimum": 1, "description": "How many."}}, required=("max",)),
-        "How many tasks of a group go on at once in a run.",
+        _build_object(
+            {"max": {"type": "integer", "minimum": 1, "description": "The maximum number of concurrent tasks."}},
+            required=("max",),
+        ),
+        "Task groups, each with a concurrency limit that applies per run.",
     ),
     "workflows": {
         "type": "object",
-        "description": "Workflows that tasks run by workflow: NAME, each with params and tasks.",
+        "description": "Sub-workflows, each with params and tasks. A task runs one with workflow: NAME.",
     },
     "on_failure": {
         "enum": ["continue", "stop", "fail_fast"],
         "default": "continue",
-        "description": "After a failure: the others go on, nothing new begins, or everything is cancelled.",
+        "description": "What happens after a task fails: other tasks continue, no new tasks start, "
+        "or all tasks are cancelled.",
     },
     "tasks": {
         "type": "object",
@@ -458,7 +547,7 @@ _PROCESS_TEXT: Schema = {"type": ["string", "number", "boolean"]}
 _COMMAND_PROPERTIES: Schema = {
     "argv": {
         "type": ["array", "string"], "items": _PROCESS_TEXT, "minItems": 1,
-        "description": "The command and its arguments; no shell reads them.",
+        "description": "The command and its arguments. They are not interpreted by a shell.",
     },
     "shell": _build_string(
         "A script instead of argv. bash runs it with -e and pipefail, unless a first line such as #!/bin/sh chooses"
@@ -476,21 +565,21 @@ _BEFORE = _build_command(
     {
         "skip_exit": {
             "type": "integer", "minimum": 1, "maximum": 255,
-            "description": "With this exit code the task has succeeded, and nothing else runs.",
+            "description": "If the command exits with this code, the task succeeds and no further command runs.",
         },
     },
-    "A command before the main one, which does not run if this one fails.",
+    "A command that runs before the main command. If it fails, the main command does not run.",
 )  # fmt: skip
 _AFTER = _build_command(
     {
         "always": {"type": "boolean", "default": False, "description": "Whether it also runs if `before` failed."},
         "decides": {
             "type": "boolean", "default": False,
-            "description": "Whether its exit code is that of the attempt, whatever the main command did.",
+            "description": "Whether its exit code becomes the attempt's exit code, regardless of the main command.",
         },
-        "timeout": _build_duration("How long it may run; 5m unless said."),
+        "timeout": _build_duration("How long the command may run. Default: 5m."),
     },
-    "A command after the main one; WARRENER_MAIN_STATE and WARRENER_MAIN_EXIT tell it how that ended.",
+    "A command that runs after the main command, whose result is in WARRENER_MAIN_STATE and WARRENER_MAIN_EXIT.",
 )  # fmt: skip
 
 _DEFS: Schema = {
@@ -500,7 +589,7 @@ _DEFS: Schema = {
         "examples": ["500ms", "30s", "5m", "2h", "1d", "1h30m"],
     },
     "retry": {
-        "description": "How often, when and after which causes a failed task is tried again.",
+        "description": "How often, when and for which causes a failed task is retried.",
         "anyOf": [
             {"type": "integer", "minimum": 0, "maximum": 100},
             _build_object(
@@ -510,41 +599,45 @@ _DEFS: Schema = {
                         "minimum": 0,
                         "maximum": 100,
                         "default": 0,
-                        "description": "Further tries after the first.",
+                        "description": "The number of retries after the first attempt.",
                     },
-                    "delay": _build_duration("Before the first retry; 10s unless said."),
+                    "delay": _build_duration("The delay before the first retry. Default: 10s."),
                     "backoff": {
                         "type": "number",
                         "minimum": 1,
                         "maximum": 10,
                         "default": 2,
-                        "description": "The factor of the delay after each further failure.",
+                        "description": "The factor by which the delay grows after each further failure.",
                     },
-                    "max_delay": _build_duration("The longest delay; 1h unless said."),
-                    "on": _build_causes("The causes of failure that are tried again: of the part that decided."),
-                    "not_on": _build_causes("The causes that are not, even if `on` has them."),
+                    "max_delay": _build_duration("The maximum delay. Default: 1h."),
+                    "on": _build_causes(
+                        "The failure causes to retry. The cause comes from the step that determined the result."
+                    ),
+                    "not_on": _build_causes("The failure causes that are never retried, even if `on` includes them."),
                     "child": {
                         "enum": ["resume", "fresh", "always_resume"],
-                        "description": "Whether a retry resumes the inner run of a task with workflow.",
+                        "description": "Whether a retry of a sub-workflow task resumes its child run.",
                     },
                     "change": _build_map(
                         {"type": "object"},
-                        "By cause, values of parameters for the tries after it: {timeout: {solver: fast}}.",
+                        "Parameter values for later attempts, by failure cause: {timeout: {solver: fast}}.",
                     ),
                     "grow": _build_object(
                         {
-                            "timeout": _build_growth({"$ref": "#/$defs/duration"}, "After the cause timeout"),
-                            "memory": _build_growth(_AMOUNT, "After the cause oom"),
+                            "timeout": _build_growth(
+                                {"$ref": "#/$defs/duration"}, "How the timeout grows after a timeout."
+                            ),
+                            "memory": _build_growth(_AMOUNT, "How the memory grows after an out-of-memory failure."),
                             "max": {
                                 "anyOf": [
                                     {"$ref": "#/$defs/duration"},
                                     _AMOUNT,
                                     _build_object({"timeout": {"$ref": "#/$defs/duration"}, "memory": _AMOUNT}),
                                 ],
-                                "description": "The most that a try may have; by name if both grow.",
+                                "description": "The upper bound for the growth. Use a mapping if both resources grow.",
                             },
                         },
-                        description="What the next try has more of: by a factor (2x), or in steps.",
+                        description="Increases resources for the next attempt, by a factor (2x) or in listed steps.",
                     ),
                 }
             ),
@@ -559,13 +652,13 @@ _DEFS: Schema = {
                         "enum": ["string", "integer", "number", "boolean", "list", "object", "file", "url", "secret"],
                         "description": "file: a path on the workers; url: https://…; secret: secret://NAME.",
                     },
-                    "default": {"description": "Used when none is given; without it, one must be given."},
+                    "default": {"description": "The default value. Without one, the parameter is required."},
                     "required": {"type": "boolean"},
-                    "description": _build_string("For people."),
-                    "choices": {"type": "array", "minItems": 1, "description": "The values that it may have."},
-                    "min": {"type": "number", "description": "The smallest number."},
-                    "max": {"type": "number", "description": "The largest number."},
-                    "pattern": _build_string("A regular expression for the whole text, such as [a-z]+."),
+                    "description": _build_string("A description of the parameter."),
+                    "choices": {"type": "array", "minItems": 1, "description": "The allowed values."},
+                    "min": {"type": "number", "description": "The minimum value."},
+                    "max": {"type": "number", "description": "The maximum value."},
+                    "pattern": _build_string("A regular expression that the whole value must match, such as [a-z]+."),
                 }
             ),
         ]
@@ -585,21 +678,21 @@ _DEFS: Schema = {
                 "items": {"type": "string"},
                 "description": "Packages, such as numpy==2.1.3.",
             },
-            "lock": _build_string("A lock file (requirements with hashes); wins over requirements."),
+            "lock": _build_string("A lock file (requirements with hashes). It overrides requirements."),
             "python": _build_string('The version of Python, in quotes: "3.11".'),
         },
-        description="An environment to build, or to find built.",
+        description="An environment to build, or to reuse if it already exists.",
     ),
     "stage": {
         "type": "array",
         "minItems": 1,
-        "description": "Files to bring in or out, in order.",
+        "description": "The files to stage in or out, in order.",
         "items": _build_object(
             {
                 "from": _build_string(
-                    "A URL (https:, …), or a path below the run's folder; with / at its end a folder."
+                    "A URL (https:, …), or a path in the run directory. A trailing / means a directory."
                 ),
-                "to": _build_string("A path below the run's folder, or a URL; with / at its end a folder."),
+                "to": _build_string("A path in the run directory, or a URL. A trailing / means a directory."),
                 "sha256": _build_string("The checksum of an incoming file."),
             },
             required=("from", "to"),
@@ -610,125 +703,143 @@ _DEFS: Schema = {
             "program": {
                 "type": "string",
                 "pattern": APPLICATION_NAME_REGEX,
-                "description": "A program of the targets file, instead of a command: `warrener targets list`.",
+                "description": "An application from the targets file, instead of a command. "
+                "See `warrener targets list`.",
             },
-            "args": {"type": "array", "items": _PROCESS_TEXT, "description": "The arguments of program."},
+            "args": {"type": "array", "items": _PROCESS_TEXT, "description": "The arguments for `program`."},
             "env": _build_map(_PROCESS_TEXT, "Environment variables; secret://name is fetched at launch."),
-            "environment": _build_string("The env task whose Python it runs in."),
-            "files": _build_map({"type": "string"}, "Small text files, written before it starts; never templates."),
+            "environment": _build_string("The env task whose Python environment the job uses."),
+            "files": _build_map(
+                {"type": "string"},
+                "Small text files that are written before the job starts. Templates are not rendered.",
+            ),
             "resources": {"$ref": "#/$defs/resources"},
-            "inputs": _build_string_array("Files and folders of the run that it needs; it works on copies."),
-            "outputs": _build_string_array("Files and folders that appear once it has succeeded, such as plots/*.png."),
-            "target": _build_string("The target that it runs on, such as a cluster; without it, any worker of jobs."),
+            "inputs": _build_string_array(
+                "The files and directories of the run that the job needs. It works on copies."
+            ),
+            "outputs": _build_string_array(
+                "The files and directories that the job produces, such as plots/*.png. They appear when it succeeds."
+            ),
+            "target": _build_string(
+                "The target to run on, such as a cluster. Without it, the job runs on any job worker."
+            ),
             "options": _build_object(
                 {
                     name: {"type": "string", "pattern": f"^{option.pattern}$"}
                     for name, option in BATCH_OPTION_PATTERNS.items()
                 },
-                description="What it chooses of its target's batch system; the targets file says what there is.",
+                description="Options for the target's batch system. The targets file lists the allowed values.",
             ),
             "checkpoint": _build_object(
                 {
                     "signal": {
                         "enum": ["USR1", "USR2", "INT", "TERM", "HUP"],
                         "default": "USR1",
-                        "description": "What asks the command to save its state.",
+                        "description": "The signal that requests the command to save its state.",
                     },
-                    "grace": _build_duration("How long it may save once its timeout is over; 1m unless said."),
-                    "every": _build_duration("How often it is asked besides."),
+                    "grace": _build_duration(
+                        "How long the job may take to save its state after its timeout. Default: 1m."
+                    ),
+                    "every": _build_duration("The interval for periodic checkpoints."),
                     "exit": {
                         "type": "integer",
                         "minimum": 1,
                         "maximum": 255,
-                        "description": "The exit code by which it asks to be continued; that is no failure.",
+                        "description": "The exit code that requests another attempt. It does not count as a failure.",
                     },
                 },
-                description="How it saves its state in $WARRENER_CHECKPOINT, where its next attempt finds it.",
+                description="How the job saves its state in $WARRENER_CHECKPOINT, so that its next attempt can resume.",
             ),
             "before": _BEFORE,
             "after": _AFTER,
         },
-        "A command to run in the run's folder.",
+        "A command to run in the run directory.",
         "program",
     ),
     "resources": _build_object(
         {
             "cpus": {
                 "anyOf": [{"type": "number", "minimum": 0.01, "maximum": 100_000}, _TEMPLATE],
-                "description": "Cores; 0.5 is half the time of one.",
+                "description": "The number of CPU cores. 0.5 means half the time of one core.",
             },
-            "memory": _build_size("For all of its processes together."),
+            "memory": _build_size("The total memory for all of the job's processes."),
             "gpus": {
                 "anyOf": [{"type": "integer", "minimum": 0, "maximum": 1_000}, _TEMPLATE],
-                "description": "Whole GPUs.",
+                "description": "The number of GPUs.",
             },
-            "disk": _build_size("Room for the files that it writes."),
+            "disk": _build_size("The disk space for the files that the job writes."),
             "nodes": {
                 "anyOf": [{"type": "integer", "minimum": 1, "maximum": 100_000}, _TEMPLATE],
-                "description": "Hosts of a cluster; memory, GPUs and disk are those of each.",
+                "description": "The number of cluster nodes. Memory, GPUs and disk apply per node.",
             },
             "tasks": {
                 "anyOf": [{"type": "integer", "minimum": 1, "maximum": 10_000_000}, _TEMPLATE],
-                "description": "The processes of a parallel program, each with `cpus`; default one for each node.",
+                "description": "The number of parallel processes, each with `cpus` cores. Default: one per node.",
             },
-            "time": _build_duration("The same as the task's timeout: write one of the two."),
+            "time": _build_duration("The same as the task's timeout. Set only one of the two."),
         },
         description="The resources that one attempt may use.",
     ),
     "call": _build_object(
         {
-            "function": _build_string("app.function, registered by a worker of that app."),
-            "args": {"type": "object", "description": "Its keyword arguments."},
-            "once": {"type": "boolean", "default": False, "description": "It must not run twice: claim it first."},
+            "function": _build_string("The function as app.function. A worker of that app must register it."),
+            "args": {"type": "object", "description": "The function's keyword arguments."},
+            "once": {
+                "type": "boolean",
+                "default": False,
+                "description": "Whether a worker must claim each attempt first, so that no attempt runs twice.",
+            },
         },
         required=("function",),
-        description="A function of your own worker.",
+        description="A call of a Python function in your own worker.",
     ),
     "for_each": _build_object(
         {
             "over": {"type": ["string", "array"], "description": "The items: a list, or an expression."},
-            "lines": _build_string("A file whose lines are the items: beside this one, or made by a task."),
-            "json_lines": _build_string("The same with a value in JSON on each line."),
-            "made_by": _build_string("The task that leaves that file in the folder of the run."),
+            "lines": _build_string(
+                "A file with one item per line. It is next to the workflow file, or created by a task."
+            ),
+            "json_lines": _build_string("Like lines, but each line is a JSON value."),
+            "made_by": _build_string("The task that writes the item file to the run directory."),
             "matrix": {
                 "type": "object",
                 "additionalProperties": {"type": ["string", "array"]},
                 "description": "Every combination of these values is an item.",
             },
-            "include": {"type": "array", "items": {"type": "object"}, "description": "Further items of a matrix."},
+            "include": {"type": "array", "items": {"type": "object"}, "description": "Additional items for a matrix."},
             "exclude": {
                 "type": "array",
                 "items": {"type": "object"},
-                "description": "Combinations to leave out: those with all of these values.",
+                "description": "Excludes the combinations that match all values of an entry.",
             },
-            "as": _build_string("The name of the item in expressions and templates; item unless said."),
-            "key": _build_string("An expression of the item that names its task; its place in the list unless said."),
+            "as": _build_string("The name of the item variable in expressions and templates. Default: item."),
+            "key": _build_string("An expression that derives the name of each item's task. Default: the item's index."),
             "literal": {
                 "type": "boolean",
                 "default": False,
                 "description": "Whether the listed items are data, in which templates are not rendered.",
             },
-            "batch": {"type": "integer", "minimum": 1, "description": "So many items go together, as a list."},
+            "batch": {"type": "integer", "minimum": 1, "description": "Groups the items into lists of this size."},
             "max_items": {
                 "type": "integer",
                 "minimum": 1,
                 "maximum": 1_000_000,
                 "default": 1_000,
-                "description": "A longer list is refused before any item begins.",
+                "description": "A longer list is rejected before any item starts.",
             },
-            "max_parallel": {"type": "integer", "minimum": 1, "description": "How many items go on at once."},
+            "max_parallel": {"type": "integer", "minimum": 1, "description": "The maximum number of concurrent items."},
             "tolerate": {
                 "type": ["integer", "string"],
                 "default": 0,
-                "description": "How many items may fail, or which share of them: 3, 5%.",
+                "description": "The number or percentage of items that may fail, such as 3 or 5%.",
             },
             "on_failure": {
                 "enum": ["wait", "fail_fast"],
                 "default": "wait",
-                "description": "After more failures than that: wait for the others, or cancel them.",
+                "description": "Whether to wait for the other items or cancel them once `tolerate` is exceeded.",
             },
         },
-        description="The items of a task, and how they go on.",
+        description="The items that a task runs for, and how they are processed.",
     ),
     "switch": _build_object(
         {
@@ -737,11 +848,11 @@ _DEFS: Schema = {
                 "type": "object",
                 "minProperties": 1,
                 "additionalProperties": {"type": "string"},
-                "description": "The name of a case for each value; without on, for each condition.",
+                "description": "Maps each value to a case name. Without `on`, the keys are conditions.",
             },
-            "default": _build_string("The case for all others; without it, a switch that fits no case fails."),
+            "default": _build_string("The case to select if no other case matches. Without it, the switch then fails."),
         },
         required=("cases",),
-        description="A choice of one case, without any work. Tasks follow by needs: [{task: …, case: …}].",
+        description="Selects one case and does no other work. Tasks depend on a case with needs: [{task: …, case: …}].",
     ),
 }

@@ -60,10 +60,12 @@ def validate_batch_option(name: str, value: str) -> None:
     if name not in BATCH_OPTION_PATTERNS:
         suggestion = suggest_name(name, BATCH_OPTION_PATTERNS)
         raise ValueError(
-            f"there is no option '{format_name(name)}'{suggestion}; there are {', '.join(BATCH_OPTION_PATTERNS)}"
+            f"there is no option '{format_name(name)}'{suggestion}; valid options: {', '.join(BATCH_OPTION_PATTERNS)}"
         )
     if not BATCH_OPTION_PATTERNS[name].fullmatch(value):
-        raise ValueError(f"{format_name(value)!r} is no {name}: 1 to 64 letters, digits, _ and -, without templates")
+        raise ValueError(
+            f"{format_name(value)!r} is not a valid {name}: use 1 to 64 letters, digits, _ and -, without templates"
+        )
 
 
 def _validate_batch_options(value: dict[str, str]) -> dict[str, str]:
@@ -86,27 +88,27 @@ def _parse_size(value: Any) -> Any:
 
 def _reject_auto(value: Any) -> Any:
     if value == "auto":
-        raise ValueError("'auto' is not built yet; write a size such as 4GiB, and let retry.grow raise it")
+        raise ValueError("'auto' is not supported yet; write a size such as 4GiB, and use retry.grow to increase it")
     return value
 
 
 def _require_gpu_count(value: Any) -> Any:
     if isinstance(value, dict):
-        raise ValueError("write their number here, and their kind among the options: {gpu: a100}")  # noqa: TRY004
+        raise ValueError("expected the number of GPUs; set the GPU type in options: {gpu: a100}")  # noqa: TRY004
     return value
 
 
 def _validate_size_range(value: int) -> int:
     if value < MIN_RESOURCE_BYTES:
-        raise ValueError(f"{value} bytes are too few; write the unit, as in 500MB or 4GiB")
+        raise ValueError(f"{value} bytes is too small; add a unit, as in 500MB or 4GiB")
     if value > MAX_RESOURCE_BYTES:
-        raise ValueError("no host has more than 1024 TiB")
+        raise ValueError("must be at most 1024 TiB")
     return value
 
 
 def _reject_template(value: Any) -> Any:
     if isinstance(value, str) and "{{" in value:
-        raise ValueError("it is the timeout of the task, which cannot be a template; write a duration such as 2h")
+        raise ValueError("this sets the task's timeout, which cannot be a template; write a duration such as 2h")
     return value
 
 
@@ -136,7 +138,7 @@ class ResourcesSpec(BaseModel):
     @model_validator(mode="after")
     def _validate_task_count(self) -> Self:
         if self.tasks is not None and self.tasks < (self.nodes or 1):
-            raise ValueError(f"{self.nodes} nodes need as many tasks at least, and there are {self.tasks}")
+            raise ValueError(f"{self.nodes} nodes need at least {self.nodes} tasks, got {self.tasks}")
         return self
 
     def to_resources(self) -> JobResources:
@@ -194,7 +196,7 @@ def _coerce_to_string(value: Any) -> Any:
 
 def _reject_nul(value: str) -> str:
     if "\0" in value:
-        raise ValueError("text for a process cannot contain the character NUL")
+        raise ValueError("arguments and environment variables cannot contain the character NUL")
     return value
 
 
@@ -204,9 +206,9 @@ def validate_relative_path(value: str, info: ValidationInfo) -> str:
         return value
     parts = value.split("/")
     if not value or PurePosixPath(value).is_absolute() or ".." in parts or "\0" in value or "\n" in value:
-        raise ValueError(f"{value[:80]!r} must be a path below the run's folder: relative, without '..'")
+        raise ValueError(f"{value[:80]!r} must be a relative path inside the run directory, without '..'")
     if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
-        raise ValueError(f"{value[:80]!r} names a folder: add the name of the file")
+        raise ValueError(f"{value[:80]!r} is a directory; add the file name")
     return normalize_path(value)
 
 
@@ -247,7 +249,7 @@ def _validate_python_version(value: str, info: ValidationInfo) -> str:
         return value
     found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?)?", value)
     if found is None or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS):
-        raise ValueError(f"{value[:40]!r} is no version of Python such as '3.11'")
+        raise ValueError(f"{value[:40]!r} is not a Python version such as '3.11'")
     return value
 
 
@@ -291,12 +293,12 @@ class StageItemSpec(KindSpec):
     @model_validator(mode="after")
     def _validate_locations(self, info: ValidationInfo) -> Self:
         if not _is_unrendered(info, self.sha256) and self.sha256 and not re.fullmatch("[0-9a-f]{64}", self.sha256):
-            raise ValueError("sha256 must be 64 of 0-9 and a-f: the output of sha256sum")
+            raise ValueError("sha256 must be 64 characters of 0-9 and a-f, as printed by sha256sum")
         if _is_unrendered(info, self.source, self.to):
             return self
         if not has_scheme(self.source) and not has_scheme(self.to):
             raise ValueError(
-                "from or to needs a scheme (https:, file:, …); one of them may be a path below the run's folder"
+                "from or to must be a URL (https:, file:, …); only one of them can be a path in the run directory"
             )
         for location in (self.source, self.to):
             if has_scheme(location):
@@ -306,34 +308,34 @@ class StageItemSpec(KindSpec):
         if self.is_directory:
             self._validate_directory()
         elif self.source.endswith("/"):
-            raise ValueError(f"from names a folder, so to has to name one, too: {self.to[:80]}/")
+            raise ValueError(f"`from` is a directory, so `to` must be one too: {self.to[:80]}/")
         elif self.sha256 and not has_scheme(self.source):
-            raise ValueError("sha256 is checked on incoming files; leave it out for outgoing ones")
+            raise ValueError("sha256 is checked only for incoming files; remove it for outgoing ones")
         return self
 
     def _validate_directory(self) -> None:
         """Raise `ValueError` unless `from` refers to multiple files and its scheme supports that."""
         if self.source.startswith(("http:", "https:")) or not (self.source.endswith("/") or "*" in self.source):
-            raise ValueError(f"{self.to[:80]!r} names a folder: add the name of the file")
+            raise ValueError(f"{self.to[:80]!r} is a directory; add the file name")
         if self.source.startswith("scp:") or self.to.startswith("scp:"):
-            raise ValueError("scp: stages single files; name each file, or use sftp: for a folder")
+            raise ValueError("scp: can stage only single files; list each file, or use sftp: for a directory")
         if self.sha256:
-            raise ValueError("sha256 is that of one file; leave it out for a folder")
+            raise ValueError("sha256 applies to a single file; remove it for a directory")
 
 
 def _validate_url(location: str, *, is_source: bool) -> None:
     scheme = location.partition(":")[0]
     if scheme not in STAGE_SCHEMES:
-        hint = "; use sftp:, which the same servers speak" if scheme in ("ssh", "rsync") else ""
+        hint = "; use sftp:, which the same servers support" if scheme in ("ssh", "rsync") else ""
         raise ValueError(
-            f"files are staged by {', '.join(f'{known}:' for known in STAGE_SCHEMES)}, not {scheme[:40]}:{hint}"
+            f"staging supports {', '.join(f'{known}:' for known in STAGE_SCHEMES)}, not {scheme[:40]}:{hint}"
         )
     if not is_source and not STAGE_SCHEMES[scheme]:
         writable = " or ".join(f"{known}:" for known, writes in STAGE_SCHEMES.items() if writes)
-        raise ValueError(f"{scheme}: only fetches; files go to {writable}")
+        raise ValueError(f"{scheme}: supports only downloads; upload with {writable}")
     host = location.removeprefix("file://").partition("/")[0] if location.startswith("file://") else ""
     if host not in ("", "localhost") and "{{" not in host:
-        raise ValueError(f"{location[:80]} names the host {host[:40]!r}: write file:{host[:40]}/… or file:/path")
+        raise ValueError(f"{location[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
 
 
 class StageSpec(KindSpec):
@@ -364,13 +366,14 @@ def _expand_shell(value: Any) -> Any:
         return value
     script = value["shell"]
     if "argv" in value:
-        raise ValueError("has argv and shell; keep one of them")
+        raise ValueError("has both argv and shell; keep one of them")
     if not isinstance(script, str) or not script.strip():
         raise ValueError("shell: expected the text of a script")
     if TEMPLATE_OPEN in script:
         raise ValueError(
-            "shell: templates inside a script are refused: a value with a quote or a semicolon would "
-            'become code; pass it as env: {VALUE: "{{ … }}"} and write "$VALUE" in the script'
+            "shell: templates are not allowed in a script, because a value "
+            "with a quote or a semicolon would be run as code; "
+            'pass it as env: {VALUE: "{{ … }}"} and write "$VALUE" in the script'
         )
     return {name: field for name, field in value.items() if name != "shell"} | {"argv": build_script_command(script)}
 
@@ -417,7 +420,10 @@ class CheckpointSpec(KindSpec):
 
 def _validate_target_name(value: str) -> str:
     if not is_target_name(value):
-        raise ValueError(f"{value[:80]!r} is no name of a target: 1 to 64 of a-z, 0-9 and single -, without templates")
+        raise ValueError(
+            f"{value[:80]!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9 and single -, "
+            "without templates"
+        )
     return value
 
 
@@ -483,9 +489,9 @@ class JobSpec(KindSpec):
     @model_validator(mode="after")
     def _validate_single_command(self) -> Self:
         if self.program is not None and self.argv != (self.program,):
-            raise ValueError("has a program and a command of its own; keep one of them")
+            raise ValueError("has both program and a command (argv or shell); keep one of them")
         if self.program is None and self.args:
-            raise ValueError("args belong to a program; write them into argv")
+            raise ValueError("args requires program; otherwise put the arguments in argv")
         return self
 
     @property
@@ -497,22 +503,24 @@ class JobSpec(KindSpec):
     def _validate_path_limits(self) -> Self:
         if any(sum("*" in name for name in names) > _MAX_GLOB_PATTERNS for names in (self.inputs, self.outputs)):
             raise ValueError(
-                f"has more than {_MAX_GLOB_PATTERNS} inputs or outputs with a *; put the files into folders"
+                f"has more than {_MAX_GLOB_PATTERNS} inputs or outputs with a *; group the files in directories"
             )
         if any(name.count("/") > _MAX_PATH_DEPTH for name in (*self.inputs, *self.outputs)):
-            raise ValueError(f"has an input or output below more than {_MAX_PATH_DEPTH} folders")
+            raise ValueError(f"has an input or output that is more than {_MAX_PATH_DEPTH} directories deep")
         return self
 
     @model_validator(mode="after")
     def _validate_files_size(self) -> Self:
         if sum(len(text.encode("utf-8", "replace")) for text in self.files.values()) > MAX_FILES_BYTES:
-            raise ValueError(f"files: more than {MAX_FILES_BYTES // 1024} KiB together; stage larger files")
+            raise ValueError(f"files: more than {MAX_FILES_BYTES // 1024} KiB in total; stage larger files")
         return self
 
 
 def _validate_function_name(value: str) -> str:
     if not _FUNCTION_PATTERN.fullmatch(value):
-        raise ValueError(f"{value[:80]!r} is no function such as images.thumbnail: app (a-z, 0-9, -), dot, name")
+        raise ValueError(
+            f"{value[:80]!r} is not a valid function name; write APP.NAME, such as images.thumbnail (APP: a-z, 0-9, -)"
+        )
     return value
 
 

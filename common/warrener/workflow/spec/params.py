@@ -90,9 +90,9 @@ def estimate_expanded_length(pattern: str) -> int:
 @lru_cache(maxsize=64)
 def _compile_pattern(pattern: str) -> SchemaValidator:
     if _FLAGS_PATTERN.search(pattern):
-        raise InvalidPatternError("flags such as (?i) are not taken; write both cases, as in [A-Za-z]")
+        raise InvalidPatternError("flags such as (?i) are not supported; write both cases, as in [A-Za-z]")
     if re.search(r"\\[pP]", pattern):
-        raise InvalidPatternError(r"classes such as \p{L} are not taken; write the letters, as in [a-zà-ÿ]")
+        raise InvalidPatternError(r"classes such as \p{L} are not supported; list the letters, as in [a-zà-ÿ]")
     # Compile it on its own first, because `a)|(b` would be valid inside the added parentheses.
     _build_validator(pattern)
     return _build_validator(rf"\A(?:{pattern})\z")
@@ -109,7 +109,7 @@ def _build_validator(pattern: str) -> SchemaValidator:
 
 _PARAM_NAME_RULE = NameRule(
     re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}"),
-    "a parameter's name has 1 to 64 letters, digits and _, and begins with no digit",
+    "a parameter name must have 1 to 64 letters, digits and _, and must not begin with a digit",
 )
 PARAMS_PATH: JsonPath = ("params",)
 ParamType = Literal["string", "integer", "number", "boolean", "list", "object", "file", "url", "secret"]
@@ -171,10 +171,9 @@ def parse_params(
         > MAX_EXPANDED_PATTERN_LENGTH
     ):
         message = (
-            f"the patterns are too long together: {MAX_EXPANDED_PATTERN_LENGTH:,} signs, "
-            "with their repetitions written out"
+            f"the patterns exceed {MAX_EXPANDED_PATTERN_LENGTH:,} characters in total after expanding their repetitions"
         )
-        problems.append(Problem(base_path, f"{message}; write + or * instead of large numbers"))
+        problems.append(Problem(base_path, f"{message}; use + or * instead of large counts"))
         return {name: ParamSpec() for name in raw_params}
     return {name: _parse_param(name, spec, problems, base_path) for name, spec in raw_params.items()}
 
@@ -256,7 +255,7 @@ def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[Problem]:
             if getattr(param, name) is not None
         ]
     if not found and param.min is not None and param.max is not None and param.min > param.max:
-        found.append(Problem(path, f"min ({param.min}) is larger than max ({param.max}), so no value would do"))
+        found.append(Problem(path, f"min ({param.min}) is larger than max ({param.max}), so no value is valid"))
     if param.pattern is not None and param.type not in STRING_PARAM_TYPES:
         found.append(Problem((*path, "pattern"), f"pattern is for text, and this parameter is {_describe_type(param)}"))
     elif param.pattern is not None:
@@ -307,7 +306,7 @@ def _find_violation(spec: ParamSpec, value: Json) -> str | None:
 
 def _validate_pattern_match(pattern: str, value: str) -> str | None:
     if len(value) > MAX_MATCH_LENGTH:
-        return f"has {len(value):,} characters; a text with a pattern has {MAX_MATCH_LENGTH:,} at most"
+        return f"has {len(value):,} characters; a value with a pattern can have at most {MAX_MATCH_LENGTH:,}"
     return (
         None
         if matches_pattern(pattern, value)
@@ -333,8 +332,8 @@ def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> 
 def _validate_file_value(value: str) -> str | None:
     path = PurePosixPath(value)
     if path.is_absolute() and ".." not in path.parts and value.isprintable() and not value.endswith(("/", "/.")):
-        return None if len(value) <= _MAX_PATH_LENGTH else f"a path has {_MAX_PATH_LENGTH:,} characters at most"
-    return f"expected the whole path of a file on the workers, such as /data/rain.csv, got {describe_value(value)}"
+        return None if len(value) <= _MAX_PATH_LENGTH else f"a path can have at most {_MAX_PATH_LENGTH:,} characters"
+    return f"expected the absolute path of a file on the workers, such as /data/rain.csv, got {describe_value(value)}"
 
 
 def _validate_url_value(value: str) -> str | None:
@@ -342,21 +341,21 @@ def _validate_url_value(value: str) -> str | None:
     try:
         url = urlsplit(value)
         if url.username is not None or url.password is not None:
-            return "a URL with a user or password is not taken: parameters are stored and shown"
+            return "the URL must not contain a user name or password, because parameters are stored and displayed"
         is_valid = url.scheme in ("http", "https") and url.hostname and (url.port is None or url.port in _VALID_PORTS)
     except ValueError:
         is_valid = False
     if is_valid and not _INVALID_URL_CHAR_PATTERN.search(value):
         return None
     got = "" if "@" in value else f", got {describe_value(value)}"  # The text before an "@" may be a password.
-    return f"expected a URL, as https://host/path{got}"
+    return f"expected a URL such as https://host/path{got}"
 
 
 def _validate_secret_value(value: str) -> str | None:
     """Validate a secret reference. The message never includes the value, which may be the secret itself."""
     if is_secret_reference(value):
         return None
-    return "expected the name of a secret, as secret://NAME: its value stays in a file of the workers"
+    return "expected a secret reference, secret://NAME; the value itself stays in a file on the workers"
 
 
 _VALUE_VALIDATORS: dict[ParamType | None, Callable[[str], str | None]] = {

@@ -80,7 +80,7 @@ NON_TIMING_FIELDS = frozenset(
 
 def _validate_whole_seconds(duration: timedelta) -> timedelta:
     if duration.microseconds:
-        raise ValueError("must be whole seconds")
+        raise ValueError("must be a whole number of seconds")
     return duration
 
 
@@ -90,7 +90,7 @@ def _validate_overlap(value: object) -> object:
         return value
     suggestion = suggest_name(value, choices) if isinstance(value, str) else ""
     raise ValueError(
-        f"expected {', '.join(choices)}, or 1 to {MAX_OVERLAPPING_RUNS:,} runs at once, "
+        f"expected {', '.join(choices)}, or 1 to {MAX_OVERLAPPING_RUNS:,} concurrent runs, "
         f"got {describe_value(value)}{suggestion}"
     )
 
@@ -151,7 +151,8 @@ def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Proble
     excluded = DaySet()
     if len(entries) > MAX_DATES or sum(map(_is_cron, entries.values())) > MAX_CRON_LINES:
         message = (
-            f"with the calendars it has too many entries: {MAX_DATES:,} are taken, {MAX_CRON_LINES} of them cron lines"
+            f"too many entries including the calendars; the maximum is {MAX_DATES:,}, "
+            f"of which {MAX_CRON_LINES} can be cron expressions"
         )
         problems.append(Problem(("schedule", "except"), message))
         return excluded
@@ -177,9 +178,13 @@ def _is_cron(text: str) -> bool:
 def _parse_cron_days(text: str) -> DaySet:
     cron = parse_cron(text)
     if len(cron.minutes) < _MINUTES_PER_DAY:
-        raise ValueError('a calendar has whole days: begin the line with two stars, as in "* * * * SAT,SUN"')
+        raise ValueError(
+            'a calendar consists of whole days; begin the cron expression with two stars, as in "* * * * SAT,SUN"'
+        )
     if cron.is_ambiguous:
-        raise ValueError("both day fields are restricted; write a line for each, or a weekday with its place: MON#1")
+        raise ValueError(
+            "both day fields are restricted; write one expression for each, or use a numbered weekday such as MON#1"
+        )
     return cron.both
 
 
@@ -191,8 +196,8 @@ def _parse_date_range(text: str, names: Collection[str]) -> DaySet:
         raise ValueError(f"'{format_name(text)}' is neither a date nor the name of a calendar{hint}") from None
     if bounds[0] > bounds[-1] or any(part.year not in SUPPORTED_YEARS for part in bounds):
         raise ValueError(
-            f"dates lie in the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
-            "and a range has the earlier one first"
+            f"dates must be in the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
+            "and a range must begin with the earlier date"
         )
     return DaySet.from_range(bounds[0], bounds[-1])
 
@@ -240,7 +245,7 @@ def parse_schedule(definition: Mapping[str, Json], problems: list[Problem]) -> S
     if (rule := serialize_schedule(definition)) is None:
         return None
     if len(rule) > _MAX_RULE_LENGTH:
-        message = f"with its calendars it has {len(rule):,} characters; {_MAX_RULE_LENGTH:,} are taken at most"
+        message = f"has {len(rule):,} characters including its calendars, and the maximum is {_MAX_RULE_LENGTH:,}"
         problems.append(Problem(("schedule",), message))
         return None
     fields = validate_model(ScheduleWithCalendarsSpec, _extract_schedule_fields(definition), (), problems)
@@ -256,7 +261,7 @@ def _load_schedule_uncached(rule: str) -> Schedule:
     problems: list[Problem] = []
     if (schedule := parse_schedule(_decode_rule(rule), problems)) is None:
         raise InvalidWorkflowError(
-            format_problems(problems) or ["schedule: it is damaged in the store; deploy it again"]
+            format_problems(problems) or ["schedule: the stored schedule is corrupt; deploy the workflow again"]
         )
     return schedule
 
@@ -315,7 +320,7 @@ class _ScheduleParser:
         ends_at = self._parse_time(fields.until, "until", is_end=True)
         timetable = Timetable(recurrences, omitted, self._starts_at or MIN_DATETIME, ends_at or MAX_DATETIME)
         if timetable.ends_at <= timetable.begins_at:
-            self._add_problem("must be later than the beginning", "until")
+            self._add_problem("must be later than `from`", "until")
         if offset := re.fullmatch(r"Etc/GMT([+-][1-9]\d?)", fields.zone):
             self._warnings.append(f"{fields.zone} is UTC{-int(offset[1]):+}: these names have the opposite sign")
         return Schedule(
@@ -326,26 +331,34 @@ class _ScheduleParser:
     def _validate_combination(self) -> None:
         given = self._fields.model_dump(by_alias=True, exclude_defaults=True, exclude={"params"}).keys()
         if not given & {"cron", "every", "at"}:
-            self._add_problem('say when it fires: cron: "30 2 * * *", every: 45m, or at: 2026-12-01T10:00Z')
+            self._add_problem(
+                'specify when the schedule fires: cron: "30 2 * * *", every: 45m, or at: 2026-12-01T10:00Z'
+            )
         for name, other in _DEPENDENT_FIELDS.items():
             if name in given and other not in given:
                 self._add_problem(f"has no effect without `{other}`", name)
         if "shift" in given and given & {"every", "at"}:
-            self._add_problem("only the fires of a cron line move to another day", "shift")
+            self._add_problem("only the occurrences of a cron expression can be shifted to another day", "shift")
         if "catch_up" in given and self._fields.misfire == "skip":
-            self._add_problem("`misfire: skip` catches nothing up; write `late` for how late a fire may be", "catch_up")
+            self._add_problem(
+                "has no effect with `misfire: skip`; use `late` to set how late an occurrence may start", "catch_up"
+            )
 
     def _validate_queue_options(self) -> None:
         fields = self._fields
         if fields.overlap in ("skip", "replace_waiting", "cancel_running"):
             for name in fields.model_dump(include={"order", "max_waiting"}, exclude_defaults=True):
                 self._add_problem(
-                    f"`overlap: {fields.overlap}` keeps no queue; write `overlap: queue`, or a number", name
+                    f"has no effect with `overlap: {fields.overlap}`, which has no queue; "
+                    "set `overlap` to `queue` or a number",
+                    name,
                 )
         elif fields.max_waiting is not None and fields.misfire != "all":
-            self._add_problem("the fires that it holds back would be missed; write `misfire: all`", "max_waiting")
+            self._add_problem("the occurrences that it delays would count as missed; set `misfire: all`", "max_waiting")
         elif fields.max_waiting is not None and fields.order == "newest_first":
-            self._warnings.append("`order` chooses only among the `max_waiting` oldest fires; later ones are held back")
+            self._warnings.append(
+                "`order` applies only to the `max_waiting` oldest occurrences; later ones are held back"
+            )
 
     def _parse_crons(self) -> Iterator[CronRecurrence]:
         fields = self._fields
@@ -362,12 +375,12 @@ class _ScheduleParser:
         if cron.is_ambiguous and self._fields.days is None:
             either, both = (self._format_examples(cron, days) for days in (cron.either, cron.both))
             raise ValueError(
-                "both day fields are restricted, which can be read in two ways; write `days: either` for"
-                f" {either}, or `days: both` for {both}"
+                f"both day fields are restricted, which is ambiguous; write `days: either` for {either}, "
+                f"or `days: both` for {both}"
             )
         days = cron.either if self._fields.days == "either" else cron.both
         if not days:
-            raise ValueError("this date never comes; L is the last day of each month")
+            raise ValueError("this date never occurs; use L for the last day of each month")
         return days
 
     def _format_examples(self, cron: CronExpression, days: DaySet) -> str:
@@ -380,7 +393,9 @@ class _ScheduleParser:
         if (step := self._fields.every) is None:
             return
         if not step % DAY:
-            self._warnings.append("`every` is real time, and a day may have 23 or 25 hours; `cron` keeps a wall time")
+            self._warnings.append(
+                "`every` counts elapsed time, and a day may have 23 or 25 hours; use `cron` for a fixed local time"
+            )
         anchor = self._parse_time(self._fields.anchor, "anchor") or self._starts_at or _EPOCH
         yield IntervalRecurrence(step, anchor, EVERY_DAY, self._zone)
 
@@ -407,7 +422,7 @@ class _ScheduleParser:
             else recurrence.days.shift_closed_days(self._excluded_days, direction)
         )
         if not days:
-            self._add_problem("it leaves no day to fire on", "except")
+            self._add_problem("excludes every day on which the schedule would fire", "except")
         return replace(recurrence, days=days)
 
     def _parse_time(self, text: str | None, *path: str | int, is_end: bool = False) -> datetime | None:
@@ -459,7 +474,7 @@ def validate_templated_params(
     yield from validate_secret_params(given, specs, path)
     for name, spec in specs.items():
         if spec.required and name not in given:
-            yield Problem(path, f"the parameter {name} is required; give it here, as {name}: VALUE")
+            yield Problem(path, f"the parameter {name} is required; set it here as {name}: VALUE")
     for name, value in given.items():
         if name not in specs:
             yield Problem((*path, name), "the workflow has no such parameter", name, specs)
@@ -473,7 +488,7 @@ def validate_schedule_params(schedule: Schedule, specs: Mapping[str, ParamSpec])
     for path, text in iter_strings(schedule.params, _PARAMS_PATH):
         try:
             if TEMPLATE_OPEN in text and compile_template(text).references | _ALLOWED_REFERENCES != _ALLOWED_REFERENCES:
-                yield Problem(path, "the templates of a schedule know only logical, previous and next")
+                yield Problem(path, "the templates of a schedule can use only logical, previous and next")
         except TemplateError as problem:
             yield Problem(path, str(problem))
 
@@ -503,7 +518,7 @@ def find_self_dependency(definition: Mapping[str, Json]) -> str | None:
     for reference in find_data_references(definition, "awaits"):
         if reference.is_self_reference(definition) or reference.dataset in produced:
             return (
-                f"{format_path(reference.path)[:200]} may wait for an older run that waits for its turn; "
+                f"{format_path(reference.path)[:200]} may wait for an older run that is still queued; "
                 "start the oldest first"
             )
     return None
@@ -513,7 +528,7 @@ def _iter_timezone_warnings(definition: Mapping[str, Json], schedule: Schedule) 
     locations = (format_path(path) for path, text in iter_strings(definition, ()) if _UTC_DATE_PATTERN.search(text))
     if (zone := schedule.zone.key) not in ("UTC", "Etc/UTC") and (location := next(locations, None)):
         yield (
-            f"`run.logical_time | date` in {location[:200]} gives the day and hour of UTC; "
-            "for those of the schedule write"
-            f" `run.logical_time | shift(0, 'days', '{zone}') | date`, or name 'UTC' there if you mean it"
+            f"`run.logical_time | date` in {location[:200]} gives the date and time in UTC; for the schedule's "
+            f"time zone, write `run.logical_time | shift(0, 'days', '{zone}') | date`, "
+            "or pass 'UTC' explicitly if that is intended"
         )

@@ -53,8 +53,8 @@ def find_misplaced_secrets(
 def _build_misplaced_problem(path: JsonPath, name: str) -> Problem:
     return Problem(
         path,
-        f"params.{name} is a secret, which is read for a job's env alone: write env: {{NAME: "
-        f'"{{{{ params.{name} }}}}"}}, with nothing beside it, and the job finds it in $NAME',
+        f"params.{name} is a secret, which can be used only as a whole value in the env of a job; "
+        f'write env: {{NAME: "{{{{ params.{name} }}}}"}}, and read $NAME in the job',
     )
 
 

@@ -65,9 +65,9 @@ def _parse_limits(value: Json) -> tuple[LimitUse, ...]:
     found: dict[str, LimitUse] = {}
     for use in map(_parse_limit, value if isinstance(value, list) else [value]):
         if found.setdefault(use.name, use) is not use:
-            raise ValueError(f"{format_name(use.name)} is named twice")
+            raise ValueError(f"{format_name(use.name)} is listed twice")
     if len(found) > MAX_LIMITS_PER_TASK:
-        raise ValueError(f"a task has at most {MAX_LIMITS_PER_TASK} limits")
+        raise ValueError(f"a task can have at most {MAX_LIMITS_PER_TASK} limits")
     return tuple(found.values())
 
 
@@ -85,14 +85,12 @@ def _parse_limit(raw: Json) -> LimitUse:
     if TEMPLATE_OPEN in name:
         validate_submit_time_template(name)
         if not LIMIT_FAMILY_PATTERN.fullmatch(get_limit_family(name)):
-            raise ValueError(
-                "a name with a template could be any limit: begin it with its family, as in writer:{{ … }}"
-            )
+            raise ValueError("a templated limit name must begin with a fixed prefix, as in writer:{{ … }}")
     if name.startswith(QUOTA_PREFIX):
-        raise ValueError(f"the limits {QUOTA_PREFIX}… are the quotas of owners, which no task names")
+        raise ValueError(f"limits named {QUOTA_PREFIX}… are reserved for the quotas of owners")
     if type(weight) is not int or not 1 <= weight <= MAX_LIMIT_VALUE:
         raise ValueError(
-            f"the weight of {format_name(name)} is a whole number from 1 to {MAX_LIMIT_VALUE:,}, "
+            f"the weight of {format_name(name)} must be a whole number from 1 to {MAX_LIMIT_VALUE:,}, "
             f"got {describe_value(weight)}"
         )
     if keep not in KEEP_SCOPES:
@@ -109,7 +107,7 @@ def validate_submit_time_template(text: str) -> str:
     """Raise `ValueError` unless all templates in `text` can be rendered at submission."""
     references = compile_template(text).references
     if references.is_deferred or references.attempt or references.names:
-        raise ValueError("it is filled in at submission, so its templates know params and run only")
+        raise ValueError("this is rendered at submission, so its templates can use only params and run")
     return text
 
 
@@ -118,7 +116,7 @@ LimitList = Annotated[tuple[LimitUse, ...], PlainValidator(_parse_limits)]
 
 def _validate_name(label: str, value: Json) -> str:
     if not isinstance(value, str) or not is_valid_name(value):
-        raise ValueError(f"expected the name of {label}, of a-z, 0-9 and -, got {describe_value(value)}")
+        raise ValueError(f"expected the name of {label} (a-z, 0-9 and -), got {describe_value(value)}")
     return value
 
 
@@ -353,26 +351,28 @@ def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json
 
 def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]) -> Iterator[tuple[str, str]]:
     """Yield the fields that cannot take effect on a sub-workflow task, each with its error message."""
-    advice = "move it to a task of that workflow"
+    advice = "move it to a task of the sub-workflow"
     if "limits" in raw_fields and any(use.keep == KEEP_FOR_TASK for use in task.limits):
-        message = "each task of the inner run takes the limit for itself, so it cannot be kept for the whole inner run"
+        message = (
+            "each task of the sub-workflow acquires the limit separately, so it cannot be kept for the whole child run"
+        )
         yield (
             "limits",
-            f"{message}; remove keep, or bound the number of inner runs with a group or for_each.max_parallel",
+            f"{message}; remove keep, or limit the number of child runs with a group or for_each.max_parallel",
         )
     if task.adds:
         yield "adds", f"the output of a sub-workflow cannot add tasks; {advice}"
     if task.abort_on is not None:
         yield "abort_on", f"a sub-workflow has no exit code; {advice}"
     if task.together is not None and task.together.tasks:
-        yield "together", "the tasks of an inner run cannot be placed with tasks outside of it; remove `with`"
+        yield "together", "the tasks of a sub-workflow cannot be placed with tasks outside it; remove `with`"
     retry = raw_fields.get("retry")
     if (
         isinstance(retry, dict)
         and retry.get("on")
         and not any(map(task.retry.should_retry, (FailureCause.ERROR, FailureCause.TIMEOUT)))
     ):
-        yield "retry", f"a sub-workflow only fails with the causes error and timeout; name these in `on`, or {advice}"
+        yield "retry", f"a sub-workflow fails only with the causes error and timeout; list these in `on`, or {advice}"
 
 
 def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:

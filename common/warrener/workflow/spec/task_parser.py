@@ -87,13 +87,17 @@ class KindSpecParser:
             )
             return None
         if kind is TaskKind.JOB and "setup" in spec:
-            self.problems.append(Problem((*path, "setup"), "only the targets file says that; see `warrener targets`"))
+            self.problems.append(
+                Problem((*path, "setup"), "can be set only in the targets file; see `warrener targets`")
+            )
             return None
         if kind is TaskKind.JOB and "secrets" in spec:
-            self.problems.append(Problem((*path, "secrets"), "name a secret in env, as in env: {KEY: secret://NAME}"))
+            self.problems.append(Problem((*path, "secrets"), "declare secrets in env, as in env: {KEY: secret://NAME}"))
             return None
         if kind is TaskKind.JOB and "code" in spec:
-            self.problems.append(Problem((*path, "code"), "all jobs share their code; submit it with --folder"))
+            self.problems.append(
+                Problem((*path, "code"), "cannot be set per job; submit the code for all jobs with --folder")
+            )
             return None
         if kind is TaskKind.JOB and "environment" in spec:
             spec = self._resolve_environment(spec, (*path, "environment"))
@@ -111,17 +115,17 @@ class KindSpecParser:
         resources = spec.get("resources")
         has_memory = isinstance(resources, dict) and "memory" in resources
         missing = {
-            "timeout": task.retry.grow.timeout and task.timeout is None and "write timeout: 10m beside retry",
+            "timeout": task.retry.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
             "memory": task.retry.grow.memory and not has_memory and "write job: {resources: {memory: 4GiB}}",
         }
         self.problems.extend(
-            Problem((*path, "retry", "grow", resource), f"the task has no {resource} that could grow; {advice}")
+            Problem((*path, "retry", "grow", resource), f"the task sets no {resource} to grow; {advice}")
             for resource, advice in missing.items()
             if advice
         )
         steps = task.retry.grow.timeout
         if task.timeout and isinstance(steps, tuple) and steps[0] <= task.timeout.total_seconds():
-            message = "the first step must be longer than the timeout of the task, which the first try has"
+            message = "the first step must be longer than the task's timeout, which applies to the first attempt"
             self.problems.append(Problem((*path, "retry", "grow", "timeout"), message))
 
     def apply_time_resource(
@@ -139,7 +143,7 @@ class KindSpecParser:
         if time is None:
             return spec, task
         if has_explicit_timeout and task.timeout not in (None, time):
-            message = "is not the timeout of the task, and both mean the same; write one of the two"
+            message = "conflicts with the task's timeout, which means the same; set only one of the two"
             self.problems.append(Problem((*path, TaskKind.JOB.value, "resources", "time"), message))
         return spec, task.model_copy(update={"timeout": time})
 
@@ -156,7 +160,7 @@ class KindSpecParser:
         if is_task:
             message = f"the task '{name}' is not an env task"
         elif isinstance(name, str):
-            message = f"there is no task '{format_name(name)}'; environment names an env task"
+            message = f"there is no task '{format_name(name)}'; environment must be the name of an env task"
         else:
             message = f"expected an env task's name, got {describe_value(name)}"
         self.problems.append(Problem(path, message + suggestion))
@@ -194,10 +198,10 @@ def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
 
 _TASK_NAME_RULE = NameRule(
     re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?"),
-    "a task's name has 1 to 128 letters, digits, dots, - and _, and begins and ends with a letter or digit",
+    "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit",
 )
 _KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROVE), EXTERNAL_FIELD)
-_SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch chooses", TaskKind.APPROVE: "a person is asked"}
+_SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
 _FAILURE_CONDITIONS = ("failed", "done")
 _MAX_GROUP_COMPARISONS = 10
 """The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
@@ -207,7 +211,7 @@ def parse_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[
     """Parse the workflow's `defaults` for its tasks."""
     supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
     if supported.pop("site", None) is not None:
-        problems.append(Problem(("defaults", "site"), "write the site of the run at the top, beside tasks:"))
+        problems.append(Problem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
     return supported if validate_model(TaskDefaultsSpec, supported, ("defaults",), problems) else {}
 
 
@@ -255,11 +259,11 @@ class TaskParser:
             ):  # A task with its own implicit group cannot be shared.
                 self._task_cache[text] = shared
         if shared.policy.recovers and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
-            text = "recovers: it follows no failure; name the task in needs: [{task: …, on: failed}]"
+            text = "recovers: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
             self.problems.append(Problem(path, text))
         for other in shared.policy.together.tasks if shared.policy.together else ():
             if all(need.task != other for need in needs):
-                text = f"'{format_name(other)}' has to run first: name it in needs as well"
+                text = f"'{format_name(other)}' must run first; add it to needs as well"
                 self.problems.append(Problem((*path, "together", "with"), text))
         task = replace(shared, name=name, needs=needs)
         return task if all(need.condition != ON_EACH for need in needs) else self._link_map_chain(task)
@@ -272,15 +276,17 @@ class TaskParser:
         found = find_map_chain(self.raw_tasks, followed[0], self._chain_roots)
         name, message = format_name(followed[0]), None
         if len(followed) > 1:
-            message = "the items of one other task can be followed"
+            message = "only one dependency can have each"
         elif (
             task.for_each is not None or task.kind in _SINGLE_SHOT_KINDS or task.repeat is not None or task.policy.adds
         ):
-            message = f"it runs for each item of '{name}', so it has no for_each, repeat or adds, and is no switch"
+            message = (
+                f"the task runs for each item of '{name}', so it cannot have for_each, repeat or adds, or be a switch"
+            )
         elif found is None:
-            message = f"'{name}' runs once, without for_each: leave out each"
+            message = f"'{name}' has no for_each; remove each"
         elif task.policy.join is JoinMode.ANY and len(task.needs) > 1:
-            message = f"with join: any it could begin before '{name}' has items that it can follow; take another join"
+            message = f"with join: any, the task could start before '{name}' has any items; use another join"
         if message is not None or found is None:
             self.problems.append(Problem((*task.task_path, "needs"), message or ""))
             return task
@@ -311,7 +317,7 @@ class TaskParser:
         if kind is TaskKind.WORKFLOW:
             fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
         elif "params" in fields:
-            self.problems.append(Problem((*path, "params"), "only a task with workflow: has parameters"))
+            self.problems.append(Problem((*path, "params"), "only a task with workflow: can have params"))
         if kind is TaskKind.CALL and EXTERNAL_FIELD in fields:
             call = convert_to_call(fields, None if task is None else _to_seconds(task.timeout), path, self.problems)
             if call is None or task is None:
@@ -415,26 +421,33 @@ class TaskParser:
         found = [name for name in _KIND_FIELDS if name in fields]
         if len(found) == 1:
             return TaskKind.CALL if found[0] == EXTERNAL_FIELD else TaskKind(found[0])
-        detail = f"has {' and '.join(found)}" if found else "does not say what it does"
+        detail = f"has {' and '.join(found)}" if found else "has none"
         if not found and "approve" in fields:
-            detail += "; say approve on the task that has to wait, or ask for values with approve: {fields: …}"
+            detail += "; put approve on the task that has to wait, or request values with approve: {fields: …}"
         elif not found and "awaits" in fields:
-            detail += "; say awaits on the task that has to wait"
-        self.problems.append(Problem(path, f"a task has exactly one of {', '.join(_KIND_FIELDS)}; this one {detail}"))
+            detail += "; put awaits on the task that has to wait"
+        self.problems.append(
+            Problem(path, f"a task must have exactly one of {', '.join(_KIND_FIELDS)}; this one {detail}")
+        )
         return None
 
     def _validate_approval_fields(self, fields: Mapping[str, Json], input_fields: Json, path: JsonPath) -> TaskKind:
         """Validate the input fields of an approval. The response is the task's output, so it can do no other work."""
         fields_path = (*path, TaskKind.APPROVE.value, "fields")
         if found := [name for name in _KIND_FIELDS if name in fields]:
-            message = f"the answer is the output of the task, so it has no {found[0]}: let another task do that"
+            message = (
+                f"the response is the task's output, so the task cannot also have {found[0]}; move that to another task"
+            )
             self.problems.append(Problem(fields_path, message))
         if isinstance(input_fields, dict):
             specs = parse_params(input_fields, self.problems, fields_path)
             approve = fields[TaskKind.APPROVE]
             if isinstance(approve, dict) and approve.get("default") == "approve":
                 self.problems.extend(
-                    Problem((*fields_path, name), "without an answer in time it has no value: give it a default")
+                    Problem(
+                        (*fields_path, name),
+                        "the field would have no value if the approval times out; give it a default",
+                    )
                     for name, spec in specs.items()
                     if spec.required
                 )
@@ -453,21 +466,21 @@ def _split_approval_fields(fields: dict[str, Json]) -> tuple[dict[str, Json], Js
 def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
     """Yield each field that conflicts with another field of the task, with an error message."""
     if task.site and kind not in SITE_BOUND_KINDS:
-        yield "site", "it goes with env, stage and job; an inner workflow has a site at its own top"
+        yield "site", "allowed only for env, stage and job tasks; a sub-workflow sets its site at its own top level"
     if task.decides and not is_finally:
-        yield "decides", "only a task of finally decides the outcome of its run"
+        yield "decides", "only a finally task can decide the outcome of the run"
     if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
-        yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} once; put for_each into what follows it"
+        yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} runs only once; put for_each on a downstream task"
     if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
-        yield "repeat", "it goes with env, stage, job, call and workflow, and not with for_each"
+        yield "repeat", "allowed only for env, stage, job, call and workflow tasks, and not together with for_each"
     if task.adds and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
-        yield "adds", "a task adds others once: it has no for_each and no repeat, and does some work"
+        yield "adds", "cannot be combined with for_each, repeat, a switch or an approval task"
     if task.adds and kind is TaskKind.WORKFLOW:
-        yield "adds", "a task with workflow adds nothing; let a task behind it do that"
+        yield "adds", "a sub-workflow task cannot add tasks; use a downstream task"
     if task.abort_on is not None and kind is TaskKind.WORKFLOW:
-        yield "abort_on", "a task with workflow has no exit code; let a task behind it abort, with on: failed"
+        yield "abort_on", "a sub-workflow task has no exit code; abort from a downstream task with on: failed"
     if task.cleanup and is_finally:
-        yield "cleanup", "a task cannot be both a cleanup task and a task of finally"
+        yield "cleanup", "a task cannot be both a cleanup task and a finally task"
 
 
 def _get_cache_key(raw: Json) -> str:
@@ -535,7 +548,7 @@ def assign_sites(
         return tasks
     stages = [task for task in pinned if task.kind is TaskKind.STAGE]
     site = site or next((parse_queue_site(task.task_queue) for task in stages), "")
-    message = f"staging works where its run has its folder, at site {site}; reach the files of other hosts by sftp:"
+    message = f"staging must run at site {site}, which holds the run directory; use sftp: for files on other hosts"
     problems.extend(
         Problem((*task.task_path, "site"), message) for task in stages if parse_queue_site(task.task_queue) != site
     )
@@ -576,5 +589,8 @@ def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[st
         ):
             name = raw_tasks[task.name][TaskKind.JOB]["environment"]
             if built_at.get(name, site) != site:
-                message = f"an environment stays where it is built: give this job and '{name}' the same site"
+                message = (
+                    "an environment can be used only at the site where it is built; "
+                    f"give this job and '{name}' the same site"
+                )
                 yield Problem((*task.spec_path, "environment"), message)

@@ -102,7 +102,7 @@ def _search(value: Json, field_tree: FieldTree | str, path: JsonPath, names: Col
         return
     if isinstance(value, str):
         if field_tree != _RENDERED and (found := find_template(value, names)):
-            advice = "pass the value in argv, env or args instead, or write it out"
+            advice = "pass the value in argv, env or args instead, or write it literally"
             yield Problem(path, f"templates are not rendered here, so {format_name(found)} would stay text; {advice}")
     elif isinstance(value, (list, tuple)):
         for n, item in enumerate(value):
@@ -129,7 +129,7 @@ def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Probl
         dump_json_unicode(dict(definition))
     ):  # This costs a third as much as visiting every string.
         return
-    advice = "write its parts with %, as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
+    advice = "use % directives, such as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
     for path, text in iter_strings({**definition, "workflows": None}, ()):
         if _CONSTANT_DATE_PATTERN.search(text):
             compile_text = (
@@ -140,4 +140,4 @@ def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[Probl
                     date_format for date_format in compile_text(text).iter_date_formats() if "%" not in date_format
                 ]
                 for date_format in formats[:1]:
-                    yield Problem(path, f"date({date_format!r}) would give this very text for every time; {advice}")
+                    yield Problem(path, f"date({date_format!r}) would always return this literal text; {advice}")

@@ -83,7 +83,7 @@ class _ConsumerSpec(SpecModel):
     @model_validator(mode="after")
     def _reject_batch_with_debounce(self) -> Self:
         if self.batch and self.debounce:
-            raise ValueError("batch passes all on, and debounce only the last; keep one of them")
+            raise ValueError("batch and debounce cannot be combined; keep one of them")
         return self
 
 
@@ -111,7 +111,7 @@ class TriggerSpec(_ConsumerSpec):
         if self.when not in ("all", "any") and not (found and int(found[1]) <= int(found[2]) == size):
             raise ValueError(f'when: expected all, any, or "N of {size}", got {describe_value(self.when)}')
         if (self.batch and self.consume != "batch") or (self.debounce and self.consume != "each"):
-            raise ValueError(f"consume: {self.consume} does not go with {'batch' if self.batch else 'debounce'}")
+            raise ValueError(f"consume: {self.consume} cannot be combined with {'batch' if self.batch else 'debounce'}")
         return self
 
 
@@ -134,9 +134,9 @@ class EventActionSpec(SpecModel):
     @model_validator(mode="after")
     def _validate_single_action(self) -> Self:
         if sum(getattr(self, name) is not None for name in _ACTIONS) != 1:
-            raise ValueError(f"it has exactly one of {', '.join(_ACTIONS)}")
+            raise ValueError(f"must have exactly one of {', '.join(_ACTIONS)}")
         if ((self.params or self.logical_time) and not self.run) or (self.key and not self.signal):
-            raise ValueError("params and logical_time go with run, and key with signal")
+            raise ValueError("params and logical_time require run, and key requires signal")
         return self
 
 
@@ -192,7 +192,9 @@ def _validate_rule_templates(
     rule: Mapping[str, Json], path: JsonPath, names: tuple[str, ...], list_name: str
 ) -> Iterator[Problem]:
     if len(dump_json(rule)) > _MAX_RULE_LENGTH:
-        yield Problem(path, f"it has more than {_MAX_RULE_LENGTH:,} characters, and is computed for every event")
+        yield Problem(
+            path, f"the rule is evaluated for every event, so it can have at most {_MAX_RULE_LENGTH:,} characters"
+        )
         return
     for subpath, text in iter_strings(rule, ()):
         if subpath[0] in ("filter", "key", "batch", "debounce"):
@@ -209,7 +211,7 @@ def _validate_rule_template(
     allowed = TemplateReferences(names=frozenset(names))
     try:
         if compile_text(text).references | allowed != allowed:
-            yield Problem(path, f"here, expressions know only these names: {', '.join(names)}")
+            yield Problem(path, f"only these names are available here: {', '.join(names)}")
     except TemplateError as problem:
         yield Problem(path, str(problem))
 
@@ -245,9 +247,12 @@ def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json])
     for reference in find_data_references(definition, "produces") if consumed else ():
         if reference.dataset in consumed:
             loop = f"{reference.dataset} → {definition['workflow']} → {reference.dataset}"
-            yield Problem(reference.path, f"each run would start the next, in a loop: {loop}; produce another data set")
+            yield Problem(
+                reference.path, f"each run would trigger the next in an endless loop: {loop}; produce another data set"
+            )
     for reference in find_data_references(definition, "awaits"):
         if reference.is_self_reference(definition) and parse_window(reference.fields["runs"]).last > 0:
             yield Problem(
-                reference.path, "it can never be met: each run would wait for a later one of its own workflow"
+                reference.path,
+                "the condition can never be met: each run would wait for a later run of the same workflow",
             )

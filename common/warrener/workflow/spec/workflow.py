@@ -47,7 +47,7 @@ MAX_READY_QUEUES = 1_000
 
 _WORKFLOW_NAME_RULE = NameRule(
     re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?"),
-    "a workflow's name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -",
+    "a workflow name must have 1 to 64 characters of a-z, 0-9 and -, and must not begin or end with -",
 )
 
 
@@ -55,7 +55,7 @@ def get_size_error(text: str) -> str | None:
     """Return an error message if the YAML or JSON text of a definition is too large, and otherwise None."""
     size_bytes = len(text.encode(errors="replace"))
     return (
-        f"it has {size_bytes:,} bytes, and {MAX_WORKFLOW_BYTES:,} are taken at most"
+        f"has {size_bytes:,} bytes, and the maximum is {MAX_WORKFLOW_BYTES:,}"
         if size_bytes > MAX_WORKFLOW_BYTES
         else None
     )
@@ -145,7 +145,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
     if not header.tasks:
         problems.append(Problem(("tasks",), "a workflow needs at least one task"))
     if len(header.tasks) > MAX_TASKS:
-        problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow has at most {MAX_TASKS}"))
+        problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow can have at most {MAX_TASKS}"))
         return None
     params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
     for n, name in enumerate(header.closing):
@@ -159,11 +159,14 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
     tasks = assign_sites(tuple(parser.parse(name) for name in header.tasks), header.site, header.tasks, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
     if sum(task.policy.adds for task in tasks) > MAX_GENERATOR_TASKS:
-        message = f"more than {MAX_GENERATOR_TASKS} tasks add others, and each time the whole workflow is read again"
-        problems.append(Problem(("tasks",), f"{message}; let one task add them all"))
+        message = (
+            f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
+        )
+        problems.append(Problem(("tasks",), f"{message}; add them all from one task"))
     if len({(task.task_queue, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
         message = (
-            f"its tasks stand in more than {MAX_READY_QUEUES:,} lines: let more share limits, requires, site and app"
+            f"the tasks use more than {MAX_READY_QUEUES:,} different combinations of limits, requires, "
+            "site and app; use fewer"
         )
         problems.append(Problem(("tasks",), message))
     on_failure = None if header.on_failure == "continue" else header.on_failure

@@ -64,12 +64,11 @@ def parse_template(text: str) -> list[nodes.Node]:
         return _JINJA_ENVIRONMENT.parse(text).body
     except TemplateSyntaxError as error:
         raise TemplateError(
-            f"{_format_excerpt(_skip_valid_templates(text))} cannot be read: "
-            f"{_format_syntax_error(error.message or '')};"
-            " for two braces that are only text, write {{ '{{' }}"
+            f"{_format_excerpt(_skip_valid_templates(text))} cannot be parsed: "
+            f"{_format_syntax_error(error.message or '')}; for two literal braces, write {{{{ '{{{{' }}}}"
         ) from error
     except (RecursionError, ValueError, MemoryError) as error:
-        raise TemplateError(f"too deep or too large an expression in {_format_excerpt(text)}") from error
+        raise TemplateError(f"the expression in {_format_excerpt(text)} is too deeply nested or too large") from error
 
 
 def _skip_valid_templates(text: str) -> str:
@@ -90,14 +89,14 @@ def _format_excerpt(text: str) -> str:
 
 
 _SYNTAX_ERROR_MESSAGES = (
-    (r"end of template", "it has no }}}} at its end"),
-    (r"unexpected char (?:\"'\"|'\"')", "a quote in it is not closed"),
-    (r", expected '(.)'", "a '{}' is missing in it"),
+    (r"end of template", "the closing }}}} is missing"),
+    (r"unexpected char (?:\"'\"|'\"')", "a quote is not closed"),
+    (r", expected '(.)'", "a '{}' is missing"),
     (r"expected name or number", "a name is missing after a dot"),
-    (r"Expected an expression, got 'end of print", "there is nothing in it"),
-    (r"(?:got|unexpected) 'end of print", "something is missing before its }}}}"),
+    (r"Expected an expression, got 'end of print", "the template is empty"),
+    (r"(?:got|unexpected) 'end of print", "the expression is incomplete"),
     (r"(?:got|unexpected) '(?:string|integer|float)'", "an operator such as + or ~ is missing before a value"),
-    (r"(?:got|unexpected(?: char)?) '(.+?)'", "'{}' does not belong there"),
+    (r"(?:got|unexpected(?: char)?) '(.+?)'", "unexpected '{}'"),
 )
 """Patterns for Jinja's messages about common mistakes, each with a clearer replacement."""
 
@@ -106,7 +105,7 @@ def _format_syntax_error(jinja_message: str) -> str:
     for pattern, message in _SYNTAX_ERROR_MESSAGES:
         if found := re.search(pattern, jinja_message, re.DOTALL):
             return message.format(*map(format_name, found.groups()))
-    return "it is no expression"
+    return "invalid expression"
 
 
 MAX_TEMPLATE_LENGTH = 16 * 1024
@@ -211,7 +210,9 @@ def evaluate_condition(text: str, context: Mapping[str, Json], budget: RenderBud
 
 def _compile(text: str) -> Template:
     if len(text) > MAX_TEMPLATE_LENGTH:
-        raise TemplateError(f"a text with templates has at most {MAX_TEMPLATE_LENGTH} characters, this one {len(text)}")
+        raise TemplateError(
+            f"text with templates can have at most {MAX_TEMPLATE_LENGTH} characters, and this has {len(text)}"
+        )
     check_cpu_limit()
     pieces = tuple(_split_pieces(parse_template(text)))
     try:
@@ -242,7 +243,7 @@ def find_template(text: str, names: Collection[str] = ()) -> str | None:
 def get_statement_error(text: str) -> str | None:
     """Return an error message if `text` contains a statement such as `{% for … %}`, and otherwise None."""
     if _STATEMENT_PATTERN.search(text):
-        return "statements such as {% for %} and {% if %} are not part of templates; write {{ a if b else c }}"
+        return "statements such as {% for %} and {% if %} are not supported in templates; write {{ a if b else c }}"
     return None
 
 
@@ -266,12 +267,12 @@ def _collect_references(pieces: tuple[str | nodes.Expr, ...]) -> TemplateReferen
 
 def _scan(node: nodes.Node, depth: int) -> TemplateReferences:
     if depth > MAX_EXPRESSION_DEPTH:
-        raise TemplateError(f"an expression is nested deeper than {MAX_EXPRESSION_DEPTH}")
+        raise TemplateError(f"an expression is nested more than {MAX_EXPRESSION_DEPTH} levels deep")
     if isinstance(node, (nodes.Name, nodes.Getattr, nodes.Getitem)):
         return _scan_path(node, depth)
     if type(node) not in NODE_EVALUATORS and not isinstance(node, (nodes.Pair, nodes.Operand)):
         raise TemplateError(
-            f"{_UNSUPPORTED_NODES.get(type(node), type(node).__name__.lower())} is not part of templates"
+            f"{_UNSUPPORTED_NODES.get(type(node), type(node).__name__.lower())} is not supported in templates"
         )
     if isinstance(node, nodes.Const):
         validate_constant(node.value)
@@ -280,7 +281,7 @@ def _scan(node: nodes.Node, depth: int) -> TemplateReferences:
     if isinstance(node, nodes.Test) and node.name not in TESTS:
         raise TemplateError(f"unknown test 'is {node.name}'{suggest_name(node.name, TESTS)}")
     if isinstance(node, nodes.CondExpr) and node.expr2 is None:
-        raise TemplateError("an 'if' inside a template needs its 'else'")
+        raise TemplateError("an 'if' in a template needs an 'else'")
     found = TemplateReferences()
     for child in node.iter_child_nodes():
         found |= _scan(child, depth + 1)
@@ -291,7 +292,7 @@ def _validate_filter(node: nodes.Filter) -> None:
     if node.name not in FILTERS:
         raise TemplateError(f"unknown filter '{node.name}'{suggest_name(node.name, FILTERS)}")
     if node.kwargs or node.dyn_args or node.dyn_kwargs or len(node.args) not in FILTERS[node.name].arguments:
-        raise TemplateError(f"the filter '{node.name}' is written {FILTERS[node.name].usage}")
+        raise TemplateError(f"wrong arguments for the filter '{node.name}'; write {FILTERS[node.name].usage}")
     if node.name == "date" and node.args and isinstance(node.args[0], nodes.Const):
         validate_date_format(node.args[0].value)
 
@@ -308,7 +309,7 @@ def _scan_path(node: nodes.Node, depth: int) -> TemplateReferences:
         node = node.node
         depth += 1
     if depth > MAX_EXPRESSION_DEPTH:
-        raise TemplateError(f"an expression is nested deeper than {MAX_EXPRESSION_DEPTH}")
+        raise TemplateError(f"an expression is nested more than {MAX_EXPRESSION_DEPTH} levels deep")
     if not isinstance(node, nodes.Name):
         return found | _scan(node, depth)
     return found | _scan_root(node.name, keys)
@@ -327,7 +328,7 @@ def _scan_run_path(keys: list[Any]) -> TemplateReferences:
         ", ".join(f"run.{field}" for field in fields) for fields in (RUN_FIELDS, InterimRunResult._fields)
     )
     raise TemplateError(
-        f"'{format_path(('run', *keys[:1]))}' is not known here; there are {known}, and in finally {finally_fields}"
+        f"'{format_path(('run', *keys[:1]))}' does not exist; use {known}, or in finally tasks {finally_fields}"
     )
 
 
@@ -341,11 +342,11 @@ def _scan_root(name: str, keys: list[Any]) -> TemplateReferences:
         if isinstance(first, str) and keys[1:2] in (["state"], ["states"]):
             return TemplateReferences(tasks=frozenset([first]), states=frozenset([first]))
         if not isinstance(first, str) or keys[1:2] != ["output"]:
-            raise TemplateError("of a task, templates know tasks.NAME.output and its values, and tasks.NAME.state")
+            raise TemplateError("templates can use only tasks.NAME.output, values inside it, and tasks.NAME.state")
         return TemplateReferences(tasks=frozenset([first]))
     if name == "attempt":
         if keys:
-            raise TemplateError("'attempt' is a number, and has no parts")
+            raise TemplateError("'attempt' is a number and has no fields")
         return TemplateReferences(attempt=True)
     return TemplateReferences(names=frozenset([name]))
 

@@ -49,7 +49,7 @@ def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: RenderBudget
     try:
         return NODE_EVALUATORS[type(node)](node, context, budget)
     except ZeroDivisionError:
-        raise TemplateError("cannot be computed: it divides by zero") from None
+        raise TemplateError("cannot be computed: division by zero") from None
     except (TypeError, ArithmeticError, ValueError, RecursionError) as error:
         if isinstance(error, TemplateError):
             raise
@@ -66,7 +66,7 @@ def format_unknown_name(name: str, known: Iterable[str]) -> str:
     """Return the error message for an unknown name."""
     names = sorted({*known, "params", "run", "tasks", "attempt"})
     listed = f"{', '.join(names[:-1])} and {names[-1]}"
-    return f"unknown name '{format_name(name)}'{suggest_name(name, names)}; templates know {listed}"
+    return f"unknown name '{format_name(name)}'{suggest_name(name, names)}; templates can use {listed}"
 
 
 def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> Json:
@@ -79,7 +79,7 @@ def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: RenderBudge
     if isinstance(container, (list, tuple)) and isinstance(key, int) and not isinstance(key, bool):
         if -len(container) <= key < len(container):
             return container[key]
-        raise _UndefinedError(lambda: f"{_format_node(node.node)} has no item {key}: it has {len(container)}")
+        raise _UndefinedError(lambda: f"{_format_node(node.node)} has no item {key}: its length is {len(container)}")
     raise _UndefinedError(
         lambda: f"{_format_node(node.node)} is {_describe_type(container)}, so it has no '{format_name(key)}'"
     )
@@ -195,7 +195,7 @@ def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: RenderB
 def _format_incomparable(operator: str, left: Json, right: Json) -> str:
     if operator in ("in", "notin"):
         return f"'in' cannot look for {_describe_type(left)} in {_describe_type(right)}"
-    return f"{_describe_type(left)} and {_describe_type(right)} have no order, so they cannot be compared"
+    return f"{_describe_type(left)} and {_describe_type(right)} cannot be compared with < or >"
 
 
 def _evaluate_concat(node: Any, context: Mapping[str, Json], budget: RenderBudget) -> str:
@@ -233,9 +233,9 @@ def validate_constant(value: Json) -> Json:
 
 def _validate_number(value: Any) -> int | float:
     if isinstance(value, float) and not math.isfinite(value):
-        raise TemplateError("a number is infinite or not a number")
+        raise TemplateError("a number is infinite or NaN")
     if abs(value) >= _MAX_MAGNITUDE:
-        raise TemplateError("a number lies between -2^63 and 2^63")
+        raise TemplateError("a number must be between -2^63 and 2^63")
     return value  # type: ignore[no-any-return]
 
 

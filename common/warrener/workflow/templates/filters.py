@@ -64,8 +64,8 @@ class EvaluationBudget:
         self._remaining -= size
         if self._remaining < 0:
             raise TemplateError(
-                f"the templates of a run may look through {MAX_EVALUATION_COST:,} characters; look at less, "
-                "or less often"
+                f"the templates of a run may scan at most {MAX_EVALUATION_COST:,} characters in total; "
+                "use smaller values or fewer templates"
             )
 
     @property
@@ -108,7 +108,9 @@ class RenderBudget:
         """Charge a number of output characters. Raise `TemplateError` if the limit is exceeded."""
         self._remaining_chars -= characters
         if self._remaining_chars < 0:
-            raise TemplateError(f"templates of one task may produce at most {MAX_RENDERED_CHARS} characters together")
+            raise TemplateError(
+                f"the templates of one task may produce at most {MAX_RENDERED_CHARS} characters in total"
+            )
 
     def consume_text(self, text: str) -> str:
         self.consume(len(text))
@@ -124,7 +126,7 @@ def charge_value_size(value: Json, budget: RenderBudget) -> None:
         item, depth = pending.pop()
         budget.eval_budget.cost += NODE_COST
         if depth > MAX_VALUE_DEPTH:
-            raise TemplateError(f"a value is nested deeper than {MAX_VALUE_DEPTH}")
+            raise TemplateError(f"a value is nested more than {MAX_VALUE_DEPTH} levels deep")
         if isinstance(item, str):
             budget.consume(len(item) + 1)
         elif isinstance(item, Mapping):
@@ -134,11 +136,11 @@ def charge_value_size(value: Json, budget: RenderBudget) -> None:
             budget.consume(len(item) + 1)
             pending.extend((inner, depth + 1) for inner in item)
         elif isinstance(item, float) and not math.isfinite(item):
-            raise TemplateError("a number is infinite or not a number")
+            raise TemplateError("a number is infinite or NaN")
         elif isinstance(item, int):
             budget.consume(item.bit_length() // 3 + 1)
         elif item is not None and not isinstance(item, float):
-            raise TemplateError(f"a {type(item).__name__} is no JSON value")
+            raise TemplateError(f"a {type(item).__name__} is not a JSON value")
 
 
 def to_text(value: Json, budget: RenderBudget) -> str:
@@ -146,7 +148,7 @@ def to_text(value: Json, budget: RenderBudget) -> str:
     if isinstance(value, str):
         return value
     if value is None:
-        raise TemplateError("null cannot stand inside a text; say what to use instead: {{ … | default('x') }}")
+        raise TemplateError("null cannot be inserted into text; provide a default: {{ … | default('x') }}")
     return _filter_tojson(budget, value)
 
 
@@ -217,11 +219,11 @@ def validate_date_format(format_spec: Json) -> str:
     """Return the format if the `date` filter supports it, and otherwise raise `TemplateError`."""
     pattern = _require_string(format_spec, "date")
     if len(pattern) > _MAX_DATE_FORMAT_LENGTH:
-        raise TemplateError(f"the format of 'date' has at most {_MAX_DATE_FORMAT_LENGTH} characters")
+        raise TemplateError(f"the format of 'date' can have at most {_MAX_DATE_FORMAT_LENGTH} characters")
     if not _DATE_FORMAT_PATTERN.fullmatch(pattern):
         raise TemplateError(
-            f"'date' cannot write {pattern!r}; it knows %Y %m %d %e %H %I %M %S %f %j %y %a %A %b %B %p"
-            " %u %w %U %W %V %G %z %Z and %%"
+            f"'date' does not support the format {pattern!r}; "
+            "it supports %Y %m %d %e %H %I %M %S %f %j %y %a %A %b %B %p %u %w %U %W %V %G %z %Z and %%"
         )
     return pattern
 
@@ -241,7 +243,7 @@ def _require_list(value: Json, name: str) -> Sequence[Json]:
 def _get_list_end(value: Json, name: str, index: int) -> Json:
     items = _require_list(value, name)
     if not items:
-        raise TemplateError(f"the filter '{name}' met an empty list")
+        raise TemplateError(f"the filter '{name}' got an empty list")
     return items[index]
 
 

@@ -59,12 +59,12 @@ class Requirement:
 def parse_requirement(text: str) -> Requirement:
     """Compile a requirement. Raise `ValueError` with an explanation if it is invalid."""
     if len(text) > MAX_REQUIREMENT_LENGTH:
-        raise ValueError(f"a requirement has at most {MAX_REQUIREMENT_LENGTH} characters; write several")
+        raise ValueError(f"a requirement can have at most {MAX_REQUIREMENT_LENGTH} characters; split it into several")
     bare = text.strip()
     if bare.startswith(TEMPLATE_OPEN) and bare.endswith("}}"):
         bare = bare[2:-2].strip()
     if TEMPLATE_OPEN in bare or "}}" in bare:
-        raise ValueError("a requirement reads the attributes of workers, and has no templates")
+        raise ValueError("a requirement can use only worker attributes, not templates")
     (output,) = parse_template(f"{{{{ {_TOKEN_PATTERN.sub(_rewrite_token, bare)} }}}}")
     compiler = _RequirementCompiler()
     evaluator = compiler.compile_condition(next(output.iter_child_nodes()))
@@ -78,7 +78,9 @@ def _to_single_line(text: str) -> str:
 
 def _rewrite_token(token: re.Match[str]) -> str:
     if token["amount"] and _parse_amount(token[0]) is None:
-        raise ValueError(f"{format_name(token[0])} has no known unit; write 64GiB, 500MB or 30m, and text in quotes")
+        raise ValueError(
+            f"{format_name(token[0])} has an unknown unit; write 64GiB, 500MB or 30m, and put text in quotes"
+        )
     return repr(_parse_amount(token[0])) if token["amount"] else f"is {token[0]}" if token["like"] else token[0]
 
 
@@ -99,7 +101,8 @@ class _RequirementCompiler:
         compute, value_type = self._compile_node(node)
         if value_type not in (_BOOLEAN, _ANY):
             raise ValueError(
-                f"{_get_dotted_name(node) or 'a part of it'} is {value_type}: compare it, as in gpu.count >= 1"
+                f"{_get_dotted_name(node) or 'part of the requirement'} is {value_type}, not a condition; "
+                "compare it, as in gpu.count >= 1"
             )
         return (
             compute
@@ -137,7 +140,7 @@ class _RequirementCompiler:
                 )
             case nodes.Call(node=nodes.Name(name="version"), args=[given]):
                 if isinstance(given, nodes.Const) and _parse_version(given.value) is None:
-                    raise ValueError(f"{format_name(given.value)} is no version: write it in quotes, as in '12.4'")
+                    raise ValueError(f"{format_name(given.value)} is not a version; write it in quotes, as in '12.4'")
                 text = self._compile_node(given).compute
                 return _TypedEvaluator(lambda attributes: _parse_version(text(attributes)), _VERSION)
         constant = _parse_constant(node)
@@ -145,7 +148,7 @@ class _RequirementCompiler:
 
     def _compile_attribute(self, name: str) -> _TypedEvaluator:
         if name.partition(".")[0] in ("params", "tasks", "run"):
-            raise ValueError(f"a requirement reads the attributes of workers, and cannot know {format_name(name)}")
+            raise ValueError(f"a requirement can use only worker attributes, not {format_name(name)}")
         if name not in BUILT_IN_ATTRIBUTES and name.startswith(("gpu.", "disk.")):
             raise ValueError(f"there is no attribute '{format_name(name)}'{suggest_name(name, BUILT_IN_ATTRIBUTES)}")
         self.names.add(name)
@@ -161,29 +164,31 @@ class _RequirementCompiler:
             case "like", [nodes.Const(value=str(pattern))] if value_type in (_TEXT, _LIST, _ANY):
                 stars_only = re.sub(r"[?\[]", r"[\g<0>]", pattern)
                 return _TypedEvaluator(lambda attributes: _is_like(value(attributes), stars_only), _BOOLEAN)
-        raise ValueError("the tests are `x is defined`, `x is undefined`, and for text `x like 'a*'`")
+        raise ValueError("the supported tests are `x is defined`, `x is undefined`, and for text `x like 'a*'`")
 
     def _compile_comparison(self, left_node: nodes.Node, op: str, right_node: nodes.Node) -> _TypedEvaluator:
         left, right = self._compile_node(left_node), self._compile_node(right_node)
         types = {left.value_type, right.value_type}
         if op in ("in", "notin"):
             if right.value_type != _LIST:
-                raise ValueError("`in` looks into a list, as in site in ['east', 'west']; for text there is `like`")
+                raise ValueError("`in` needs a list, as in site in ['east', 'west']; use `like` for text")
             types = {left.value_type, *map(_get_type, right.compute({}) or ())}
         if len(types - {_ANY}) > 1 or types == {_VERSION, _ANY}:
             first, second, *_ = sorted(
                 value_type or _TEXT for value_type in types - ({_ANY} if len(types - {_ANY}) > 1 else set())
             )
             hint = "; write version(…) on both sides" if _VERSION in types else ""
-            raise ValueError(f"it compares {first} with {second}{hint}")
+            raise ValueError(f"cannot compare {first} with {second}{hint}")
         if op in _ORDERING_OPERATORS and types & {_TEXT, _BOOLEAN, _LIST}:
-            raise ValueError("only numbers and versions have an order, as in version(cuda) >= version('12.4')")
+            raise ValueError(
+                "only numbers and versions can be compared with < or >, as in version(cuda) >= version('12.4')"
+            )
         if (
             _get_dotted_name(left_node) in SIZE_ATTRIBUTES
             and isinstance(right_node, nodes.Const)
             and 0 < right_node.value < 10**6
         ):
-            raise ValueError(f"{_get_dotted_name(left_node)} counts bytes: write the unit, as in 64GiB")
+            raise ValueError(f"{_get_dotted_name(left_node)} is in bytes; add a unit, as in 64GiB")
         compare = partial(_compare, op)
         return _TypedEvaluator(
             lambda attributes: compare(left.compute(attributes), right.compute(attributes)), _BOOLEAN
@@ -206,7 +211,8 @@ def _parse_constant(node: nodes.Node) -> Any:
         case nodes.List() | nodes.Tuple():
             return tuple(map(_parse_constant, node.items))
     raise ValueError(
-        "a requirement has attributes, constants, single comparisons, in, like, and, or, not, version() and default()"
+        "a requirement can contain only attributes, constants, single comparisons, in, like, and, or, not, "
+        "version() and default()"
     )
 
 

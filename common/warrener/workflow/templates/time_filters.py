@@ -59,7 +59,7 @@ def back_to(last: Json, first: Json, fields: Json) -> list[str]:
     before = grid.floor(parse_datetime(_require_string(first), grid.zone) - timedelta.resolution)
     numbers = range(grid.floor(parse_datetime(_require_string(last), grid.zone)), max(before, -1), -1)
     if len(numbers) > MAX_WINDOW_MEMBERS:
-        raise ValueError(f"these are {len(numbers):,} times, and {MAX_WINDOW_MEMBERS:,} are the most")
+        raise ValueError(f"the range contains {len(numbers):,} times, and the maximum is {MAX_WINDOW_MEMBERS:,}")
     return [grid.format_time(number) for number in numbers]
 
 
@@ -72,7 +72,7 @@ class _TimeGrid(NamedTuple):
     def get_time(self, number: int) -> datetime:
         units, length = number * self.every, _UNIT_DURATIONS[self.unit]
         if abs(units) > len(SUPPORTED_YEARS) * _UNIT_DURATIONS["years"] / length:
-            raise ValueError(f"a time moves by at most {len(SUPPORTED_YEARS)} years")
+            raise ValueError(f"a time can be shifted by at most {len(SUPPORTED_YEARS)} years")
         if length < DAY or not units:
             return self.anchor + units * length
         wall_time = self.anchor.astimezone(self.zone)
@@ -103,9 +103,11 @@ def _parse_grid(fields: Json, time: Json) -> _TimeGrid:
         or {*fields, "zone"} != {*_TimeGrid._fields}
         or _require_int(fields["every"]) < 1
     ):
-        raise ValueError(f"a grid has every (1 or more), unit, anchor and perhaps zone; got {describe_value(fields)}")
+        raise ValueError(
+            f"a grid must have every (1 or more), unit, anchor and optionally zone; got {describe_value(fields)}"
+        )
     if _require_string(fields["unit"]) not in _UNIT_DURATIONS:
-        raise ValueError(f"there is no unit {describe_value(fields['unit'])}; there are {', '.join(_UNIT_DURATIONS)}")
+        raise ValueError(f"expected a unit ({', '.join(_UNIT_DURATIONS)}), got {describe_value(fields['unit'])}")
     zone = get_timezone(_require_string(fields["zone"])) if "zone" in fields else _infer_timezone(_require_string(time))
     return _TimeGrid(fields["every"], fields["unit"], parse_datetime(_require_string(fields["anchor"]), zone), zone)
 

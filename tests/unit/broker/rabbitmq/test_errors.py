@@ -12,7 +12,10 @@ from warrener.broker.rabbitmq.errors import describe_error
 
 @pytest.mark.parametrize(
     ("number", "why"),
-    [(errno.ECONNREFUSED, "nothing listens there"), (errno.EHOSTUNREACH, "no route to that host: is it up")],
+    [
+        (errno.ECONNREFUSED, "nothing is listening at that address"),
+        (errno.EHOSTUNREACH, "no route to host: check that it is up"),
+    ],
 )
 def test_unreachable_host_is_distinguished_from_refused_connection(number: int, why: str) -> None:
     below = OSError(number, "Connect call failed ('10.0.0.9', 5672)")

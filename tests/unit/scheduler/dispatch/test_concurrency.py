@@ -43,7 +43,7 @@ def test_runs_with_same_key_execute_sequentially_including_finally_tasks(
 
 def test_reject_policy_rejects_extra_run_only_for_same_key(cluster: ClusterHarness) -> None:
     first = submit(cluster, "reject").run
-    assert f"taken by {first}" in submit(cluster, "reject").problems[0]
+    assert f"held by {first}" in submit(cluster, "reject").problems[0]
     assert submit(cluster, "reject", key="y").run
     assert "concurrency.key" in submit(cluster, "reject", key="").problems[0]
 

@@ -41,7 +41,7 @@ def test_limit_name_can_come_from_parameters(cluster: ClusterHarness) -> None:
     runs = [cluster.submit(tasks, top=top, params={"tile": tile}) for tile in "xxy"]
     cluster.run_for(2)
     assert [one.dispatch.run for one in cluster.starts] == [runs[0], runs[2]]
-    assert "is no name of a limit" in cluster.try_submit(tasks, top=top, params={"tile": "a@call.b"}).problems[0]
+    assert "is not a valid limit name" in cluster.try_submit(tasks, top=top, params={"tile": "a@call.b"}).problems[0]
 
 
 def test_small_tasks_overtake_large_task_only_until_max_pass(cluster: ClusterHarness) -> None:
@@ -127,7 +127,10 @@ def test_quotas_limit_tasks_and_runs_per_owner(cluster: ClusterHarness) -> None:
     runs = [cluster.submit(sleep_jobs(6, 9), owner) for owner in ("ada", "bob", "eve")]
     cluster.run_for(2)
     assert [len(cluster.list_starts(run)) for run in runs] == [5, 2, 2]
-    assert "bob has 1 unfinished runs, and may have 1" in cluster.try_submit(sleep_jobs(1, 1), "bob").problems[0]
+    assert (
+        "bob has 1 unfinished runs, and the quota max_queued is 1"
+        in cluster.try_submit(sleep_jobs(1, 1), "bob").problems[0]
+    )
     cluster.run_for(30)
     cluster.submit(sleep_jobs(1, 1), "bob")
 

@@ -61,7 +61,9 @@ def test_switch_on_output_fails_if_no_case_matches(harness: SchedulerHarness, ca
         "s": TaskState.FAILED,
         "one": TaskState.UPSTREAM_FAILED,
     }
-    assert harness.get_task(run, 1).message == "task 's': there is no case for the text '2', and it has no default"
+    assert (
+        harness.get_task(run, 1).message == "task 's': there is no case for the text '2', and the switch has no default"
+    )
     assert harness.get_run(run).state == RunState.FAILED
 
 

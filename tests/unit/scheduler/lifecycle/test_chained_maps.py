@@ -247,13 +247,19 @@ def test_long_chained_map_completes_over_many_ticks(harness: SchedulerHarness) -
 @pytest.mark.parametrize(
     ("tasks", "description"),
     [
-        ({"a": call(), "b": call(needs=[{"task": "a", "each": True}])}, "'a' runs once, without for_each"),
+        ({"a": call(), "b": call(needs=[{"task": "a", "each": True}])}, "'a' has no for_each"),
         ({"b": call(needs=[{"task": "b", "each": True}])}, "'b' runs once"),
-        ({"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True, "on": "failed"}])}, "leave out on"),
-        ({"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True}], for_each=[1])}, "has no for_each"),
+        (
+            {"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True, "on": "failed"}])},
+            "each cannot be combined with on",
+        ),
+        (
+            {"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True}], for_each=[1])},
+            "cannot have for_each",
+        ),
         (
             {"a": call(for_each=[1]), "b": call(), "c": call(needs=["b", {"task": "a", "each": True}], join="any")},
-            "before 'a' has items",
+            "before 'a' has any items",
         ),
         (
             {"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True}], repeat={"max": 2})},

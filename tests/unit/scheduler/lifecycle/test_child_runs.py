@@ -244,11 +244,19 @@ def test_sub_workflow_parameters_can_use_attempt_number(
             "tasks.t.workflow: there is no workflow 'cleen' in workflows:; did you",
         ),
         ({"workflow": "clean"}, {"clean": CLEAN}, "tasks.t.params: 'file' is required"),
-        ({"workflow": "clean", "params": {"fil": 1}}, {"clean": CLEAN}, "that workflow has no such parameter; did you"),
-        ({"workflow": "a"}, {"a": {"tasks": {"x": {"workflow": "a"}}}}, "workflows.a: runs itself in a circle: a → a"),
+        (
+            {"workflow": "clean", "params": {"fil": 1}},
+            {"clean": CLEAN},
+            "the sub-workflow has no such parameter; did you",
+        ),
+        (
+            {"workflow": "a"},
+            {"a": {"tasks": {"x": {"workflow": "a"}}}},
+            "workflows.a: the sub-workflows form a cycle: a → a",
+        ),
         ({"workflow": "a"}, {"a": {"tasks": {"x": {"jop": 1}}}}, "workflows.a.tasks.x.jop: unknown field"),
         ({"workflow": "a"}, {"a": 7}, "workflows.a: expected a mapping with tasks:"),
-        ({**call(), "params": {"x": 1}}, {}, "tasks.t.params: only a task with workflow: has parameters"),
+        ({**call(), "params": {"x": 1}}, {}, "tasks.t.params: only a task with workflow: can have params"),
     ],
 )
 def test_invalid_sub_workflow_is_rejected_with_error_location(

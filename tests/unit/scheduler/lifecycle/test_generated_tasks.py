@@ -69,10 +69,10 @@ def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: 
     ("output", "description"),
     [
         (None, "expected {tasks: …}"),
-        ({"tasks": {"then": call()}}, "the run has one of this name"),
+        ({"tasks": {"then": call()}}, "the run already uses this name"),
         ({"tasks": {"x": {"job": {}}}}, "tasks.x.job"),
-        ({"tasks": {"x": call(needs=["all"])}}, "circle"),
-        ({"tasks": {f"x{n}": call(adds=True) for n in range(100)}}, "more than 100 tasks add others"),
+        ({"tasks": {"x": call(needs=["all"])}}, "dependency cycle"),
+        ({"tasks": {f"x{n}": call(adds=True) for n in range(100)}}, "more than 100 tasks add other tasks"),
     ],
 )
 def test_invalid_generated_tasks_fail_generator(

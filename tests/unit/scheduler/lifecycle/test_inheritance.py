@@ -138,12 +138,12 @@ def test_pausing_workflow_by_name_also_pauses_its_child_tasks() -> None:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"limits": [{"name": "tape", "keep": "task"}]}, "limits: each task of the inner run takes the limit"),
+        ({"limits": [{"name": "tape", "keep": "task"}]}, "limits: each task of the sub-workflow acquires the limit"),
         ({"adds": True}, "adds: the output of a sub-workflow cannot add tasks"),
         ({"abort_on": {"exit": 3}}, "abort_on: a sub-workflow has no exit code"),
-        ({"together": {"with": "first"}}, "together: the tasks of an inner run cannot be placed"),
-        ({"retry": {"count": 1, "on": ["exit:3"]}}, "retry: a sub-workflow only fails with"),
-        ({"workflow": "middle"}, "workflow: a task of middle names the group 'archive'"),
+        ({"together": {"with": "first"}}, "together: the tasks of a sub-workflow cannot be placed"),
+        ({"retry": {"count": 1, "on": ["exit:3"]}}, "retry: a sub-workflow fails only with"),
+        ({"workflow": "middle"}, "workflow: a task of middle uses the group 'archive'"),
     ],
 )
 def test_field_that_cannot_take_effect_is_rejected(fields: dict[str, Any], message: str) -> None:

@@ -151,7 +151,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.harness.deliver(reading.page())
     reading.file.write_text("c")
     reading.read()
-    reading.has_failed("names: it has changed while it was read")
+    reading.has_failed("names: the file changed while it was being read")
     reading.send_command("retry")
     reading.read()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (["c"], [])
@@ -166,7 +166,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
         (Path.mkdir, "it is a directory"),
         (lambda file: file.symlink_to("/etc/passwd"), "is a symbolic link"),
         (lambda file: (file.parent.rmdir(), file.parent.symlink_to("/etc")), "is a symbolic link"),
-        (lambda file: (file.touch(), os.truncate(file, MAX_ITEM_FILE_BYTES + 1)), "are read at most"),
+        (lambda file: (file.touch(), os.truncate(file, MAX_ITEM_FILE_BYTES + 1)), "bytes, and the maximum is"),
         (lambda file: file.write_text("1" * 70_000), "line 1 has more than"),
         (lambda file: file.write_bytes(b'1\n\n"\xff"'), "line 3 is not JSON"),
         (lambda file: file.write_text("1e999"), "line 1 is not JSON"),
@@ -234,12 +234,12 @@ def test_partly_read_file_fails_map_even_if_reader_is_marked_succeeded(reading: 
     ("each", "description"),
     [
         ({**FILE, "made_by": "lsit"}, "made_by: there is no task 'lsit'; did you mean 'list'"),
-        ({**FILE, "made_by": "each"}, "needs itself"),
-        ({**FILE, "lines": "/etc/passwd"}, "in the run's directory"),
+        ({**FILE, "made_by": "each"}, "dependency cycle"),
+        ({**FILE, "lines": "/etc/passwd"}, "inside the run directory"),
         ({**FILE, "lines": "{{ params.no }}"}, "no such parameter"),
-        ({**FILE, "over": [1]}, "made_by goes with one file"),
-        ({**FILE, "json_lines": "x"}, "made_by goes with one file"),
-        ({"made_by": "list"}, "made_by goes with one file"),
+        ({**FILE, "over": [1]}, "made_by requires exactly one of"),
+        ({**FILE, "json_lines": "x"}, "made_by requires exactly one of"),
+        ({"made_by": "list"}, "made_by requires exactly one of"),
     ],
 )
 def test_invalid_item_source_is_rejected_at_submission(each: dict[str, Any], description: str) -> None:

@@ -102,7 +102,7 @@ def test_item_key_can_use_task_output(harness: SchedulerHarness, call_worker: Fa
 
 def test_item_variable_cannot_be_named_attempt() -> None:
     each = call(for_each={"over": [7], "as": "attempt"}, args={"x": "{{ attempt }}"})
-    with pytest.raises(InvalidWorkflowError, match="'attempt' has a meaning in expressions already"):
+    with pytest.raises(InvalidWorkflowError, match="'attempt' is reserved in expressions"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"each": each}})
 
 
@@ -111,7 +111,7 @@ def test_item_variable_cannot_be_named_attempt() -> None:
     [
         (7, "task 'each', for_each: expected a list, got the number 7"),
         ([1, 2, 1], "task 'each', for_each: items 0 and 2 have the same key, the text '1'"),
-        (list(range(11)), "task 'each', for_each: 11 items; max_items allows 10: raise it if they are meant"),
+        (list(range(11)), "task 'each', for_each: 11 items exceed max_items (10); raise max_items if this is intended"),
     ],
 )
 def test_invalid_item_list_fails_map_before_any_item_starts(

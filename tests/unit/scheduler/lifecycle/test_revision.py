@@ -420,7 +420,7 @@ def test_active_map_fails_when_its_sub_workflow_is_removed(harness: SchedulerHar
     harness.advance(seconds=1)
     assert not revise(harness, run, tasks={"a": call()})
     end(harness, call_worker, "a", "go")
-    assert "has no workflow step any more" in (harness.get_task(run, 3).message or "")
+    assert "no longer has the sub-workflow step" in (harness.get_task(run, 3).message or "")
     assert harness.get_run(run).state == RunState.FAILED
     harness.check_invariants()
 

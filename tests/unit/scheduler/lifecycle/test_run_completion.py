@@ -385,13 +385,13 @@ def test_approval_with_per_attempt_parameters_keeps_its_fields(
     [
         (
             {**NEEDS_APPROVAL, **call()},
-            "tasks.t.approve.fields: the answer is the output of the task, so it has no call",
+            "tasks.t.approve.fields: the response is the task's output, so the task cannot also have call",
         ),
         ({"approve": {"fields": {"a": {"type": "tree"}}}}, "tasks.t.approve.fields.a.type"),
         ({"approve": {"fields": {"a": {"type": "integer"}}, "default": "approve"}}, "give it a default"),
         ({"approve": {"fields": 7}}, "expected a mapping"),
-        ({**NEEDS_APPROVAL, "for_each": [1]}, "a person is asked once"),
-        ({"approve": True}, "a task has exactly one of"),
+        ({**NEEDS_APPROVAL, "for_each": [1]}, "an approval task runs only once"),
+        ({"approve": True}, "a task must have exactly one of"),
     ],
 )
 def test_invalid_approval_is_rejected_with_reason(task: dict[str, Any], description: str) -> None:
@@ -415,10 +415,10 @@ def test_approval_timeout_applies_default_decision(
 @pytest.mark.parametrize(
     ("tasks", "description"),
     [
-        ({"a": call(), "b": call(needs=["last"]), "last": call()}, "tasks.b: it needs 'last', which begins after"),
-        ({"a": call(), "last": call(needs=["a"])}, "tasks.last: it is in finally, and begins once all others"),
-        ({"last": call()}, "finally: every task is for the end of the run"),
-        ({"a": call(decides=True), "last": call()}, "tasks.a.decides: only a task of finally"),
+        ({"a": call(), "b": call(needs=["last"]), "last": call()}, "tasks.b: cannot depend on the finally task 'last'"),
+        ({"a": call(), "last": call(needs=["a"])}, "tasks.last: a finally task starts after all regular tasks"),
+        ({"last": call()}, "finally: all tasks are in finally"),
+        ({"a": call(decides=True), "last": call()}, "tasks.a.decides: only a finally task"),
         ({"a": call(approve={"by": "ana"}), "last": call()}, "tasks.a.approve"),
         ({"a": call()}, "finally[0]: there is no task 'last'"),
     ],

@@ -263,7 +263,10 @@ def test_finally_map_changed_while_active_can_still_read_run_result(
 
 @pytest.mark.parametrize(
     ("name", "when", "description"),
-    [("a", "run.failed > 0", "run.failed: only a task of finally"), ("last", "tasks.tidy.state == ''", "add 'tidy'")],
+    [
+        ("a", "run.failed > 0", "run.failed: available only in finally tasks"),
+        ("last", "tasks.tidy.state == ''", "add 'tidy'"),
+    ],
 )
 def test_reading_state_that_may_still_change_is_rejected(name: str, when: str, description: str) -> None:
     tasks = {"a": call(), "tidy": call(), "last": call(), name: call(when=when)}

@@ -57,7 +57,7 @@ def test_submission_by_message_is_rejected_for_unknown_target(harness: Scheduler
     request = {"a": {"job": {"argv": ["true"], "target": "hcp"}}}
     answer = harness.submit_and_get_reply(harness.make_submission(request, RunSubmission(key="one")))
     assert answer.results[0].problems == [
-        "tasks.a.job.target: there is no target 'hcp' in this deployment; did you mean 'hpc'?"
+        "tasks.a.job.target: there is no target 'hcp' in this installation; did you mean 'hpc'?"
     ]
     assert harness.list_runs() == []
 
@@ -118,7 +118,7 @@ def test_rerun_task_fails_with_reason_if_its_application_was_removed(
     end(harness, worker, "a", {"n": 2})
     harness.advance(seconds=1)
     assert harness.get_task(run, 1).state == TaskState.FAILED
-    assert "there is no program 'sim'" in (harness.get_task(run, 1).message or "")
+    assert "there is no application 'sim'" in (harness.get_task(run, 1).message or "")
 
 
 def test_runs_wait_while_targets_file_is_from_newer_release(harness: SchedulerHarness) -> None:

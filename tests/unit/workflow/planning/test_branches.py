@@ -37,16 +37,19 @@ def problems(**tasks: Any) -> str:
         ),
         (
             {"a": CALL, "b": {**CALL, "needs": [{"task": "a", "case": "x"}]}},
-            "'a' has no cases, because it is no switch",
+            "'a' is not a switch, so it has no cases",
         ),
         (
             {"s": SWITCH, "b": {**CALL, "needs": [{"task": "s", "case": "tow"}]}},
             "has no case 'tow'; did you mean 'two'?",
         ),
-        ({"a": CALL, "b": {**CALL, "needs": ["a", {"task": "a", "on": "failed"}]}}, "'a' stands here twice"),
+        ({"a": CALL, "b": {**CALL, "needs": ["a", {"task": "a", "on": "failed"}]}}, "'a' is listed twice"),
         ({"a": CALL, "b": {**CALL, "needs": [7]}}, "tasks.b.needs[0]: expected a task's name, or {task: …, on: …}"),
         ({"a": CALL, "b": {**CALL, "needs": [{"task": "a", "added": True}]}}, "unknown field 'added'"),
-        ({"a": CALL, "b": {**CALL, "needs": ["a"], "recovers": True}}, "tasks.b: recovers: it follows no failure"),
+        (
+            {"a": CALL, "b": {**CALL, "needs": ["a"], "recovers": True}},
+            "tasks.b: recovers: the task does not depend on a failure",
+        ),
         ({"a": {**CALL, "when": "params.items"}}, "tasks.a.when: expected true or false, got a list"),
         ({"a": {**CALL, "when": "params.n > 1 }} or {{ 2"}}, "expected one expression"),
         ({"a": {**CALL, "when": "params.m"}}, "tasks.a.when: params.m: the workflow has no such parameter"),
@@ -64,7 +67,7 @@ def test_join_of_mutually_exclusive_branches_is_rejected() -> None:
     tasks: dict[str, Any] = {"s": SWITCH, "one": one, "two": two, "then": {**CALL, "needs": ["two"]}}
     description = problems(**tasks, after={**CALL, "needs": ["one", "then"]})
     assert (
-        "tasks.after: it would always be skipped: of 'one' and 'then' one at most goes on, as 's' decides"
+        "tasks.after: the task would always be skipped: 'one' and 'then' are mutually exclusive branches of 's'"
         in description
     )
     plan({**tasks, "after": {**CALL, "needs": ["one", "then"], "join": "none_failed"}})
@@ -112,7 +115,7 @@ def test_switch_without_value_selects_first_true_case() -> None:
             )
             == case
         )
-    with pytest.raises(TaskFailedError, match="task 's': no case holds, and it has no default"):
+    with pytest.raises(TaskFailedError, match="task 's': no case matches, and the switch has no default"):
         evaluate_switch(
             plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {}, eval_budget=EvaluationBudget()
         )

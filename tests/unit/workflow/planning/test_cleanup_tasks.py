@@ -34,10 +34,16 @@ def test_cleanup_task_waits_for_all_direct_dependents_of_its_task() -> None:
     ("tasks", "description"),
     [
         ({"b": {"cleanup": {"of": "c"}}}, "tasks.b.cleanup.of: there is no task 'c'"),
-        ({"b": {"cleanup": {"of": "a"}, "needs": ["a"]}}, "can need no other task"),
-        ({"b": {"cleanup": {"of": "a"}}, "c": {"needs": ["b"]}}, "tasks.c: it needs 'b', which belongs to the end"),
-        ({"b": {"cleanup": {"of": "a"}}, "c": {"cleanup": {"of": "b"}}}, "'b' belongs to the end of the run itself"),
-        ({"b": {"cleanup": {"of": "b"}}}, "'b' belongs to the end"),
+        ({"b": {"cleanup": {"of": "a"}, "needs": ["a"]}}, "cannot have needs"),
+        (
+            {"b": {"cleanup": {"of": "a"}}, "c": {"needs": ["b"]}},
+            "tasks.c: cannot depend on 'b', which is a cleanup task",
+        ),
+        (
+            {"b": {"cleanup": {"of": "a"}}, "c": {"cleanup": {"of": "b"}}},
+            "'b' is itself a cleanup or finally task, so it cannot have a cleanup",
+        ),
+        ({"b": {"cleanup": {"of": "b"}}}, "'b' is itself a cleanup or finally task"),
     ],
 )
 def test_invalid_cleanup_task_is_rejected(tasks: dict[str, Any], description: str) -> None:
@@ -56,5 +62,5 @@ def test_too_many_cleanup_dependencies_are_rejected() -> None:
 
 
 def test_cleanup_task_cannot_be_in_finally() -> None:
-    with pytest.raises(InvalidWorkflowError, match="both a cleanup task and a task of finally"):
+    with pytest.raises(InvalidWorkflowError, match="both a cleanup task and a finally task"):
         edges({"a": CALL, "b": {**CALL, "cleanup": {"of": "a"}}}, **{"finally": ["b"]})

@@ -52,7 +52,9 @@ def only_problem(tasks, **top):
     return found[0]
 
 
-TASK_NAME_RULE = "a task's name has 1 to 128 letters, digits, dots, - and _, and begins and ends with a letter or digit"
+TASK_NAME_RULE = (
+    "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit"
+)
 WEATHER = {
     "workflow": "seattle-weather",
     "version": "1",
@@ -213,11 +215,11 @@ def test_all_problems_are_reported_together():
     assert found == (
         "version: expected text, got the number 1.0 (put it in quotes)",
         "tasks.a.need: unknown field 'need'; did you mean 'needs'?",
-        "tasks.b.job: says no command: write argv: [PROGRAM, ARGUMENT, …] or shell: SCRIPT",
+        "tasks.b.job: the command is missing; write argv: [PROGRAM, ARGUMENT, …] or shell: SCRIPT",
         "tasks.b.job.argvs: unknown field 'argvs'; did you mean 'argv'?",
         "tasks.c.job.argv[0]: params.x: the workflow has no such parameter",
         "tasks.c.needs[0]: there is no task 'bb'; did you mean 'b'?",
-        f"tasks.-: '-' is no name: {TASK_NAME_RULE}",
+        f"tasks.-: '-' is not a valid name: {TASK_NAME_RULE}",
     )
 
 
@@ -228,39 +230,40 @@ def test_all_problems_are_reported_together():
         ({"job": {"argv": "a \x1b[J"}}, "tasks.t.job.argv: expected a list, got the text 'a \\x1b[J'; write [a, �[J]"),
         ({"job": {"argv": []}}, "tasks.t.job.argv: must not be empty"),
         ({"job": {"argv": [None]}}, "tasks.t.job.argv[0]: expected text, got nothing (null)"),
-        ({"job": {"argv": ["a"], "shell": "b"}}, "tasks.t.job: has argv and shell; keep one of them"),
-        ({"job": {"argv": ["a"], "files": {"../x": "y"}}}, "must be a path below the run's folder"),
+        ({"job": {"argv": ["a"], "shell": "b"}}, "tasks.t.job: has both argv and shell; keep one of them"),
+        ({"job": {"argv": ["a"], "files": {"../x": "y"}}}, "must be a relative path inside the run directory"),
         ({"job": {"argv": ["a"], "files": {"x": "y" * 300_000}}}, "more than 256 KiB"),
         ({"job": {"argv": ["a"], "env": {"A B": "y"}}}, "tasks.t.job.env.A B"),
         ({"job": ["a"]}, "tasks.t.job: expected a mapping, got a list"),
-        ({"job": {"argv": ["a"], "container": "x"}}, "tasks.t.job.container: 'container' is not built yet"),
-        ({"job": {"argv": ["a"], "limits": "x"}}, "'limits'; a task has limits: [NAME], beside its job:"),
-        ({**JOB, "if": "true"}, "tasks.t.if: unknown field 'if'; a task has when: EXPRESSION"),
-        ({**JOB, "loop": ["a"]}, "tasks.t.loop: unknown field 'loop'; a task has for_each: [ITEM, …]"),
-        ({**JOB, "trigger_rule": "all_done"}, "a task that follows a failure has join: all_done"),
+        ({"job": {"argv": ["a"], "container": "x"}}, "tasks.t.job.container: 'container' is not supported yet"),
+        ({"job": {"argv": ["a"], "limits": "x"}}, "'limits'; write limits: [NAME] in the task, next to job:"),
+        ({**JOB, "if": "true"}, "tasks.t.if: unknown field 'if'; write when: EXPRESSION in a task"),
+        ({**JOB, "loop": ["a"]}, "tasks.t.loop: unknown field 'loop'; write for_each: [ITEM, …] in a task"),
+        ({**JOB, "trigger_rule": "all_done"}, "to run a task after a failure, write join: all_done"),
         ({"stage": []}, "tasks.t.stage: must not be empty"),
         ({"stage": {"from": "a"}}, "tasks.t.stage: expected a list of {from: …, to: …}, got a mapping"),
-        ({"stage": [{"from": "a", "to": "b"}]}, "tasks.t.stage[0]: from or to needs a scheme"),
+        ({"stage": [{"from": "a", "to": "b"}]}, "tasks.t.stage[0]: from or to must be a URL"),
         ({"stage": [{"from": "https://a", "to": "gopher://b"}]}, "by file:, http:, https:, sftp:, scp:, not gopher:"),
-        ({"stage": [{"from": "https://a", "to": "/etc/passwd"}]}, "must be a path below the run's folder"),
-        ({"stage": [{"from": "../x", "to": "file:y"}]}, "must be a path below the run's folder"),
-        ({"stage": [{"from": "https://a/x", "to": "sub/"}]}, "'sub/' names a folder: add the name of the file"),
-        ({"stage": [{"from": "https://a/*", "to": "sub/"}]}, "'sub/' names a folder: add the name of the file"),
-        ({"stage": [{"from": "file:a/", "to": "b"}]}, "from names a folder, so to has to name one, too: b/"),
-        ({"stage": [{"from": "file:a/", "to": "b/", "sha256": "a" * 64}]}, "sha256 is that of one file"),
-        ({"stage": [{"from": "a/../*", "to": "file:b/"}]}, "must be a path below the run's folder"),
-        ({"stage": [{"from": "ssh://host/a", "to": "b"}]}, "not ssh:; use sftp:, which the same servers speak"),
-        ({"stage": [{"from": "scp://host/a/*", "to": "b/"}]}, "scp: stages single files"),
-        ({"stage": [{"from": "a/", "to": "scp://host/b/"}]}, "scp: stages single files"),
-        ({"stage": [{"from": "https://a", "to": "b", "sha256": "x"}]}, "64 of 0-9 and a-f"),
-        ({"stage": [{"from": "b", "to": "file:x", "sha256": "a" * 64}]}, "leave it out for outgoing ones"),
+        ({"stage": [{"from": "https://a", "to": "/etc/passwd"}]}, "must be a relative path inside the run directory"),
+        ({"stage": [{"from": "../x", "to": "file:y"}]}, "must be a relative path inside the run directory"),
+        ({"stage": [{"from": "https://a/x", "to": "sub/"}]}, "'sub/' is a directory; add the file name"),
+        ({"stage": [{"from": "https://a/*", "to": "sub/"}]}, "'sub/' is a directory; add the file name"),
+        ({"stage": [{"from": "file:a/", "to": "b"}]}, "`from` is a directory, so `to` must be one too: b/"),
+        ({"stage": [{"from": "file:a/", "to": "b/", "sha256": "a" * 64}]}, "sha256 applies to a single file"),
+        ({"stage": [{"from": "a/../*", "to": "file:b/"}]}, "must be a relative path inside the run directory"),
+        ({"stage": [{"from": "ssh://host/a", "to": "b"}]}, "not ssh:; use sftp:, which the same servers support"),
+        ({"stage": [{"from": "scp://host/a/*", "to": "b/"}]}, "scp: can stage only single files"),
+        ({"stage": [{"from": "a/", "to": "scp://host/b/"}]}, "scp: can stage only single files"),
+        ({"stage": [{"from": "https://a", "to": "b", "sha256": "x"}]}, "64 characters of 0-9 and a-f"),
+        ({"stage": [{"from": "b", "to": "file:x", "sha256": "a" * 64}]}, "remove it for outgoing ones"),
         ({"stage": [{"frm": "https://a", "to": "b", "from": "x:y"}]}, "unknown field 'frm'; did you mean 'from'?"),
         ({"env": {"manager": "conda"}}, "tasks.t.env.manager: expected 'venv', got the text 'conda'"),
         ({"env": {"requirements": ["--index-url=x"]}}, "options do not belong here"),
         ({"env": {"python": 3.11}}, "tasks.t.env.python: expected text, got the number 3.11 (put it in quotes)"),
-        ({"env": {"python": "latest"}}, "no version of Python such as '3.11'"),
-        ({"call": {"function": "thumb"}}, "tasks.t.call.function: 'thumb' is no function such as images.thumbnail"),
-        ({"call": {"function": "{{ params.x }}.y"}}, "is no function"),
+        ({"env": {"python": "latest"}}, "not a Python version such as '3.11'"),
+        ({"call": {"function": "thumb"}}, ("tasks.t.call.function: 'thumb' is not a valid function name; "
+"write APP.NAME, such as images.thumbnail")),
+        ({"call": {"function": "{{ params.x }}.y"}}, "is not a valid function name"),
         ({"call": {"function": "a.b", "once": "yes"}}, "tasks.t.call.once: expected true or false, got the text 'yes'"),
         ({**JOB, "priority": 12}, "tasks.t.priority: must be at most 9, not 12"),
         ({**JOB, "priority": True}, "tasks.t.priority: expected a whole number, got true"),
@@ -278,34 +281,36 @@ def test_all_problems_are_reported_together():
         ({**JOB, "approve": "2h"}, "tasks.t.approve: expected true, or a mapping such as {timeout: 2h}, got the text"),
         ({**JOB, "approve": {"timeuot": 1}}, "tasks.t.approve.timeuot: unknown field 'timeuot'; did you mean"),
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
-        ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not built yet"),
+        ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not supported yet"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
         ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, framework; this one has job and call"),
-        ({}, "exactly one of env, stage, job, call, switch, workflow, framework; this one does not say what it does"),
+        ({}, "exactly one of env, stage, job, call, switch, workflow, framework; this one has none"),
         ("ls", "tasks.t: expected a mapping with one of env, stage, job, call, switch, workflow, framework, got the"),
-        ({"job": {"shell": "echo {{ params.x }}"}}, "tasks.t.job: shell: templates inside a script are refused"),
+        ({"job": {"shell": "echo {{ params.x }}"}}, "tasks.t.job: shell: templates are not allowed in a script"),
         ({"job": {"shell": ""}}, "expected the text of a script"),
         ({"job": {"argv": ["{% if x %}"]}}, "tasks.t.job.argv[0]: statements such as {% for %}"),
         ({"job": {"argv": ["{{ foo }}"]}}, "tasks.t.job.argv[0]: unknown name 'foo'"),
-        ({"job": {"argv": ["x"], "environment": "tt"}}, "environment: there is no task 'tt'; environment names"),
+        ({"job": {"argv": ["x"], "environment": "tt"}}, ("environment: there is no task 'tt'; "
+"environment must be the name of")),
         ({"job": {"argv": ["x"], "environment": "t"}}, "tasks.t.job.environment: the task 't' is not an env task"),
         ({"job": {"argv": ["x"], "environment": {}}}, "environment: expected an env task's name, got a mapping"),
         ({"job": "echo hi"}, 'expected a mapping, got the text \'echo hi\'; write {shell: "echo hi"}'),
-        ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; a command is job: {argv: [PROGRAM"),
+        ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; write job: {argv: [PROGRAM"),
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
         ({**JOB, "retry": {"times": 3}}, "tasks.t.retry.times: unknown field 'times'; write retry: 3"),
         ({**JOB, "retry": "many"}, "tasks.t.retry: expected a number of retries, such as 3, or a mapping"),
-        ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, "staged by file:, http:, https:, sftp:, scp:, not gopher:"),
-        ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: only fetches; files go to file: or sftp:"),
+        ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, ("staging supports file:, http:, https:, sftp:, scp:, "
+"not gopher:")),
+        ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: supports only downloads; upload with file: or sftp:"),
         ({"env": {"requirements": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
         ({"env": {"requirements": ["not a package!"]}}, "'not a package!' is not a requirement"),
-        ({"env": {"python": "2.7"}}, "'2.7' is no version of Python such as '3.11'"),
+        ({"env": {"python": "2.7"}}, "'2.7' is not a Python version such as '3.11'"),
         ({"call": {"function": "a.b", "args": {"x": "{{ 99999999999999999999 }}"}}}, "between -2^63 and 2^63"),
         ({"job": {"argv": ["a\0"]}}, "text cannot contain the character NUL"),
         ({"job": {"argv": [float("nan")]}}, "a number must be finite"),
         ({"call": {"function": "a.b", "args": {"x": 2**70}}}, "write a larger one as text"),
-        ({"call": {"function": "a.b", "args": {"x": object()}}}, "a Python object is no JSON value"),
-        ({"call": {"function": "a.b", "args": {1: 2}}}, "the number 1 is used as a name"),
+        ({"call": {"function": "a.b", "args": {"x": object()}}}, "a Python object is not a JSON value"),
+        ({"call": {"function": "a.b", "args": {1: 2}}}, "the number 1 is used as a key"),
         ({"call": {"function": "a.b", "args": {"x": "\ud800"}}}, "lone surrogate"),
     ],
 )  # fmt: skip
@@ -322,11 +327,11 @@ def test_invalid_task_has_clear_error_message(task, description):
         ({"params": {"x": {"type": "int"}}}, "params.x.type: expected 'string', 'integer'"),
         ({"params": {"x": {"type": "integer", "default": "z"}}}, "default: expected a whole number, got the text 'z'"),
         ({"params": {"x": {"required": True, "default": 1}}}, "contradict"),
-        ({"params": {"x y": 1}}, "'x y' is no name"),
-        ({"workflow": "A"}, "workflow: 'A' is no name"),
+        ({"params": {"x y": 1}}, "'x y' is not a valid name"),
+        ({"workflow": "A"}, "workflow: 'A' is not a valid name"),
         ({"tasks": {}}, "tasks: a workflow needs at least one task"),
         ({"tasks": []}, "tasks: expected a mapping, got a list"),
-        ({"tasks": dict.fromkeys(map(str, range(MAX_TASKS + 1)), JOB)}, "a workflow has at most 100000"),
+        ({"tasks": dict.fromkeys(map(str, range(MAX_TASKS + 1)), JOB)}, "a workflow can have at most 100000"),
     ],
 )  # fmt: skip
 def test_invalid_top_level_field_has_clear_error_message(top, description):
@@ -390,7 +395,7 @@ def test_template_comparison_work_is_limited(poll, p, q):
     polls = f"{{{{ [{', '.join([poll] * 60)}] | length }}}}"
     definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": polls}}}}, params={"p": p, "q": q})
 
-    with pytest.raises(InvalidWorkflowError, match="may look through"):
+    with pytest.raises(InvalidWorkflowError, match="may scan at most"):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
@@ -408,21 +413,19 @@ def test_workflow_size_limit_counts_serialized_bytes(monkeypatch):
     monkeypatch.setattr("warrener.workflow.spec.workflow.MAX_WORKFLOW_BYTES", size_bytes)
     WorkflowDefinition.parse(definition)
     monkeypatch.setattr("warrener.workflow.spec.workflow.MAX_WORKFLOW_BYTES", size_bytes - 1)
-    assert [*problems(definition)] == [
-        f"the workflow: it has {size_bytes:,} bytes, and {size_bytes - 1:,} are taken at most"
-    ]
-    with pytest.raises(InvalidWorkflowError, match=r"f\.yaml: it has 1,200 bytes"):
+    assert [*problems(definition)] == [f"the workflow: has {size_bytes:,} bytes, and the maximum is {size_bytes - 1:,}"]
+    with pytest.raises(InvalidWorkflowError, match=r"f\.yaml: has 1,200 bytes"):
         parse_yaml("щ" * 600, "f.yaml")
 
 
 @pytest.mark.parametrize("no_workflow", [None, [], "x", 1])
 def test_workflow_that_is_not_mapping_is_rejected(no_workflow):
-    assert "a workflow is a mapping" in problems(no_workflow)[0]
+    assert "a workflow must be a mapping" in problems(no_workflow)[0]
 
 
 def test_dependency_cycle_is_reported():
     tasks = {"a": {**JOB, "needs": ["b"]}, "b": {**JOB, "needs": ["c"]}, "c": {**JOB, "needs": ["a"]}, "d": JOB}
-    assert "needs itself in a circle: a → b → c → a" in only_problem(tasks)
+    assert "dependency cycle: a → b → c → a" in only_problem(tasks)
 
 
 def test_task_that_uses_its_own_output_is_cycle():
@@ -482,7 +485,7 @@ def test_all_invalid_parameters_are_reported_together():
 
 
 def test_parameter_that_makes_spec_invalid_is_rejected_at_submission():
-    with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.stage\[0\]: '/etc/x' must be a path below"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.stage\[0\]: '/etc/x' must be a relative path inside"):
         plan({"t": {"stage": [{"from": "file:x", "to": "{{ params.to }}"}]}}, {"to": "/etc/x"}, params={"to": ""})
     tasks = {"t": {"job": {"argv": ["x", "{{ params.o.b }}", "{{ tasks.u.output }}"]}}, "u": JOB}
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.job\.argv\[1\]: params.o has no 'b'; it has a"):
@@ -571,7 +574,7 @@ def test_cycle_is_reported_if_and_only_if_one_exists(graph):
     try:
         WorkflowDefinition.parse(workflow(as_tasks(count, edges)))
     except InvalidWorkflowError as refused:
-        displayed = refused.problems[0].split("circle: ")[1].split(";")[0].split(" → ")
+        displayed = refused.problems[0].split("cycle: ")[1].split(";")[0].split(" → ")
         steps = [int(name[1:]) for name in displayed]
         assert steps[0] == steps[-1]
         assert set(pairwise(steps)) <= edges
@@ -740,9 +743,12 @@ def test_template_invalid_for_every_run_is_rejected_at_parse_time(template):
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
-        ({"retry": {"grow": {"timeout": "2x"}}}, "retry.grow.timeout: the task has no timeout that could grow"),
-        ({"retry": {"grow": {"memory": "2x"}}}, "retry.grow.memory: the task has no memory that could grow"),
-        ({"timeout": "2h", "retry": {"grow": {"timeout": ["1h"]}}}, "the first step must be longer than the timeout"),
+        ({"retry": {"grow": {"timeout": "2x"}}}, "retry.grow.timeout: the task sets no timeout to grow"),
+        ({"retry": {"grow": {"memory": "2x"}}}, "retry.grow.memory: the task sets no memory to grow"),
+        (
+            {"timeout": "2h", "retry": {"grow": {"timeout": ["1h"]}}},
+            "the first step must be longer than the task's timeout",
+        ),
     ],
 )
 def test_retry_grow_requires_valid_base_value(fields, description):
@@ -771,9 +777,9 @@ def test_default_retry_grow_is_ignored_for_task_without_that_field():
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
-        *(({word: True}, f"'{word}' is not built yet") for word in ("gang", "preemptible")),
-        ({"job": {"argv": ["x"], "resources": {"memory": "auto"}}}, "memory: 'auto' is not built yet"),
-        ({"hold": True}, "waits for a person has approve: true"),
+        *(({word: True}, f"'{word}' is not supported yet") for word in ("gang", "preemptible")),
+        ({"job": {"argv": ["x"], "resources": {"memory": "auto"}}}, "memory: 'auto' is not supported yet"),
+        ({"hold": True}, "wait for manual approval, write approve: true"),
     ],
 )
 def test_reserved_field_is_rejected_with_specific_message(fields: dict[str, object], description: str) -> None:
@@ -810,8 +816,8 @@ def test_invalid_sub_workflow_is_not_reported_as_missing() -> None:
     with pytest.raises(InvalidWorkflowError) as refusal:
         WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})
     above, within = refusal.value.problems
-    assert above == "tasks.one.workflow: its workflow sub has a problem, named beside this one"
-    assert "say approve on the task that has to wait" in within
+    assert above == "tasks.one.workflow: the sub-workflow sub is invalid; see the other errors"
+    assert "put approve on the task that has to wait" in within
 
 
 @pytest.mark.parametrize(

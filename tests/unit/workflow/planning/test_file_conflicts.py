@@ -36,7 +36,7 @@ def writes(*outputs: str, **fields: Any) -> dict[str, Any]:
 def test_concurrent_tasks_with_overlapping_outputs_are_rejected(one: str, other: str) -> None:
     (description,) = problems({"a": writes(one), "b": writes(other)})
     assert "may write" in description
-    assert "at the same time: let one of the two need the other" in description
+    assert "at the same time; make one of the two tasks depend on the other" in description
 
 
 @pytest.mark.parametrize("given", ["data", "data/x", "."])
@@ -45,7 +45,10 @@ def test_input_that_concurrent_task_may_write_is_rejected(given: str) -> None:
         assert problems({"a": job([given])})
         return
     assert problems({"a": writes("data"), "b": job([given])}) == [
-        f"tasks.b.job.inputs: {given}: 'a' may write data at the same time: let one of the two need the other"
+        (
+            f"tasks.b.job.inputs: {given}: 'a' may write data at the same time; "
+            "make one of the two tasks depend on the other"
+        )
     ]
 
 
@@ -72,7 +75,7 @@ def test_tasks_limited_to_one_at_a_time_may_write_same_file() -> None:
 
 def test_concurrent_map_items_need_distinct_outputs() -> None:
     (description,) = problems({"a": writes("x", for_each=[1, 2])})
-    assert "each item would write x: let the name tell them apart, as {{ item }} does" in description
+    assert "every item would write x; make the name unique, for example with {{ item }}" in description
     assert not problems({"a": writes("x-{{ item }}", for_each=[1, 2])})
     assert not problems({"a": writes("x", for_each=[1])})
     assert not problems({"a": writes("x", for_each={"over": [1, 2], "max_parallel": 1})})
@@ -108,7 +111,7 @@ def brings(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
 ])  # fmt: skip
 def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -> None:
     (description,) = problems({"a": brings("a"), "b": other, "c": job()})
-    assert "'b' writes a different run.sh" in description
+    assert "'b' may write a different run.sh" in description
 
 
 @pytest.mark.parametrize("other", [
@@ -141,7 +144,7 @@ def stages(source: str, to: str, **fields: Any) -> dict[str, Any]:
 ])  # fmt: skip
 def test_staging_different_files_to_one_path_at_the_same_time_is_rejected(tasks: dict[str, Any]) -> None:
     (description,) = problems(tasks)
-    assert "give each a name of its own" in description or "each item would write" in description
+    assert "use different destinations" in description or "every item would write" in description
 
 
 @pytest.mark.parametrize("tasks", [

@@ -29,7 +29,7 @@ def items(**fields: Any) -> list[Any]:
     ],
 )
 def test_matrix_too_expensive_to_expand_is_rejected(fields: dict[str, Any]) -> None:
-    with pytest.raises(TemplateError, match="too long to combine"):
+    with pytest.raises(TemplateError, match="too long to expand"):
         items(**fields)
 
 
@@ -45,5 +45,5 @@ def test_large_matrix_within_limits_is_expanded() -> None:
 def test_all_keys_of_map_share_one_evaluation_budget() -> None:
     costly = "(params.long == params.long) ~ '-' ~ item"
     assert len(items(over=DIGITS, key=costly)) == 10
-    with pytest.raises(TemplateError, match="may look through"):
+    with pytest.raises(TemplateError, match="may scan at most"):
         items(over=list(range(1_000)), key=costly)

@@ -37,12 +37,12 @@ def test_declared_task_overrides_generated_task_of_same_name() -> None:
 def test_rerun_generator_replaces_only_its_own_workflows() -> None:
     other = {"tasks": {"z": {"workflow": "part"}}, "workflows": {"part": {"tasks": {"stay": CALL}}}}
     assert add_generated_tasks(GROWN, "a", other)["workflows"] == other["workflows"]
-    with pytest.raises(InvalidWorkflowError, match="part: the run has one of this name"):
+    with pytest.raises(InvalidWorkflowError, match="part: the run already uses this name"):
         add_generated_tasks(GROWN, "x", other)
 
 
 def test_name_conflict_error_names_generator_of_existing_task() -> None:
-    with pytest.raises(InvalidWorkflowError, match="inner: 'a' has added one of this name"):
+    with pytest.raises(InvalidWorkflowError, match="inner: 'a' has already added a task with this name"):
         add_generated_tasks(GROWN, "x", {"tasks": {"inner": CALL}})
 
 
@@ -71,5 +71,5 @@ def test_dependency_on_generated_tasks_inherits_condition() -> None:
 
 @pytest.mark.parametrize("text", [{"adds": True}, {"abort_on": {"exit": 1}}])
 def test_sub_workflow_task_cannot_generate_tasks_or_abort(text: dict[str, Any]) -> None:
-    with pytest.raises(InvalidWorkflowError, match="a task with workflow"):
+    with pytest.raises(InvalidWorkflowError, match="a sub-workflow task"):
         WorkflowDefinition.parse({**FILE, **MORE, "tasks": {"a": {"workflow": "part", **text}}})

@@ -43,14 +43,12 @@ def test_exponential_number_of_nested_tasks_is_rejected(each: dict[str, Any], ta
     levels: dict[str, Any] = {
         f"w{n}": {"tasks": {f"t{t}": {"workflow": f"w{n + 1}", **each} for t in range(tasks)}} for n in range(8)
     }
-    with pytest.raises(
-        InvalidWorkflowError, match=r"workflows: with the workflows that it runs, it has [0-9,]{9,} tasks"
-    ):
+    with pytest.raises(InvalidWorkflowError, match=r"workflows: the workflow has [0-9,]{9,} tasks"):
         parse(one={"tasks": {"a": {"workflow": "w0"}}}, **levels, w8={"tasks": {"b": JOB}})
 
 
 def test_workflow_with_sub_workflows_has_lower_size_limit() -> None:
     with pytest.raises(
-        InvalidWorkflowError, match=r"workflows: a workflow with others within it has 524,288 characters"
+        InvalidWorkflowError, match=r"workflows: a workflow with sub-workflows can have at most 524,288 characters"
     ):
         parse(one={"tasks": {"b": {"job": {"argv": ["x" * 600_000]}}}})

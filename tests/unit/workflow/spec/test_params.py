@@ -55,19 +55,21 @@ def definition_refusal(spec, tasks=None):
         ({"pattern": "[A-Z]{4}"}, "KSEA", "KSEA; rm", "the text 'KSEA; rm' does not match the pattern [A-Z]{4}"),
         ({"pattern": "a|b"}, "b", "ab", "does not match"),
         ({"pattern": r"\w+"}, "a_1", "ä", "does not match"),
-        ({"pattern": "a*"}, "a" * MAX_MATCH_LENGTH, "a" * (MAX_MATCH_LENGTH + 1), "a text with a pattern has 10,000 at most"),
-        ({"type": "file"}, "/data/rain.csv", "rain.csv", "expected the whole path of a file on the workers"),
-        ({"type": "file"}, "/data/ä %.csv", "/data/../etc/passwd", "expected the whole path of a file on the workers"),
-        ({"type": "file"}, "/a", "/data/", "expected the whole path of a file on the workers"),
-        ({"type": "file"}, "/a", "/" + "a" * 5000, "a path has 4,096 characters at most"),
-        ({"type": "url"}, "https://example.org/a?b=c", "example.org/a", "expected a URL, as https://host/path"),
+        ({"pattern": "a*"}, "a" * MAX_MATCH_LENGTH, "a" * (MAX_MATCH_LENGTH + 1),
+         "a value with a pattern can have at most 10,000"),
+        ({"type": "file"}, "/data/rain.csv", "rain.csv", "expected the absolute path of a file on the workers"),
+        ({"type": "file"}, "/data/ä %.csv", "/data/../etc/passwd",
+         "expected the absolute path of a file on the workers"),
+        ({"type": "file"}, "/a", "/data/", "expected the absolute path of a file on the workers"),
+        ({"type": "file"}, "/a", "/" + "a" * 5000, "a path can have at most 4,096 characters"),
+        ({"type": "url"}, "https://example.org/a?b=c", "example.org/a", "expected a URL such as https://host/path"),
         ({"type": "url"}, "http://[2001:db8::1]:80/", "ftp://example.org/a", "expected a URL"),
         ({"type": "url"}, "http://h", "file:/etc/passwd", "expected a URL"),
         ({"type": "url"}, "http://h", "https://h/a b", "expected a URL"),
         ({"type": "url"}, "http://h", "https://h:99999/", "expected a URL"),
-        ({"type": "url"}, "http://h", "https://ana:pw@h/", "a URL with a user or password is not taken"),
-        ({"type": "secret"}, "secret://token", "hunter2", "expected the name of a secret, as secret://NAME"),
-        ({"type": "secret"}, "secret://a.b-c", "secret://../x", "expected the name of a secret"),
+        ({"type": "url"}, "http://h", "https://ana:pw@h/", "the URL must not contain a user name or password"),
+        ({"type": "secret"}, "secret://token", "hunter2", "expected a secret reference, secret://NAME"),
+        ({"type": "secret"}, "secret://a.b-c", "secret://../x", "expected a secret reference"),
     ],
 )  # fmt: skip
 def test_values_and_defaults_must_satisfy_constraints(spec, right, wrong, description):
@@ -94,15 +96,15 @@ def test_optional_parameter_may_be_null():
 @pytest.mark.parametrize(
     ("spec", "description"),
     [
-        ({"min": 3, "max": 1}, "params.x: min (3) is larger than max (1), so no value would do"),
+        ({"min": 3, "max": 1}, "params.x: min (3) is larger than max (1), so no value is valid"),
         ({"type": "string", "min": 3}, "params.x.min: min is for numbers, and this parameter is text"),
         ({"type": "integer", "pattern": "a"}, "pattern is for text, and this parameter is a whole number"),
         ({"pattern": "("}, "params.x.pattern: cannot be used: unclosed group"),
         ({"pattern": "a)|(b"}, "params.x.pattern: cannot be used: unopened group"),
         ({"pattern": "(?=a)"}, "look-around"),
         ({"pattern": "(?i)a"}, "write both cases, as in [A-Za-z]"),
-        ({"pattern": r"\p{L}"}, r"classes such as \p{L} are not taken"),
-        ({"pattern": "(a{100}){100}"}, "params: the patterns are too long together: 2,000 signs"),
+        ({"pattern": r"\p{L}"}, r"classes such as \p{L} are not supported"),
+        ({"pattern": "(a{100}){100}"}, "params: the patterns exceed 2,000 characters in total"),
         ({"choices": []}, "params.x.choices: must not be empty"),
         ({"choices": ["a", 1], "type": "string"}, "params.x.choices[1]: expected text, got the number 1"),
         ({"min": "1"}, "params.x.min: expected a"),
@@ -126,8 +128,9 @@ def test_secret_parameter_is_allowed_only_as_whole_job_env_value():
         {"argv": ["a", "{{ params.x }}"]},
         {"argv": ["a"], "env": {"KEY": "Bearer {{ params.x }}"}},
     ):
-        assert "params.x is a secret, which is read for a job's env alone" in definition_refusal(
-            {"type": "secret"}, {"t": {"job": wrong}}
+        assert (
+            "params.x is a secret, which can be used only as a whole value in the env of a job"
+            in definition_refusal({"type": "secret"}, {"t": {"job": wrong}})
         )
 
 

@@ -34,14 +34,14 @@ def test_sizes_are_parsed_with_units():
 @pytest.mark.parametrize(
     ("resources", "description"),
     [
-        ({"memory": 4}, "memory: 4 bytes are too few; write the unit, as in 500MB or 4GiB"),
-        ({"memory": "4"}, "memory: 4 bytes are too few; write the unit, as in 500MB or 4GiB"),
-        ({"memory": "much"}, "memory: 'much' is no size; write 500MB, 10GB, 2TB, or 10GiB"),
-        ({"disk": "9999999TB"}, "disk: no host has more than 1024 TiB"),
+        ({"memory": 4}, "memory: 4 bytes is too small; add a unit, as in 500MB or 4GiB"),
+        ({"memory": "4"}, "memory: 4 bytes is too small; add a unit, as in 500MB or 4GiB"),
+        ({"memory": "much"}, "memory: 'much' is not a valid size; write 500MB, 10GB, 2TB, or 10GiB"),
+        ({"disk": "9999999TB"}, "disk: must be at most 1024 TiB"),
         ({"cpus": 0}, "cpus: must be at least 0.01, not 0"),
         ({"gpus": 1.5}, "gpus: expected a whole number, got the number 1.5"),
         ({"cpu": 1}, "cpu: unknown field 'cpu'; did you mean 'cpus'?"),
-        ({"time": "{{ run.id }}"}, "time: it is the timeout of the task, which cannot be a template"),
+        ({"time": "{{ run.id }}"}, "time: this sets the task's timeout, which cannot be a template"),
         ("{{ run.id }}", "resources: expected a mapping such as {cpus: 4, memory: 8GiB}"),
     ],
 )
@@ -66,7 +66,7 @@ def test_resources_time_overrides_default_timeout():
 
 def test_conflicting_time_and_timeout_are_rejected():
     assert problems({"time": "2h"}, timeout="3h") == (
-        "tasks.t.job.resources.time: is not the timeout of the task, and both mean the same; write one of the two",
+        "tasks.t.job.resources.time: conflicts with the task's timeout, which means the same; set only one of the two",
     )
 
 

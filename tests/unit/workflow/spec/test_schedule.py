@@ -18,15 +18,15 @@ DAILY = {"cron": "@daily"}
 @pytest.mark.parametrize(
     ("schedule", "description"),
     [
-        ({}, "schedule: say when it fires"),
+        ({}, "schedule: specify when the schedule fires"),
         (7, "schedule: expected a mapping"),
         ("* * * * * *", "schedule.cron: a cron expression has five fields"),
         ({"cron": ["@daily", "0/40 * * * *"]}, "schedule.cron[1]: 0/40 has a step after a single value"),
         ({"cron": "61 * * * *"}, "'61' is not a valid minute"),
         ({"cron": "*/0 * * * *"}, "'*/0' is not a valid minute"),
-        ({"cron": "0 0 */2 * MON"}, "can be read in two ways"),
-        ({"cron": "0 0 8-31 * MON#1", "days": "both"}, "never comes"),
-        ({"every": "1500ms"}, "schedule.every: must be whole seconds"),
+        ({"cron": "0 0 */2 * MON"}, "which is ambiguous"),
+        ({"cron": "0 0 8-31 * MON#1", "days": "both"}, "never occurs"),
+        ({"every": "1500ms"}, "schedule.every: must be a whole number of seconds"),
         ({"at": "2026-03-29T02:30", "zone": "Europe/Berlin"}, "schedule.at: 2026-03-29T02:30 does not exist"),
         ({"at": "2026-10-25T02:30", "zone": "Europe/Berlin"}, "write 2026-10-25T02:30:00+02:00 or"),
         ({"at": "0001-01-01T00:00+14:00"}, "outside the years"),
@@ -34,24 +34,24 @@ DAILY = {"cron": "@daily"}
         ({**DAILY, "zone": "localtime"}, "schedule.zone: there is no time zone"),
         ({**DAILY, "from": "2026-02-02", "until": "2026-02-01"}, "schedule.until: must be later"),
         ({**DAILY, "except": "holydays"}, "did you mean 'holidays'?"),
-        ({**DAILY, "except": "0 0 * * SUN"}, "a calendar has whole days"),
+        ({**DAILY, "except": "0 0 * * SUN"}, "a calendar consists of whole days"),
         ({**DAILY, "except": "* * 1 * SUN"}, "both day fields"),
-        ({**DAILY, "except": "2026-02-02..2026-01-01"}, "the earlier one first"),
-        ({**DAILY, "except": "* * * * *"}, "leaves no day"),
+        ({**DAILY, "except": "2026-02-02..2026-01-01"}, "must begin with the earlier date"),
+        ({**DAILY, "except": "* * * * *"}, "excludes every day"),
         ({**DAILY, "except": ["* * * * 1"] * 21}, "too many entries"),
         ({**DAILY, "anchor": "2026-01-01"}, "schedule.anchor: has no effect without `every`"),
-        ({"every": "1h", "except": "holidays", "shift": "next"}, "only the fires of a cron line"),
-        ({**DAILY, "misfire": "skip", "catch_up": "1d"}, "catches nothing up"),
-        ({**DAILY, "max_waiting": 3}, "write `misfire: all`"),
-        ({**DAILY, "order": "newest_first", "overlap": "skip"}, "schedule.order: `overlap: skip` keeps no queue"),
+        ({"every": "1h", "except": "holidays", "shift": "next"}, "only the occurrences of a cron expression"),
+        ({**DAILY, "misfire": "skip", "catch_up": "1d"}, "has no effect with `misfire: skip`"),
+        ({**DAILY, "max_waiting": 3}, "set `misfire: all`"),
+        ({**DAILY, "order": "newest_first", "overlap": "skip"}, "schedule.order: has no effect with `overlap: skip`"),
         ({**DAILY, "overlapp": "skip"}, "did you mean 'overlap'?"),
         (DAILY, "the parameter day is required"),
         ({**DAILY, "params": {"dai": "x"}}, "did you mean 'day'?"),
         ({**DAILY, "params": {"day": 3}}, "schedule.params.day: expected text"),
-        ({**DAILY, "params": {"day": "{{ run.id }}"}}, "know only logical, previous and next"),
+        ({**DAILY, "params": {"day": "{{ run.id }}"}}, "can use only logical, previous and next"),
         ({**DAILY, "params": {"day": "{{ logical | dat }}"}}, "unknown filter"),
         ({**DAILY, "params": {"day": "{{ logical | date('YYYY') }}"}}, "as date('%Y') for the year"),
-        ({**DAILY, "params": {"day": "x" * 40_000}}, "are taken at most"),
+        ({**DAILY, "params": {"day": "x" * 40_000}}, "including its calendars, and the maximum is"),
     ],
 )
 def test_invalid_schedule_is_rejected(schedule: Any, description: str) -> None:
@@ -63,7 +63,7 @@ def test_invalid_schedule_is_rejected(schedule: Any, description: str) -> None:
 
 def test_sub_workflow_cannot_have_schedule() -> None:
     inner = {"i": {"schedule": DAILY, "tasks": {"a": job()}}}
-    with pytest.raises(InvalidWorkflowError, match="only the outermost"):
+    with pytest.raises(InvalidWorkflowError, match="only in the top-level workflow"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"workflow": "i"}}, "workflows": inner})
 
 
@@ -74,7 +74,7 @@ def test_sub_workflow_cannot_have_schedule() -> None:
         ({"cron": "0 0 */2 * *"}, "restarts in each month"),
         ({"every": "1d"}, "23 or 25 hours"),
         ({**DAILY, "zone": "Etc/GMT-1"}, "is UTC+1"),
-        ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only among the `max_waiting` oldest"),
+        ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only to the `max_waiting` oldest"),
     ],
 )
 def test_likely_mistake_gives_warning(schedule: Any, description: str) -> None:

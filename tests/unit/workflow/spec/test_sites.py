@@ -32,15 +32,15 @@ def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
 
 
 @pytest.mark.parametrize(("top", "tasks", "description"), [
-    ({"site": "east"}, {"a": STAGE | {"site": "west"}}, "staging works where its run has its folder, at site east"),
+    ({"site": "east"}, {"a": STAGE | {"site": "west"}}, "staging must run at site east"),
     ({}, {"a": ENV, "b": IN_ENV | {"site": "west"}}, "give this job and 'a' the same site"),
     ({}, {"a": ENV | {"site": "west"}, "b": IN_ENV}, "give this job and 'a' the same site"),
-    ({}, {"a": {"call": {"function": "app.f"}, "site": "west"}}, "it goes with env, stage and job"),
+    ({}, {"a": {"call": {"function": "app.f"}, "site": "west"}}, "allowed only for env, stage and job"),
     ({}, {"a": JOB | {"site": "l@job"}}, "expected the name of a site"),
     ({"site": ["a"]}, {"a": JOB}, "expected the name of a site"),
     ({"defaults": {"site": "east"}}, {"a": JOB}, "at the top"),
-    ({}, {"a": JOB | {"target": "hpc"}}, "belongs into the job"),
-    ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs into the task"),
+    ({}, {"a": JOB | {"target": "hpc"}}, "belongs in the job"),
+    ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs in the task"),
 ])  # fmt: skip
 def test_invalid_site_assignment_is_rejected(top: dict[str, Any], tasks: dict[str, Any], description: str) -> None:
     problems: list[Problem] = []

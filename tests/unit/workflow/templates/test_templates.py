@@ -97,7 +97,7 @@ def test_template_lists_its_references():
         ("{{ params.yaer }}", ["params has no 'yaer'", "did you mean 'year'?"]),
         ("{{ tasks.plot.output.pth }}", ["tasks.plot.output has no 'pth'", "did you mean 'path'?"]),
         ("{{ tasks.plot.output.zzz }}", ["it has path, items, keys"]),
-        ("{{ tasks.plot.output.items[3] }}", ["has no item 3: it has 1"]),
+        ("{{ tasks.plot.output.items[3] }}", ["has no item 3: its length is 1"]),
         ("{{ params['\\x1b[2J'] }}", ["params has no '�[2J'"]),
         ("{{ tasks.gone.output }}", ["no output of task 'gone'"]),
         ("{{ params.none.x }}", ["params.none is null"]),
@@ -109,12 +109,12 @@ def test_template_lists_its_references():
         ("{{ tasks.a-b.output }}", ["tasks['a-b']"]),
         ("{{ params.year | uper }}", ["unknown filter 'uper'", "did you mean 'upper'?"]),
         ("{{ params.year | upper }}", ["the filter 'upper' needs text"]),
-        ("{{ params.list | join('a', 'b') }}", ["is written join"]),
-        ("a {{ params.none }}", ["null cannot stand inside a text"]),
+        ("{{ params.list | join('a', 'b') }}", ["'join'; write join"]),
+        ("a {{ params.none }}", ["null cannot be inserted into text"]),
         ("{{ params.name * 3 }}", ["arithmetic needs numbers, not text"]),
         ("{{ params.year / 0 }}", ["cannot be computed", "zero"]),
-        ("{{ params.year % 0 }}", ["it divides by zero"]),
-        ("{{ params.year < 'a' }}", ["a number and text have no order"]),
+        ("{{ params.year % 0 }}", ["division by zero"]),
+        ("{{ params.year < 'a' }}", ["a number and text cannot be compared"]),
         ("{{ 'a' not in params.year }}", ["'in' cannot look for text in a number"]),
         ("{{ params.name | int }}", ["the filter 'int' needs a whole number, not the text 'Ana'"]),
         ("{{ params.list | float }}", ["the filter 'float' needs a number, not a list"]),
@@ -122,21 +122,21 @@ def test_template_lists_its_references():
         ("{{ params.name | abs }}", ["needs a number, not the text"]),
         ("{{ params.list | round }}", ["needs a number"]),
         ("{{ params.year | length }}", ["needs text, a list or an object, not the number"]),
-        ("{{ 'a' if true }}", ["needs its 'else'"]),
-        ("{{ params.year", ["'{{ params.year' cannot be read: it has no }} at its end"]),
-        ("{{ }}", ["there is nothing in it"]),
+        ("{{ 'a' if true }}", ["needs an 'else'"]),
+        ("{{ params.year", ["'{{ params.year' cannot be parsed: the closing }} is missing"]),
+        ("{{ }}", ["the template is empty"]),
         (
             "{{ params.year }} {{ params.year b }} …",
-            ["'{{ params.year b }} …' cannot be read: 'b' does not belong there"],
+            ["'{{ params.year b }} …' cannot be parsed: unexpected 'b'"],
         ),
-        ("{{ params.year ? 1 : 2 }}", ["'?' does not belong there"]),
-        ("{{ params.year + }}", ["something is missing before its }}"]),
+        ("{{ params.year ? 1 : 2 }}", ["unexpected '?'"]),
+        ("{{ params.year + }}", ["the expression is incomplete"]),
         ("{{ params.year 'a' }}", ["an operator such as + or ~ is missing before a value"]),
-        ("{{ params.year | }}", ["something is missing before its }}"]),
-        ("{{ (params.year }}", ["a ')' is missing in it"]),
-        ("{{ 'a }}", ["a quote in it is not closed"]),
-        ("{{json .}}", ["a name is missing after a dot", "two braces that are only text, write {{ '{{' }}"]),
-        ("{{ params.list[1:] }}", ["a slice is not part of templates"]),
+        ("{{ params.year | }}", ["the expression is incomplete"]),
+        ("{{ (params.year }}", ["a ')' is missing"]),
+        ("{{ 'a }}", ["a quote is not closed"]),
+        ("{{json .}}", ["a name is missing after a dot", "two literal braces, write {{ '{{' }}"]),
+        ("{{ params.list[1:] }}", ["a slice is not supported in templates"]),
     ],
 )
 def test_error_describes_problem_and_suggests_nearest_name(text, args):
@@ -215,7 +215,7 @@ def test_total_rendered_size_is_limited():
 
 @pytest.mark.parametrize("text", ["{% for a in b %}", "{%- if x %}y{% endif %}", "{% set x = 1 %}", "{%include 'x'%}"])
 def test_jinja_statements_are_rejected(text):
-    assert "are not part of templates" in (get_statement_error(text) or "")
+    assert "are not supported in templates" in (get_statement_error(text) or "")
 
 
 @pytest.mark.parametrize("text", ["date +%Y", "{%d}", "awk '{print}'", "${x%.txt}"])
