@@ -110,7 +110,11 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
     [
         ("commander", {}, "no adapter for commander is installed"),
         ("command", {**NAP, "lok": ""}, "invalid options: lok"),
-        ("http", {"launch": "http://a", "look": "http://a"}, "invalid options: the look and end URLs must contain {id}"),
+        (
+            "http",
+            {"launch": "http://a", "look": "http://a"},
+            "invalid options: the look and end URLs must contain {id}",
+        ),
     ],
 )
 def test_invalid_config_is_rejected_with_location(tmp_path: Path, name: str, options: Any, description: str) -> None:
