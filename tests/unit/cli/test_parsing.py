@@ -56,7 +56,7 @@ def test_command_line_params_override_params_file(tmp_path: Path) -> None:
 def test_timestamp_must_have_offset_and_be_in_range() -> None:
     assert parse_datetime("2026-12-23T07:00+01:00") == datetime(2026, 12, 23, 6, tzinfo=UTC)
     for wrong in ("2026-12-23T06:00", "tomorrow", "0001-01-01T00:00+14:00", ""):
-        with pytest.raises(InvalidRequestError, match="is not a valid date or time"):
+        with pytest.raises(InvalidRequestError, match="is no moment"):
             parse_datetime(wrong)
 
 
