@@ -136,7 +136,7 @@ async def _open_raw_submitter(address: str) -> AsyncIterator[Submit]:
 
     async def submit_one(key: str) -> RunId:
         body = json.dumps({"workflow": WORKFLOW, "owner": OWNER, "key": key}).encode()
-        head = "POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\nContent-Length: "
+        head = "POST /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\nContent-Length: "
         writer.write(f"{head}{len(body)}\r\n\r\n".encode() + body)
         answer = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
         length = next(line for line in answer.splitlines() if line.startswith("content-length:"))

@@ -155,7 +155,7 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
     testbed.environment["WARRENER_ALERT_WINDOW"] = "0.2s"
     async with testbed.up(), AsyncClient(f"unix:{testbed.directory}/state/gateway.sock") as client:
         for owner in ("bob", "eve"):
-            await client.set_mailbox(f"{owner}@example.org", owner=owner)
+            await client.set_email_address(f"{owner}@example.org", owner=owner)
         await server.wait_for_mails(2)
         code = reported("bob").partition("notify confirm ")[2].split()[0]
         assert "go to bob@example.org" in (await testbed.types("notify", "confirm", code))[1]

@@ -105,7 +105,9 @@ def test_signed_webhook_is_ingested_once_and_delivered_in_order(client: Client, 
     with pytest.raises(InvalidRequestError, match="not public"):
         client.subscribe("out", webhook=address, secret="secret://s")
     client.subscribe("out", about=["data"], datasets=["hooked"], webhook=f"http://{outside}/hook", secret="secret://s")
-    with httpx.Client(base_url=address, headers={"Content-Type": "application/json"}, timeout=60) as stranger:
+    with httpx.Client(
+        base_url=f"{address}/api/v1", headers={"Content-Type": "application/json"}, timeout=60
+    ) as stranger:
         for path, body, of, status in [
             ("hooks/signed", b"1", b"1", 202), ("hooks/signed", b"1", b"1", 202), ("hooks/signed", b"3", b"1", 401),
             ("hooks/closed", b"3", b"3", 401), ("sources/signed/events", b"3", b"3", 401),
@@ -141,7 +143,9 @@ def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, ad
     job = {"shell": f"{sys.executable} -m warrener defer > {tmp_path}/token"}
     run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, "job": job}}}).id
     wait_until_sync(lambda: client.get_task(run, "a").state == "deferred", ignore=InvalidRequestError)
-    httpx.post(f"{address}/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}).raise_for_status()
+    httpx.post(
+        f"{address}/api/v1/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}
+    ).raise_for_status()
     wait_until_sync(lambda: client.get_task(run, "a").output == 7)
 
 

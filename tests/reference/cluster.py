@@ -15,6 +15,7 @@ import httpx
 
 from tests.support.event_loop import InlineExecutorLoop
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
+from warrener.api.base import API_PREFIX
 from warrener.broker.base import Delivery
 from warrener.db.base import ChangeSet, Transaction
 from warrener.events.processor import EventProcessor
@@ -104,7 +105,7 @@ class Cluster(SchedulerHarness):
 
     async def request(self, method: str, path: str, body: Any, meanwhile: Callable[[float], None]) -> httpx.Response:
         """Send a request to the gateway. While it waits, `meanwhile` is called with the seconds that have passed."""
-        request = httpx.Request(method, f"http://gateway{path}", json=body)
+        request = httpx.Request(method, f"http://gateway{API_PREFIX}{path}", json=body)
         sending = asyncio.create_task(_get_transport().handle_async_request(request))
         await asyncio.sleep(0.001)
         self.now += timedelta(milliseconds=1)

@@ -21,7 +21,7 @@ from warrener.client.async_client import AsyncClient
 from warrener_services.gateway.middleware import connections
 
 TOKEN = "a-token-for-this-test-only-0123456789"
-HALF = b"GET /runs HTTP/1.1\r\nHost: gateway\r\n"
+HALF = b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\n"
 WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -64,7 +64,7 @@ async def test_client_can_open_100_concurrent_connections(client: AsyncClient, p
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
         # A busy machine needs seconds for this many requests.
         with mock.patch.object(connections, "IO_TIMEOUT_S", 60.0):
-            answers = await asyncio.gather(*(other.get("/runs") for _ in range(100)))
+            answers = await asyncio.gather(*(other.get("/api/v1/runs") for _ in range(100)))
     assert [answer.status_code for answer in answers] == [200] * 100
 
 
@@ -72,7 +72,7 @@ async def test_hundreds_of_incomplete_requests_do_not_delay_other_clients(client
     attackers = [await opened(port, HALF) for _ in range(600)]
     started_s = time.monotonic()
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as other:  # This client opens a new connection.
-        answer = await other.get("/runs", headers={"Authorization": f"Bearer {TOKEN}"})
+        answer = await other.get("/api/v1/runs", headers={"Authorization": f"Bearer {TOKEN}"})
     assert answer.status_code == 200
     assert time.monotonic() - started_s < 3  # An idle machine needs one second.
     assert (await client.submit(WORKFLOW)).new
@@ -89,7 +89,7 @@ async def test_hundreds_of_incomplete_requests_do_not_delay_other_clients(client
         b"\r\n",
         b"GET /health HTTP/1.1\r\nHost: gateway\r\n\r\n" + HALF,
         # The request is rejected, and the rest of its body never arrives.
-        b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Length: 100\r\n\r\n{",
+        b"POST /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nContent-Length: 100\r\n\r\n{",
     ],
     ids=["nothing", "half a head", "an empty line", "a request and a half", "a body without a token"],
 )
@@ -133,11 +133,11 @@ async def test_long_poll_is_not_subject_to_io_timeout(client: AsyncClient) -> No
 async def test_long_polls_do_not_count_against_idle_connections_per_address(client: AsyncClient, port: int) -> None:
     run = await client.submit(WORKFLOW)
     seen = (await client.get_status(run.id)).seen
-    waiting = {"wait": "1", "seen": seen}
+    waiting = {"wait_s": "1", "etag": seen}
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connections, "MAX_PER_ADDRESS", 3):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as proxy:
-            answers = await asyncio.gather(*(proxy.get(f"/runs/{run.id}", params=waiting) for _ in range(12)))
+            answers = await asyncio.gather(*(proxy.get(f"/api/v1/runs/{run.id}", params=waiting) for _ in range(12)))
     assert [answer.status_code for answer in answers] == [200] * 12
 
 
@@ -145,7 +145,7 @@ async def test_client_sending_oversized_body_receives_413(client: AsyncClient, p
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connections, "IO_TIMEOUT_S", 30.0):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
-            answer = await other.put("/configuration/log", json={"value": "x" * 10_000_000})
+            answer = await other.put("/api/v1/config/log", json={"value": "x" * 10_000_000})
             assert answer.status_code == 413
             assert (await other.get("/health")).status_code == 200
 
@@ -169,7 +169,7 @@ async def test_connection_is_closed_if_response_is_not_read(client: AsyncClient,
     with socket.socket() as slow:
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         slow.connect(("127.0.0.1", port))
-        head = f"GET /runs/{run.id} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
+        head = f"GET /api/v1/runs/{run.id} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
         with capture_logs() as reported:
             slow.sendall(head.encode() * 8)  # The responses exceed the kernel's socket buffers.
             await wait_until(

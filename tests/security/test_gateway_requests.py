@@ -12,9 +12,9 @@ import pytest
 from tests.support.gateway import make_settings, run_gateway
 from warrener.config.settings import Settings
 
-INNER = b"GET /runs HTTP/1.1\r\nHost: gateway\r\n\r\n"
-POST = b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"
-LAST = b"GET /runs HTTP/1.1\r\nHost: gateway\r\nConnection: close\r\n\r\n"
+INNER = b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\n\r\n"
+POST = b"POST /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"
+LAST = b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nConnection: close\r\n\r\n"
 SMUGGLED = {
     "length and chunks": POST + b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + INNER,
     "chunks and length": POST + b"Transfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n" + INNER,
@@ -72,5 +72,9 @@ async def test_body_with_unterminated_string_is_rejected_without_blocking(settin
 
 async def test_protocol_upgrade_is_ignored(settings: Settings) -> None:
     for wanted in (b"websocket", b"h2c"):
-        head = b"GET /runs HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade, close\r\nUpgrade: " + wanted + b"\r\n\r\n"
+        head = (
+            b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nConnection: Upgrade, close\r\nUpgrade: "
+            + wanted
+            + b"\r\n\r\n"
+        )
         assert await answers(settings, head) == ["200"]

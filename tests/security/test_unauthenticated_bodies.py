@@ -16,7 +16,7 @@ from warrener_services.gateway.middleware.request_guard import AsgiMessage, Requ
 from warrener_services.gateway.routes.events import public_router
 
 HEADERS = [(b"content-type", b"application/json"), (b"transfer-encoding", b"chunked")]
-HOOK = {"type": "http", "method": "POST", "path": "/hooks/s", "headers": HEADERS}
+HOOK = {"type": "http", "method": "POST", "path": "/api/v1/hooks/s", "headers": HEADERS}
 LAST = {"type": "http.request", "body": b"1"}
 PART = {**LAST, "more_body": True}
 

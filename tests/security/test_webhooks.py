@@ -41,6 +41,6 @@ async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_acc
             (2, BodyHmacSigner(SECRET.encode()).build_headers(b"2", now), 401),
             (2, timed.build_headers(b"2", now), 202),
         ]:
-            answer = await sender.post("/hooks/s", json=event, headers=headers)
+            answer = await sender.post("/api/v1/hooks/s", json=event, headers=headers)
             assert answer.status_code == status
         assert answer.json()["offsets"] == [2]

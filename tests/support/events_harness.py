@@ -54,11 +54,13 @@ class InProcessClient(DataApi, ScheduleApi):
     def _send(self, request: HttpRequest) -> Any:
         async def send() -> httpx.Response:
             async with httpx.AsyncClient(transport=httpx.ASGITransport(_get_app()), base_url="http://mill") as client:
-                return await client.request(request.method, request.path, params=request.query, **request.body_kwargs)
+                return await client.request(
+                    request.method, request.full_path, params=request.query, **request.body_kwargs
+                )
 
         _CurrentGateway.gateway = self._harness.gateway
         _CurrentGateway.gateway.broker = AsyncMock()
-        with patch.object(circuits, "HEEDED_WITHIN_S", 0), patch.object(subscriptions, "HEEDED_WITHIN_S", 0):
+        with patch.object(circuits, "PROPAGATION_DELAY_S", 0), patch.object(subscriptions, "PROPAGATION_DELAY_S", 0):
             answer = asyncio.run(send())
         if answer.is_error:
             raise InvalidRequestError(f"{answer.status_code} {answer.json()['problems']}")
@@ -157,7 +159,7 @@ class EventsHarness(SchedulesHarness):
         return [one.check for one in wanted.values()]
 
     def explain(self, run: RunId, task: str = "a") -> str:
-        return str(self.client._send(HttpRequest("GET", f"/runs/{run}/tasks/{task}/why")))
+        return str(self.client._send(HttpRequest("GET", f"/runs/{run}/tasks/{task}/explanation")))
 
     def list_runs_of(self, workflow: str) -> list[RunRow]:
         runs = (run for run in map(self.get_run, self.list_runs()) if run.workflow == workflow)

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from pydantic import BaseModel, ConfigDict
 
+API_PREFIX = "/api/v1"
+"""The path prefix of all routes of the REST API, except for the health check."""
+
 MAX_PAGE_SIZE = 1000
 """The maximum number of items in one page of a response."""
 

@@ -132,7 +132,8 @@ class RunRequest(RequestModel):
     note: NoteText = Field(default="", description="A free-text note.")
     rescue: dict[str, Json] | None = Field(
         default=None,
-        description="The completed work of an earlier run, from GET /runs/{run}/rescue. This run does not repeat it.",
+        description="The completed work of an earlier run, from GET /api/v1/runs/{run}/rescue. "
+        "This run does not repeat it.",
     )
 
 

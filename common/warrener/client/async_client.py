@@ -427,23 +427,26 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
             RunCommandResponse, await self._send(requests.build_run_command("resume", run, reason))
         )
 
-    async def list_run_ends(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
+    async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
         """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
 
         Runs that are no longer in the database are omitted.
         """
-        return [responses.parse_view(RunCompletion, item) for item in await self._send(requests.build_list_ends(runs))]
+        return [
+            responses.parse_view(RunCompletion, item)
+            for item in await self._send(requests.build_list_completions(runs))
+        ]
 
     async def list_dependencies(self, run: str) -> list[DependencyView]:
         """Return the dependencies between the tasks of a run."""
         return responses.parse_view(
-            DependencyPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "needs")))
+            DependencyPage, await self._send(HttpRequest("GET", requests.build_path("runs", run, "dependencies")))
         ).needs
 
     async def explain_run(self, run: str) -> RunExplanationView:
         """Return an explanation of what a run and its unfinished tasks are waiting for."""
         return responses.parse_view(
-            RunExplanationView, await self._send(HttpRequest("GET", requests.build_path("runs", run, "why")))
+            RunExplanationView, await self._send(HttpRequest("GET", requests.build_path("runs", run, "explanation")))
         )
 
     # Tasks
@@ -456,7 +459,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         """Return an explanation of what a task is waiting for."""
         return responses.parse_view(
             TaskExplanationView,
-            await self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "why"))),
+            await self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "explanation"))),
         )
 
     async def get_log_page(
@@ -548,7 +551,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         try:
             response = await self._http.request(
                 request.method,
-                request.path,
+                request.full_path,
                 params=request.query,
                 **request.body_kwargs,
                 timeout=httpx.Timeout(request.timeout_s, pool=None),

@@ -16,6 +16,7 @@ from urllib.parse import quote
 from pydantic import ValidationError
 from pydantic_core import from_json
 
+from warrener.api.base import API_PREFIX
 from warrener.api.runs import RunRequest
 from warrener.client.address import get_default_owner
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
@@ -45,11 +46,17 @@ class HttpRequest:
 
     method: str
     path: str
+    """The path, relative to `API_PREFIX`."""
     query: Mapping[str, Any] = field(default_factory=dict)
     body: Json = None
     """The body, which is sent as JSON. A `bytes` value is already encoded as JSON."""
     idempotent: bool = True
     timeout_s: float = TIMEOUT_S
+
+    @property
+    def full_path(self) -> str:
+        """The path including `API_PREFIX`."""
+        return API_PREFIX + self.path
 
     @property
     def body_kwargs(self) -> dict[str, Any]:
@@ -184,9 +191,9 @@ def build_run_command(action: str, run: str, reason: str, **extra: Json) -> Http
     return HttpRequest("POST", build_path("runs", run, action), body=body, idempotent=False)
 
 
-def build_list_ends(runs: Sequence[str | HasRunId]) -> HttpRequest:
+def build_list_completions(runs: Sequence[str | HasRunId]) -> HttpRequest:
     """Build the request for the completion status of several runs."""
-    return HttpRequest("POST", build_path("runs", "ends"), body={"runs": _get_run_ids(runs)})
+    return HttpRequest("POST", build_path("runs", "completions"), body={"runs": _get_run_ids(runs)})
 
 
 def build_poll_results(runs: Sequence[str], wait_s: float) -> HttpRequest:
@@ -197,12 +204,6 @@ def build_poll_results(runs: Sequence[str], wait_s: float) -> HttpRequest:
 
 def _get_run_ids(runs: Sequence[str | HasRunId]) -> list[Json]:
     return [run if isinstance(run, str) else run.id for run in runs]
-
-
-def build_set_config(name: str, value: str | None) -> HttpRequest:
-    """Build the request that sets an installation-wide setting, or unsets it if `value` is `None`."""
-    path = build_path("configuration", name)
-    return HttpRequest("DELETE", path) if value is None else HttpRequest("PUT", path, body={"value": value})
 
 
 def as_dict(argument: str, value: Mapping[str, Json] | None) -> dict[str, Json]:
@@ -259,9 +260,9 @@ def build_path(*segments: object) -> str:
 
 def build_get_run(run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None) -> HttpRequest:
     """Build the request for a run and its tasks, optionally limited to `max_tasks`."""
-    query: dict[str, Any] = {"wait": wait_s, "seen": etag} if wait_s else {}
+    query: dict[str, Any] = {"wait_s": wait_s, "etag": etag} if wait_s else {}
     if max_tasks is not None:
-        query["most"] = max_tasks
+        query["max_tasks"] = max_tasks
     return HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
 
 
@@ -304,7 +305,12 @@ def build_list_alerts(
     limit: int,
 ) -> HttpRequest:
     """Build the request for a filtered list of alerts."""
-    query: dict[str, Any] = {"limit": limit, "open": open_only, "kind": _as_list(kind), "severity": _as_list(severity)}
+    query: dict[str, Any] = {
+        "limit": limit,
+        "open_only": open_only,
+        "kind": _as_list(kind),
+        "severity": _as_list(severity),
+    }
     query |= {
         name: value for name, value in (("site", site), ("owner", owner), ("before", before)) if value is not None
     }
@@ -333,7 +339,7 @@ def build_get_log_page(run: str, task: str, *, stream: str, attempt: int | None,
 def build_get_full_log_page(run: str, task: str, *, attempt: int | None, start: int) -> HttpRequest:
     """Build the request for a page of a job's full log."""
     query = {"start": start} if attempt is None else {"start": start, "attempt": attempt}
-    return HttpRequest("GET", build_path("runs", run, "tasks", task, "logs", "whole"), query)
+    return HttpRequest("GET", build_path("runs", run, "tasks", task, "logs", "full"), query)
 
 
 def build_apply_file(path: str, file: Mapping[str, Json], after: int) -> HttpRequest:

@@ -513,23 +513,23 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         """Resume a paused run."""
         return responses.parse_view(RunCommandResponse, self._send(requests.build_run_command("resume", run, reason)))
 
-    def list_run_ends(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
+    def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletion]:
         """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
 
         Runs that are no longer in the database are omitted.
         """
-        return [responses.parse_view(RunCompletion, item) for item in self._send(requests.build_list_ends(runs))]
+        return [responses.parse_view(RunCompletion, item) for item in self._send(requests.build_list_completions(runs))]
 
     def list_dependencies(self, run: str) -> list[DependencyView]:
         """Return the dependencies between the tasks of a run."""
         return responses.parse_view(
-            DependencyPage, self._send(HttpRequest("GET", requests.build_path("runs", run, "needs")))
+            DependencyPage, self._send(HttpRequest("GET", requests.build_path("runs", run, "dependencies")))
         ).needs
 
     def explain_run(self, run: str) -> RunExplanationView:
         """Return an explanation of what a run and its unfinished tasks are waiting for."""
         return responses.parse_view(
-            RunExplanationView, self._send(HttpRequest("GET", requests.build_path("runs", run, "why")))
+            RunExplanationView, self._send(HttpRequest("GET", requests.build_path("runs", run, "explanation")))
         )
 
     # Tasks
@@ -541,7 +541,8 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
     def explain_task(self, run: str, task: str) -> TaskExplanationView:
         """Return an explanation of what a task is waiting for."""
         return responses.parse_view(
-            TaskExplanationView, self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "why")))
+            TaskExplanationView,
+            self._send(HttpRequest("GET", requests.build_path("runs", run, "tasks", task, "explanation"))),
         )
 
     def get_log_page(
@@ -629,7 +630,7 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         try:
             response = self._http.request(
                 request.method,
-                request.path,
+                request.full_path,
                 params=request.query,
                 **request.body_kwargs,
                 timeout=httpx.Timeout(request.timeout_s, pool=None),

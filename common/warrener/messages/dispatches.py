@@ -43,7 +43,7 @@ class RunSite(MessageModel):
 class CodePackageAddress(MessageModel):
     """The parameters of the signed URL from which a worker downloads a job's code package.
 
-    Any gateway serves `GET /packs/DIGEST/pieces/N?until_s=…&signature=…`.
+    Any gateway serves `GET /api/v1/code-packages/DIGEST/chunks/N?until_s=…&signature=…`.
     """
 
     pieces: int = Field(ge=1, le=1_000)

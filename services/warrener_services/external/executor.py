@@ -12,6 +12,7 @@ from typing import Any
 
 from pydantic import Field
 
+from warrener.api.base import API_PREFIX
 from warrener.config.settings import Settings
 from warrener.core.errors import (
     FailureCause,
@@ -98,7 +99,7 @@ class ExternalJobExecutor:
                 FailureCause.REFUSED, f"{self.name} has no functions; write framework: {{name: {self.name}}}"
             )
         key = hashlib.sha256(f"launch {token}".encode()).hexdigest()[:32]
-        callback = self._gateway and f"{self._gateway}/callbacks/{token}"
+        callback = self._gateway and f"{self._gateway}{API_PREFIX}/callbacks/{token}"
         return ExternalJobRequest(key, assignment.dispatch.project, args, str(token), callback)
 
     async def _launch(self, request: ExternalJobRequest) -> LaunchedJob | None:

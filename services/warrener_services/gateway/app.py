@@ -2,7 +2,7 @@
 
 Every error response has the body `{"problems": ["message", …]}`.
 
-Submissions can arrive at hundreds per second. `POST /runs` therefore bypasses FastAPI, whose overhead per request is
+Submissions can arrive at hundreds per second. Their route therefore bypasses FastAPI, whose overhead per request is
 too high.
 """
 
@@ -23,6 +23,7 @@ from starlette.exceptions import HTTPException
 from starlette.routing import Match
 
 from warrener.api.alerts import AckAlertRequest
+from warrener.api.base import API_PREFIX
 from warrener.api.runs import SubmitRequest
 from warrener.core.errors import (
     ConflictError,
@@ -38,7 +39,14 @@ from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.admission_control import RejectionLogger
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
-from warrener_services.gateway.middleware.request_guard import AsgiApp, Receive, RequestGuardMiddleware, Scope, Send
+from warrener_services.gateway.middleware.request_guard import (
+    AsgiApp,
+    Receive,
+    RequestGuardMiddleware,
+    Scope,
+    Send,
+    is_submission,
+)
 from warrener_services.gateway.request_errors import MalformedRequestError, build_request_error
 from warrener_services.gateway.routes import (
     alerts,
@@ -84,6 +92,7 @@ A command for a single run, such as a retry or a rerun, returns once the run's s
 the response has status 202 and the field `pending`. The command is stored in that case, so do not repeat it. Its
 `ticket` will appear in the run's `interventions`.
 """
+_OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
 _RETRY_AFTER_S = "2"
 
 
@@ -143,6 +152,7 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         title="Warrener",
         version=version("warrener"),
         description=_DESCRIPTION,
+        openapi_url=_OPENAPI_PATH,
         docs_url=None,  # These pages would load scripts from third-party servers.
         redoc_url=None,
         redirect_slashes=False,
@@ -175,7 +185,9 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         provenance,
     )
     for module in modules:
-        app.include_router(module.router, dependencies=[Depends(get_caller)])
+        app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
+    app.include_router(system.health_router)
+    # The public routers include the prefix, because the request guard matches their routes against the full path.
     app.include_router(events.public_router)
     app.include_router(code_packages.public_router)
     app.add_exception_handler(WarrenerError, _handle_known_error)
@@ -189,13 +201,13 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
 
 
 class _SubmitFastPath:
-    """ASGI middleware that handles `POST /runs` directly and passes all other requests to the application."""
+    """ASGI middleware that handles submissions directly and passes all other requests to the application."""
 
     def __init__(self, app: AsgiApp, gateway: GatewayContext) -> None:
         self._app, self._gateway = app, gateway
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["path"] != "/runs" or scope["method"] != "POST":
+        if not is_submission(scope):
             await self._app(scope, receive, send)
             return
         body = (await receive()).get("body", b"")
@@ -264,7 +276,7 @@ async def _handle_http_error(request: Request, error: Exception) -> JSONResponse
     assert isinstance(error, HTTPException)
     match error.status_code:
         case HTTPStatus.NOT_FOUND:
-            message = "there is no endpoint at this path; GET /openapi.json lists the endpoints"
+            message = f"there is no endpoint at this path; GET {_OPENAPI_PATH} lists the endpoints"
         case HTTPStatus.BAD_REQUEST:
             message = "the body is not valid JSON: it is not encoded in UTF-8, or it is nested too deeply"
         case HTTPStatus.METHOD_NOT_ALLOWED:

@@ -20,6 +20,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
+from warrener.api.base import API_PREFIX
 from warrener.core.backoff import Backoff
 from warrener.core.errors import (
     FailureCause,
@@ -136,7 +137,7 @@ class CodePackageFetcher:
         try:
             async with httpx.AsyncClient(transport=transport, params=params, timeout=30, trust_env=False) as http:
                 for n in range(address.pieces):
-                    await _download_chunk(http, f"{base}/packs/{digest}/pieces/{n}", content)
+                    await _download_chunk(http, f"{base}{API_PREFIX}/code-packages/{digest}/chunks/{n}", content)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise ConnectionError(explain_connection_error(describe_error(error))) from None
         return bytes(content)

@@ -104,7 +104,7 @@ class DataCampaign:
             self._expect_chain(f"at-{one:%H%M%S}")
 
     async def _remove_source(self) -> None:
-        await self._client.control_consumer("source", self._name, "discard")
+        await self._client.discard_deliveries("source", self._name)
         with suppress(ConflictError):  # its undecided events count as lost
             await self._client.remove_source(self._name)
 

@@ -66,11 +66,11 @@ async def test_only_valid_signed_address_replaces_token(directory: Path, tmp_pat
     )
     async with run_gateway(settings) as client, make_http_client(settings) as stranger:
         await asyncio.gather(*map(client.upload_package, (packed, packed, other)))
-        path, good = f"/packs/{packed.digest}", dict(await address_of(store, packed.digest))
+        path, good = f"/api/v1/code-packages/{packed.digest}", dict(await address_of(store, packed.digest))
         old, foreign = dict(await address_of(store, packed.digest, -60)), dict(await address_of(store, other.digest))
         for proof, status in ((good, 200), (old, 404), (foreign, 404), (good | {"until_s": 2**40}, 404), ({}, 422)):
-            assert (await stranger.get(f"{path}/pieces/0", params=proof)).status_code == status
-        for method, rest in (("PUT", ""), ("POST", "/pieces"), ("POST", "/pieces/0"), ("GET", "/pieces/0/x")):
+            assert (await stranger.get(f"{path}/chunks/0", params=proof)).status_code == status
+        for method, rest in (("PUT", ""), ("POST", "/chunks"), ("POST", "/chunks/0"), ("GET", "/chunks/0/x")):
             assert (await stranger.request(method, path + rest, params=good)).status_code == 401
 
 
@@ -82,7 +82,7 @@ async def test_invalid_packages_are_rejected_and_do_not_block_valid_upload(
     for wrong, description in ((forged, "does not match the code package"), (CodePackage(b"no archive"), "damaged")):
         with pytest.raises(InvalidRequestError, match=description):
             await client.upload_package(wrong)
-    assert (await raw.post(f"/packs/{packed.digest}/pieces", json={"content": "?"})).status_code == 422
+    assert (await raw.post(f"/api/v1/code-packages/{packed.digest}/chunks", json={"content": "?"})).status_code == 422
     for make_request in (client.submit, client.deploy):
         with pytest.raises(InvalidRequestError, match="has not been uploaded"):
             await make_request(WORKFLOW | {"code": packed.code})

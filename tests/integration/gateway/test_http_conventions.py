@@ -14,18 +14,18 @@ from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflowErro
 
 async def test_allow_header_lists_every_method_of_path(raw: httpx.AsyncClient) -> None:
     documented = defaultdict(set)
-    for path, operations in (await raw.get("/openapi.json")).json()["paths"].items():
+    for path, operations in (await raw.get("/api/v1/openapi.json")).json()["paths"].items():
         documented[re.sub(r"\{[^}]*\}", "1", path)] |= {method.upper() for method in operations}
-    assert documented["/runs"] == {"GET", "POST"}
+    assert documented["/api/v1/runs"] == {"GET", "POST"}
 
     for path, methods in documented.items():
         response = await raw.request("TRACE", path)
         assert response.status_code == 405, path
         assert set(response.headers["allow"].split(", ")) >= methods, path
-    assert (await raw.delete("/runs")).headers["allow"] == "GET, POST, HEAD"
+    assert (await raw.delete("/api/v1/runs")).headers["allow"] == "GET, POST, HEAD"
 
 
-@pytest.mark.parametrize("path", ["/health", "/runs", "/runs/0000000000000000"])
+@pytest.mark.parametrize("path", ["/health", "/api/v1/runs", "/api/v1/runs/0000000000000000"])
 async def test_head_is_get_without_body(raw: httpx.AsyncClient, path: str) -> None:
     head, get = await raw.head(path), await raw.get(path)
     assert (head.status_code, head.content) == (get.status_code, b"")
@@ -34,7 +34,7 @@ async def test_head_is_get_without_body(raw: httpx.AsyncClient, path: str) -> No
 
 @pytest.mark.parametrize("cursor", ["zzz", "", "\0", "z" * 17, "u" * 16])
 async def test_malformed_page_cursor_is_rejected(raw: httpx.AsyncClient, cursor: str) -> None:
-    response = await raw.get("/runs", params={"before": cursor})
+    response = await raw.get("/api/v1/runs", params={"before": cursor})
     assert response.status_code == 422
     assert "expected a full run ID" in response.json()["problems"][0]
 

@@ -75,13 +75,22 @@ async def test_tcp_requires_token_except_for_health(tmp_path: Path, port: int) -
         assert (await client.list_runs()).runs == []
         async with httpx.AsyncClient(base_url=url) as raw:
             assert (await raw.get("/health")).status_code == 200
-            for path in ("/runs", "/openapi.json", "/health/", "/x/health", "/runs/health", "/HEALTH", "/nothing"):
+            for path in (
+                "/api/v1/runs",
+                "/api/v1/openapi.json",
+                "/health/",
+                "/x/health",
+                "/api/v1/runs/health",
+                "/HEALTH",
+                "/api/v1/health",
+                "/nothing",
+            ):
                 answer = await raw.get(path)
                 assert (answer.status_code, answer.headers["WWW-Authenticate"]) == (401, "Bearer"), path
                 assert "WARRENER_TOKEN" in answer.json()["problems"][0]
             assert (await raw.post("/health")).status_code == 401
             for wrong in (TOKEN, f"bearer {TOKEN}", f"Bearer {TOKEN}x", f"Bearer {TOKEN[:-1]}", "Bearer", "Basic x"):
-                assert (await raw.get("/runs", headers={"Authorization": wrong})).status_code == 401, wrong
+                assert (await raw.get("/api/v1/runs", headers={"Authorization": wrong})).status_code == 401, wrong
 
 
 async def test_trust_network_allows_non_loopback_address(tmp_path: Path, port: int) -> None:
@@ -90,7 +99,7 @@ async def test_trust_network_allows_non_loopback_address(tmp_path: Path, port: i
     )
     async with run_gateway(settings), httpx.AsyncClient(base_url=settings.gateway_url) as raw:
         assert (await raw.get("/health")).status_code == 200
-        assert (await raw.get("/runs")).status_code == 401
+        assert (await raw.get("/api/v1/runs")).status_code == 401
 
 
 async def test_oversized_body_is_rejected_with_or_without_chunking(raw: httpx.AsyncClient) -> None:
@@ -101,7 +110,7 @@ async def test_oversized_body_is_rejected_with_or_without_chunking(raw: httpx.As
             yield large[start : start + 65_536]
 
     for content in (large, chunks()):
-        answer = await raw.post("/alerts/1/ack", content=content, headers={"Content-Type": "application/json"})
+        answer = await raw.post("/api/v1/alerts/1/ack", content=content, headers={"Content-Type": "application/json"})
         assert answer.status_code == 413
         assert "larger than 1024 KiB" in answer.json()["problems"][0]
 
@@ -113,7 +122,7 @@ async def test_oversized_rerun_definition_has_specific_error(client: AsyncClient
 
 
 async def test_responses_have_browser_security_headers(raw: httpx.AsyncClient) -> None:
-    for path in ("/runs", "/nothing", "/health"):
+    for path in ("/api/v1/runs", "/nothing", "/health"):
         headers = (await raw.get(path)).headers
         assert headers["X-Content-Type-Options"] == "nosniff"
         assert "default-src 'none'" in headers["Content-Security-Policy"]

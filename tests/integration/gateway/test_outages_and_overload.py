@@ -31,11 +31,13 @@ async def test_submit_and_status_work_without_broker(tmp_path: Path) -> None:
 async def test_gateway_returns_503_without_database(tmp_path: Path) -> None:
     settings = make_settings(tmp_path, store="postgresql://nobody@127.0.0.1:1/none")
     async with run_gateway(settings, healthy=False), make_http_client(settings) as raw:
-        answer = await raw.post("/runs", json={"workflow": WORKFLOW})
+        answer = await raw.post("/api/v1/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (503, "2")
         assert "not connected to its database yet" in answer.json()["problems"][0]
         assert (await raw.get("/health")).status_code == 503
-        assert (await raw.get("/workers")).status_code == 503  # A script that waits for workers must not submit yet.
+        assert (
+            await raw.get("/api/v1/workers")
+        ).status_code == 503  # A script that waits for workers must not submit yet.
 
 
 async def take_up(store: Store) -> int:
@@ -56,7 +58,7 @@ async def test_submissions_beyond_backlog_are_rejected_with_retry_after(tmp_path
     async with run_gateway(settings) as client, make_http_client(settings) as raw:
         for number in range(3):
             await client.submit(WORKFLOW, key=f"k{number}", owner="ada")
-        answer = await raw.post("/runs", json={"workflow": WORKFLOW})
+        answer = await raw.post("/api/v1/runs", json={"workflow": WORKFLOW})
         assert (answer.status_code, answer.headers["Retry-After"]) == (429, "5")
         assert "3 accepted runs are waiting for a scheduler" in answer.json()["problems"][0]
         async with AsyncClient(settings.listen_url, overload_timeout_s=1) as hasty:
@@ -110,7 +112,7 @@ async def test_excess_concurrent_submissions_are_rejected_and_succeed_on_retry(s
 async def test_incomplete_body_times_out(settings: Settings) -> None:
     with mock.patch("warrener_services.gateway.middleware.request_guard.BODY_TIMEOUT_S", 0.2):
         reader, writer = await asyncio.open_unix_connection(settings.listen_url.removeprefix("unix:"))
-        head_of = b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"
+        head_of = b"POST /api/v1/runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"
         writer.write(head_of + b"Content-Length: 1000\r\n\r\n{")
         async with asyncio.timeout(5):
             head = await reader.readuntil(b"\r\n\r\n")

@@ -68,14 +68,14 @@ async def test_runs_are_listed_newest_first_in_pages(client: AsyncClient) -> Non
 
 
 async def test_unknown_filter_is_rejected(raw: httpx.AsyncClient) -> None:
-    answer = await raw.get("/runs", params={"stat": "failed"})
+    answer = await raw.get("/api/v1/runs", params={"stat": "failed"})
     assert answer.status_code == 422
     assert answer.json()["problems"] == ["stat: there is no such field; did you mean 'state'?"]
 
 
 async def test_number_too_large_for_column_is_rejected(raw: httpx.AsyncClient) -> None:
-    assert (await raw.get("/alerts", params={"before": f"{2**62}"})).status_code == 200
-    answer = await raw.get("/alerts", params={"before": f"{10**30}"})
+    assert (await raw.get("/api/v1/alerts", params={"before": f"{2**62}"})).status_code == 200
+    answer = await raw.get("/api/v1/alerts", params={"before": f"{10**30}"})
     assert answer.status_code == 422
     assert answer.json()["problems"][0].startswith("before: ")
 
@@ -156,25 +156,33 @@ async def test_workers_are_listed_from_heartbeats(client: AsyncClient, settings:
 
 
 async def test_openapi_document_and_workflow_schema_are_served(raw: httpx.AsyncClient) -> None:
-    described = (await raw.get("/openapi.json")).json()
+    described = (await raw.get("/api/v1/openapi.json")).json()
     assert described["info"]["title"] == "Warrener"
-    assert {"/runs", "/runs/{run}", "/runs/{run}/tasks/{name}/logs", "/parked/{number}/replay"} <= set(
-        described["paths"]
-    )
-    assert (await raw.get("/schema")).json()["properties"]["tasks"]
+    assert {
+        "/api/v1/runs",
+        "/api/v1/runs/{run}",
+        "/api/v1/runs/{run}/tasks/{name}/logs",
+        "/api/v1/dead-letters/{dead_letter_id}/replay",
+    } <= set(described["paths"])
+    assert (await raw.get("/api/v1/schema")).json()["properties"]["tasks"]
 
 
 async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     raw: httpx.AsyncClient,
 ) -> None:
-    described = (await raw.get("/openapi.json")).json()
+    described = (await raw.get("/api/v1/openapi.json")).json()
     assert described["components"]["securitySchemes"]["token"]["scheme"] == "bearer"
     assert described["security"] == [{"token": []}]
     operations = [one for path in described["paths"].values() for one in path.values()]
     names = [one["operationId"] for one in operations]
     assert len(set(names)) == len(names)
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
-    assert {"submit", "run", "runs", "cancel", "cancel_many", "why_task", "ack_alert"} <= set(names) & methods
+    without_client_method = {
+        "download_chunk", "get_schema", "ingest_raw", "list_drains", "poll_results", "receive_webhook", "stream_events",
+        "upload_chunk",
+    }  # fmt: skip
+    assert set(names) - methods == without_client_method
+    assert [path for path in described["paths"] if not path.startswith("/api/v1/")] == ["/health"]
     statuses = {"400", "401", "404", "408", "409", "413", "415", "422", "429", "503"}
     assert all(statuses <= set(one["responses"]) for one in operations)
 
@@ -184,7 +192,7 @@ async def test_only_live_settings_can_be_configured(client: AsyncClient) -> None
     assert (await client.set_config("log", "debug")).version == 1
     (set_,) = await client.list_config()
     assert (set_.name, set_.value, set_.version) == ("log", "debug", 1)
-    assert (await client.set_config("log", None)).version == 2
+    assert (await client.unset_config("log")).version == 2
     assert await client.list_config() == []
     for name, value, part in (
         ("log", "loud", "expected 'debug', 'info', 'warning' or 'error'"),

@@ -58,7 +58,7 @@ async def test_cli_cancels_many_runs_in_one_request(
 
 async def test_cancel_can_wait_for_run_to_finish(client: AsyncClient, raw: httpx.AsyncClient, store: Store) -> None:
     run = await client.submit(WORKFLOW)
-    waiting = asyncio.create_task(raw.post(f"/runs/{run.id}/cancel?wait=30", timeout=60))
+    waiting = asyncio.create_task(raw.post(f"/api/v1/runs/{run.id}/cancel?wait_s=30", timeout=60))
     await wait_until(lambda: store.read(lambda tx: tx.commands.list_pending(range(16), 10)))
     await set_run_state(store, run.id, "cancelled")
     assert (await waiting).json()["state"] == "cancelled"
@@ -75,11 +75,11 @@ async def test_null_bytes_from_client_do_not_reach_database(
     client: AsyncClient, raw: httpx.AsyncClient, store: Store
 ) -> None:
     one, other = [await client.submit(WORKFLOW, owner="ada") for _ in range(2)]
-    assert (await raw.post(f"/runs/{one.id}/cancel", params={"reason": "a\0b"})).status_code == 202
-    assert (await raw.post("/runs/cancel", json={"runs": [other.id], "reason": "a\0b"})).status_code == 202
+    assert (await raw.post(f"/api/v1/runs/{one.id}/cancel", params={"reason": "a\0b"})).status_code == 202
+    assert (await raw.post("/api/v1/runs/cancel", json={"runs": [other.id], "reason": "a\0b"})).status_code == 202
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
     assert [command.reason for command in commands] == ["a\N{REPLACEMENT CHARACTER}b"] * 2
-    for path, name in (("/runs", "owner"), ("/runs", "workflow"), ("/alerts", "site")):
+    for path, name in (("/api/v1/runs", "owner"), ("/api/v1/runs", "workflow"), ("/api/v1/alerts", "site")):
         assert (await raw.get(path, params={name: "\0"})).status_code == 200
 
 

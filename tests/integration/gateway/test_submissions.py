@@ -70,7 +70,7 @@ async def test_concurrent_submissions_share_commits(raw: httpx.AsyncClient, monk
 
     monkeypatch.setattr(SqlStore, "apply", counted)
     bodies = [{"workflow": WORKFLOW, "key": f"k{n % 30}", "owner": "ada"} for n in range(40)]
-    answers = await asyncio.gather(*(raw.post("/runs", json=body) for body in bodies))
+    answers = await asyncio.gather(*(raw.post("/api/v1/runs", json=body) for body in bodies))
     assert {answer.status_code for answer in answers} == {202}
     runs = [answer.json()["runs"][0] for answer in answers]
     assert len({run["id"] for run in runs}) == sum(run["new"] for run in runs) == 30
@@ -79,11 +79,11 @@ async def test_concurrent_submissions_share_commits(raw: httpx.AsyncClient, monk
 
 async def test_failed_write_affects_only_its_own_submission(raw: httpx.AsyncClient, store: Store) -> None:
     bodies = [{"workflow": WORKFLOW, "key": f"k{n}", "owner": "ada"} for n in range(12)]
-    assert (await raw.post("/runs", json=bodies[6])).status_code == 202
+    assert (await raw.post("/api/v1/runs", json=bodies[6])).status_code == 202
     damage = "UPDATE runs SET params = '{' WHERE key = 'k6'"
     await store.transact(lambda tx: tx.runs._connection.exec_driver_sql(damage))  # type: ignore[attr-defined]
     bodies[6]["params"] = {"day": "sunday"}
-    answers = await asyncio.gather(*(raw.post("/runs", json=body) for body in bodies))
+    answers = await asyncio.gather(*(raw.post("/api/v1/runs", json=body) for body in bodies))
     assert [answer.status_code for answer in answers] == [202] * 6 + [500] + [202] * 5
 
 
@@ -133,8 +133,8 @@ async def test_all_workflow_problems_are_reported(client: AsyncClient) -> None:
 
 async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.AsyncClient) -> None:
     text = "workflow: hello\ntasks:\n  a:\n    job: {argv: [echo]}\n"
-    assert (await raw.post("/runs", json={"workflow": text})).status_code == 202
-    answer = await raw.post("/runs", json={"workflow": text.replace("argv", "arg")})
+    assert (await raw.post("/api/v1/runs", json={"workflow": text})).status_code == 202
+    answer = await raw.post("/api/v1/runs", json={"workflow": text.replace("argv", "arg")})
     assert answer.status_code == 422
     assert "workflow:4" in answer.json()["problems"][0]
 
@@ -154,12 +154,12 @@ async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.Asy
 async def test_unreadable_body_is_rejected_with_clear_error(
     raw: httpx.AsyncClient, body: bytes, status: int, sentence: str
 ) -> None:
-    answer = await raw.post("/runs", content=body, headers={"Content-Type": "application/json"})
+    answer = await raw.post("/api/v1/runs", content=body, headers={"Content-Type": "application/json"})
     assert answer.status_code == status
     assert sentence in answer.json()["problems"][0]
 
 
-@pytest.mark.parametrize("path", ["/runs", "/alerts/1/ack"])
+@pytest.mark.parametrize("path", ["/api/v1/runs", "/api/v1/alerts/1/ack"])
 async def test_malformed_json_and_wrong_content_type_have_different_statuses(raw: httpx.AsyncClient, path: str) -> None:
     for content, content_type, status in (
         (b"{", "application/json", 400),
@@ -175,7 +175,7 @@ async def test_malformed_json_and_wrong_content_type_have_different_statuses(raw
 
 @pytest.mark.parametrize("moment", ["9999-12-31T23:59:59-14:00", "0001-01-01T00:00:00+23:59"])
 async def test_out_of_range_logical_time_is_rejected(client: AsyncClient, raw: httpx.AsyncClient, moment: str) -> None:
-    answer = await raw.post("/runs", json={"workflow": WORKFLOW, "params": {"day": "d"}, "logical_time": moment})
+    answer = await raw.post("/api/v1/runs", json={"workflow": WORKFLOW, "params": {"day": "d"}, "logical_time": moment})
     assert answer.status_code == 422
     assert "a timestamp must be between 0002-01-01 and 9998-12-31" in answer.json()["problems"][0]
     submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
@@ -216,6 +216,6 @@ async def test_tags_and_notes_have_size_limits(client: AsyncClient, raw: httpx.A
         with pytest.raises(InvalidWorkflowError, match=r"tags\.0: .*a tag must have up to 64 characters"):
             await client.submit(WORKFLOW, tags=[wrong])
     for fields in ({"tags": [str(n) for n in range(21)]}, {"note": "a" * 1001}):
-        assert (await raw.post("/runs", json={"workflow": WORKFLOW, **fields})).status_code == 422
-    answer = await raw.get("/runs", params={"param": "year"})
+        assert (await raw.post("/api/v1/runs", json={"workflow": WORKFLOW, **fields})).status_code == 422
+    answer = await raw.get("/api/v1/runs", params={"param": "year"})
     assert (answer.status_code, "expected NAME=VALUE, got the text 'year'" in answer.text) == (422, True)

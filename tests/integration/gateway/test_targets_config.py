@@ -84,4 +84,4 @@ async def test_target_can_be_paused_and_resumed(client: AsyncClient) -> None:
     ],
 )  # fmt: skip
 async def test_invalid_requests_are_rejected(raw: httpx.AsyncClient, body: dict[str, Any]) -> None:
-    assert 400 <= (await raw.put("/targets", json=body)).status_code < 500
+    assert 400 <= (await raw.put("/api/v1/targets", json=body)).status_code < 500

@@ -82,7 +82,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
         return partial(datasets.announce, announcements, "default", gateway)
 
     retract = partial(datasets.retract, RetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
-    steer = partial(events.control_consumer, "trigger", rng.choice([*_TRIGGERS]), project="default", gateway=gateway)
+    trigger_args = ("trigger", rng.choice([*_TRIGGERS]), ConsumerActionRequest(by="tester"), "default", gateway)
     await asyncio.gather(
         *(
             in_turn(*[partial(ingestion.store_events, gateway, source, [_make_event(place, n)])] * rng.choice((1, 2)))
@@ -91,7 +91,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
         ),
         *(in_turn(announce(path)) for path in ("raw/2", "drafts/0", "drafts/1")),
         in_turn(announce("drafts/2"), retract),
-        in_turn(*(partial(steer, what, ConsumerActionRequest(by="tester")) for what in ("pause", "resume"))),
+        in_turn(partial(events.pause_consumer, *trigger_args), partial(events.resume_consumer, *trigger_args)),
         in_turn(
             *[partial(cache.invalidate_cache, InvalidateCacheRequest(older_than_s=0), "default", gateway)]
             * rng.randrange(3)

@@ -147,7 +147,7 @@ def test_submission_gets_idempotency_key_before_first_try() -> None:
 
 
 def test_non_idempotent_request_is_not_retried() -> None:
-    assert responses.get_retry_delays(HttpRequest("POST", "/parked/1/replay", idempotent=False)) == []
+    assert responses.get_retry_delays(HttpRequest("POST", "/dead-letters/1/replay", idempotent=False)) == []
     assert len(responses.get_retry_delays(HttpRequest("GET", "/runs"))) == responses.MAX_TRIES - 1
 
 
@@ -239,7 +239,7 @@ def test_429_response_sets_retry_delay_from_header(given: str | None, expected_s
 
 
 def test_overloaded_request_backs_off_and_respects_retry_after() -> None:
-    for make_request in (HttpRequest("GET", "/runs"), HttpRequest("POST", "/parked/1/replay", idempotent=False)):
+    for make_request in (HttpRequest("GET", "/runs"), HttpRequest("POST", "/dead-letters/1/replay", idempotent=False)):
         tries = responses.RequestRetrier(make_request, overload_timeout_s=1000)
         pauses = [tries.next_delay_s(OverloadedError("full", retry_after_s=2)) for _ in range(12)]
         assert all(pause is not None and 2 <= pause <= 45 for pause in pauses)
@@ -271,7 +271,7 @@ def test_overload_retries_stop_at_timeout() -> None:
 def test_runs_can_be_given_as_ids_or_run_objects() -> None:
     run = Run(Client("unix:/nowhere"), SubmittedRun(id="0123456789abcdef", key="k", new=True))
     assert requests.build_bulk_command("cancel", [run, "x"]).body == {"runs": [run.id, "x"]}
-    assert requests.build_list_ends([run]).body == {"runs": [run.id]}
+    assert requests.build_list_completions([run]).body == {"runs": [run.id]}
 
 
 @pytest.mark.parametrize("given", [None, b"workflow: w", 3])

@@ -279,7 +279,7 @@ def test_no_run_starts_with_partial_data_after_retraction(events_harness: Events
 def test_replayed_announcement_does_not_supersede_newer_one(events_harness: EventsHarness) -> None:
     triggered(events_harness, "a/1", consume="latest", logical_time="{{ partition }}")
     triggered(events_harness, "a/2", "a/3", consume="latest")
-    events_harness.client.control_consumer("trigger", "w", "replay")
+    events_harness.client.replay_deliveries("trigger", "w")
     events_harness.advance_and_settle()
     events_harness.finish_attempts()
     assert taken(events_harness) == ["a/2", "a/3"]

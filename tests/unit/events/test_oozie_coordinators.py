@@ -209,15 +209,15 @@ def test_bundle_is_paused_and_resumed_as_unit(events_harness: EventsHarness, tmp
         "b.xml", ConfinedDirectory(tmp_path), given=GIVEN | {"every": "60", "zone": "UTC"}
     ).bundle:
         events_harness.client.deploy(one)
-    assert [one.workflow for one in events_harness.client.control_schedules("all", "pause")] == ["all-a", "all-b"]
+    assert [one.workflow for one in events_harness.client.pause_schedules("all")] == ["all-a", "all-b"]
     events_harness.add_workers(make_job_worker("j", slots=9))
     events_harness.advance_and_settle(hours=1)
     assert work(events_harness) == ["x"]
-    events_harness.client.control_schedules("all", "resume")
+    events_harness.client.resume_schedules("all")
     events_harness.advance_and_settle()
     assert sorted(work(events_harness)) == ["a", "b", "x"]
     with pytest.raises(InvalidRequestError, match="no schedule has the label"):
-        events_harness.client.control_schedules("al", "pause")
+        events_harness.client.pause_schedules("al")
 
 
 def test_shifting_by_days_keeps_wall_time_but_by_hours_does_not() -> None:

@@ -196,7 +196,7 @@ def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness:
     events_harness.advance_and_settle()
     run = waiter(events_harness, "TODAY-1", before_first="ignore")
     assert events_harness.get_task(run).message == "waiting for up in TODAY-1"
-    events_harness.client.control_backfill(backfill.id, "cancel")
+    events_harness.client.cancel_backfill(backfill.id)
     events_harness.advance_and_settle()
     assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("ordered", None)
 

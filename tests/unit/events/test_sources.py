@@ -61,13 +61,13 @@ def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarne
     events_harness.advance_and_settle(days=40)
     events_harness.deploy_workflow("w", params={"n": 0})
     for number in (3, 1):
-        assert events_harness.client.control_consumer("source", "s", "replay").number == number
+        assert events_harness.client.replay_deliveries("source", "s").number == number
         events_harness.advance_and_settle()
     assert events_harness.client.list_consumers("source")[0].counts == {"taken": 1, "double": 1, "dead": 1}
     assert [run.params for run in events_harness.list_runs_of("w")] == ['{"n":1}']
     with pytest.raises(InvalidRequestError, match="pending or dead-lettered"):
         events_harness.client.remove_source("s")
-    events_harness.client.control_consumer("source", "s", "discard")
+    events_harness.client.discard_deliveries("source", "s")
     events_harness.client.remove_source("s")
 
 

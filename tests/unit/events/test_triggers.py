@@ -62,12 +62,12 @@ def test_trigger_creates_same_runs_regardless_of_processing_delay(
 ) -> None:
     announce(events_harness, "a/0")
     triggered(events_harness, **on)
-    events_harness.client.control_consumer("trigger", "w", "pause" if is_paused else "resume")
+    (events_harness.client.pause_consumer if is_paused else events_harness.client.resume_consumer)("trigger", "w")
     announce(events_harness, *paths.split())
     events_harness.advance_and_settle(seconds=9)
     assert bool(taken(events_harness)) != is_paused
     events_harness.crash()
-    events_harness.client.control_consumer("trigger", "w", "resume")
+    events_harness.client.resume_consumer("trigger", "w")
     events_harness.advance_and_settle()
     assert taken(events_harness) == runs
 
@@ -234,9 +234,9 @@ def test_dead_letter_alert_resolves_when_trigger_is_removed(events_harness: Even
 
 def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(events_harness: EventsHarness) -> None:
     triggered(events_harness, datasets="a")
-    events_harness.client.control_consumer("trigger", "w", "pause")
+    events_harness.client.pause_consumer("trigger", "w")
     announce(events_harness, "a/1", apart_s=40 * 86_400)
-    events_harness.client.control_consumer("trigger", "w", "resume")
+    events_harness.client.resume_consumer("trigger", "w")
     events_harness.advance_and_settle(days=8)
     assert (
         taken(events_harness),

@@ -198,13 +198,13 @@ def test_task_eventually_fails_if_only_it_reports_target_down(events_harness: Ev
 
 def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
-    events_harness.client.control_circuit("target:here", "open")
+    events_harness.client.open_circuit("target:here")
     events_harness.advance_and_settle()
     run = events_harness.start_run({"a": job()})
     events_harness.advance_and_settle(hours=1)
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "ready"
-    events_harness.client.control_circuit("target:here", "close")
+    events_harness.client.close_circuit("target:here")
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "ordered"
 

@@ -166,7 +166,7 @@ def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
     )
     free.set()
     registry._cooldowns["spool"][0].join()
-    events_harness.client.control_consumer("source", "s", "replay")
+    events_harness.client.replay_deliveries("source", "s")
     events_harness.advance_and_settle()
     assert events_harness.client.list_deliveries("source", "s", outcome="dead") == []
 

@@ -38,82 +38,83 @@ if TYPE_CHECKING:
     from warrener.workflow.builder import Workflow
 
 
-class MailboxApi(ABC):
+class EmailAddressApi(ABC):
     """The methods of `Client` that manage owners' email addresses."""
 
     @abstractmethod
     def _send(self, request: HttpRequest) -> Json: ...
 
-    def list_mailboxes(self, *, after: str = "") -> list[MailboxView]:
+    def list_email_addresses(self, *, after: str = "") -> list[MailboxView]:
         """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
         return [
-            parse_view(MailboxView, item) for item in self._send(HttpRequest("GET", "/mailboxes", {"after": after}))
+            parse_view(MailboxView, item)
+            for item in self._send(HttpRequest("GET", "/email-addresses", {"after": after}))
         ]
 
-    def set_mailbox(self, address: str, *, owner: str | None = None) -> MailboxView:
+    def set_email_address(self, address: str, *, owner: str | None = None) -> MailboxView:
         """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
 
         Raises:
             InvalidRequestError: If the request is rejected, for example because `owner` is missing.
         """
-        return parse_view(MailboxView, self._send(_build_post("/mailboxes", address=address, owner=owner)))
+        return parse_view(MailboxView, self._send(_build_post("/email-addresses", address=address, owner=owner)))
 
-    def confirm_mailbox(self, code: str) -> MailboxView:
+    def confirm_email_address(self, code: str) -> MailboxView:
         """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
 
         Raises:
             NotFoundError: If the code is unknown.
         """
-        return parse_view(MailboxView, self._send(_build_post("/mailboxes/confirm", code=code)))
+        return parse_view(MailboxView, self._send(_build_post("/email-addresses/confirm", code=code)))
 
-    def remove_mailbox(self, owner: str) -> MailboxView:
+    def remove_email_address(self, owner: str) -> MailboxView:
         """Delete an owner's confirmed and pending email addresses. This is for administrators.
 
         Raises:
             NotFoundError: If the owner has no address.
         """
         return parse_view(
-            MailboxView, self._send(HttpRequest("DELETE", build_path("mailboxes", owner), idempotent=False))
+            MailboxView, self._send(HttpRequest("DELETE", build_path("email-addresses", owner), idempotent=False))
         )
 
 
-class AsyncMailboxApi(ABC):
+class AsyncEmailAddressApi(ABC):
     """The methods of `AsyncClient` that manage owners' email addresses."""
 
     @abstractmethod
     async def _send(self, request: HttpRequest) -> Json: ...
 
-    async def list_mailboxes(self, *, after: str = "") -> list[MailboxView]:
+    async def list_email_addresses(self, *, after: str = "") -> list[MailboxView]:
         """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
         return [
             parse_view(MailboxView, item)
-            for item in await self._send(HttpRequest("GET", "/mailboxes", {"after": after}))
+            for item in await self._send(HttpRequest("GET", "/email-addresses", {"after": after}))
         ]
 
-    async def set_mailbox(self, address: str, *, owner: str | None = None) -> MailboxView:
+    async def set_email_address(self, address: str, *, owner: str | None = None) -> MailboxView:
         """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
 
         Raises:
             InvalidRequestError: If the request is rejected, for example because `owner` is missing.
         """
-        return parse_view(MailboxView, await self._send(_build_post("/mailboxes", address=address, owner=owner)))
+        return parse_view(MailboxView, await self._send(_build_post("/email-addresses", address=address, owner=owner)))
 
-    async def confirm_mailbox(self, code: str) -> MailboxView:
+    async def confirm_email_address(self, code: str) -> MailboxView:
         """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
 
         Raises:
             NotFoundError: If the code is unknown.
         """
-        return parse_view(MailboxView, await self._send(_build_post("/mailboxes/confirm", code=code)))
+        return parse_view(MailboxView, await self._send(_build_post("/email-addresses/confirm", code=code)))
 
-    async def remove_mailbox(self, owner: str) -> MailboxView:
+    async def remove_email_address(self, owner: str) -> MailboxView:
         """Delete an owner's confirmed and pending email addresses. This is for administrators.
 
         Raises:
             NotFoundError: If the owner has no address.
         """
         return parse_view(
-            MailboxView, await self._send(HttpRequest("DELETE", build_path("mailboxes", owner), idempotent=False))
+            MailboxView, await self._send(HttpRequest("DELETE", build_path("email-addresses", owner), idempotent=False))
         )
 
 
@@ -121,18 +122,21 @@ def _build_post(path: str, **body: Json) -> HttpRequest:
     return HttpRequest("POST", path, body=encode_json_body(body), idempotent=False)
 
 
-class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
+class AdminApi(DataApi, ScheduleApi, CodePackageApi, EmailAddressApi):
     """The methods of `Client` that administer the installation."""
 
     def list_config(self) -> list[ConfigValueView]:
         """List the installation-wide settings that were configured at run time."""
-        return [
-            responses.parse_view(ConfigValueView, item) for item in self._send(HttpRequest("GET", "/configuration"))
-        ]
+        return [responses.parse_view(ConfigValueView, item) for item in self._send(HttpRequest("GET", "/config"))]
 
-    def set_config(self, name: str, value: str | None) -> ConfigValueView:
-        """Set a setting for all services. `None` unsets it, so that each service's local value applies again."""
-        return responses.parse_view(ConfigValueView, self._send(requests.build_set_config(name, value)))
+    def set_config(self, name: str, value: str) -> ConfigValueView:
+        """Set a setting for all services."""
+        request = HttpRequest("PUT", build_path("config", name), body={"value": value})
+        return responses.parse_view(ConfigValueView, self._send(request))
+
+    def unset_config(self, name: str) -> ConfigValueView:
+        """Unset a setting, so that each service's local value applies again."""
+        return responses.parse_view(ConfigValueView, self._send(HttpRequest("DELETE", build_path("config", name))))
 
     def get_targets(self) -> TargetsView:
         """Return the current version of the targets file."""
@@ -295,7 +299,7 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
 
     def get_scheduling_policy(self) -> SchedulingPolicyView:
         """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
-        return responses.parse_view(SchedulingPolicyView, self._send(HttpRequest("GET", "/scheduling")))
+        return responses.parse_view(SchedulingPolicyView, self._send(HttpRequest("GET", "/scheduling-policy")))
 
     def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
         """Apply a new version of the scheduling file.
@@ -308,7 +312,9 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
             InvalidWorkflowError: If the file is invalid.
             ConflictError: If `after` is not the current version.
         """
-        return responses.parse_view(AdminFileView, self._send(requests.build_apply_file("/scheduling", file, after)))
+        return responses.parse_view(
+            AdminFileView, self._send(requests.build_apply_file("/scheduling-policy", file, after))
+        )
 
     def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
         """Stop starting new tasks in a scope.
@@ -356,23 +362,23 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         """List up to `limit` dead letters, which are messages that could not be processed."""
         return [
             responses.parse_view(DeadLetterView, item)
-            for item in self._send(HttpRequest("GET", "/parked", {"limit": limit}))
+            for item in self._send(HttpRequest("GET", "/dead-letters", {"limit": limit}))
         ]
 
-    def get_dead_letter(self, number: int) -> DeadLetterDetailView:
+    def get_dead_letter(self, dead_letter_id: int) -> DeadLetterDetailView:
         """Return a dead letter with its headers and body."""
         return responses.parse_view(
-            DeadLetterDetailView, self._send(HttpRequest("GET", requests.build_path("parked", number)))
+            DeadLetterDetailView, self._send(HttpRequest("GET", requests.build_path("dead-letters", dead_letter_id)))
         )
 
-    def replay_dead_letter(self, number: int) -> DeadLetterView:
+    def replay_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
         """Publish a dead letter to the broker again."""
-        request = HttpRequest("POST", requests.build_path("parked", number, "replay"), idempotent=False)
+        request = HttpRequest("POST", requests.build_path("dead-letters", dead_letter_id, "replay"), idempotent=False)
         return responses.parse_view(DeadLetterView, self._send(request))
 
-    def delete_dead_letter(self, number: int) -> DeadLetterView:
+    def delete_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
         """Delete a dead letter permanently."""
-        request = HttpRequest("DELETE", requests.build_path("parked", number), idempotent=False)
+        request = HttpRequest("DELETE", requests.build_path("dead-letters", dead_letter_id), idempotent=False)
         return responses.parse_view(DeadLetterView, self._send(request))
 
     def list_alerts(
@@ -402,20 +408,20 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         )
         return [responses.parse_view(AlertView, item) for item in self._send(request)]
 
-    def get_alert(self, number: int) -> AlertDetailView:
+    def get_alert(self, alert_id: int) -> AlertDetailView:
         """Return an alert with its details."""
         return responses.parse_view(
-            AlertDetailView, self._send(HttpRequest("GET", requests.build_path("alerts", number)))
+            AlertDetailView, self._send(HttpRequest("GET", requests.build_path("alerts", alert_id)))
         )
 
-    def ack_alert(self, number: int, *, by: str, note: str = "") -> AlertView:
+    def ack_alert(self, alert_id: int, *, by: str, note: str = "") -> AlertView:
         """Acknowledge an alert, to record that the user `by` is handling it.
 
         Raises:
             ConflictError: If the alert was already acknowledged.
         """
         body = {"by": by, "note": note}
-        request = HttpRequest("POST", requests.build_path("alerts", number, "ack"), body=body, idempotent=False)
+        request = HttpRequest("POST", requests.build_path("alerts", alert_id, "ack"), body=body, idempotent=False)
         return responses.parse_view(AlertView, self._send(request))
 
     def send_test_alert(self) -> AlertDetailView:
@@ -423,19 +429,23 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, MailboxApi):
         return responses.parse_view(AlertDetailView, self._send(HttpRequest("POST", "/alerts/test", idempotent=False)))
 
 
-class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMailboxApi):
+class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncEmailAddressApi):
     """The methods of `AsyncClient` that administer the installation."""
 
     async def list_config(self) -> list[ConfigValueView]:
         """List the installation-wide settings that were configured at run time."""
-        return [
-            responses.parse_view(ConfigValueView, item)
-            for item in await self._send(HttpRequest("GET", "/configuration"))
-        ]
+        return [responses.parse_view(ConfigValueView, item) for item in await self._send(HttpRequest("GET", "/config"))]
 
-    async def set_config(self, name: str, value: str | None) -> ConfigValueView:
-        """Set a setting for all services. `None` unsets it, so that each service's local value applies again."""
-        return responses.parse_view(ConfigValueView, await self._send(requests.build_set_config(name, value)))
+    async def set_config(self, name: str, value: str) -> ConfigValueView:
+        """Set a setting for all services."""
+        request = HttpRequest("PUT", build_path("config", name), body={"value": value})
+        return responses.parse_view(ConfigValueView, await self._send(request))
+
+    async def unset_config(self, name: str) -> ConfigValueView:
+        """Unset a setting, so that each service's local value applies again."""
+        return responses.parse_view(
+            ConfigValueView, await self._send(HttpRequest("DELETE", build_path("config", name)))
+        )
 
     async def get_targets(self) -> TargetsView:
         """Return the current version of the targets file."""
@@ -603,7 +613,7 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
 
     async def get_scheduling_policy(self) -> SchedulingPolicyView:
         """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
-        return responses.parse_view(SchedulingPolicyView, await self._send(HttpRequest("GET", "/scheduling")))
+        return responses.parse_view(SchedulingPolicyView, await self._send(HttpRequest("GET", "/scheduling-policy")))
 
     async def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> AdminFileView:
         """Apply a new version of the scheduling file.
@@ -617,7 +627,7 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
             ConflictError: If `after` is not the current version.
         """
         return responses.parse_view(
-            AdminFileView, await self._send(requests.build_apply_file("/scheduling", file, after))
+            AdminFileView, await self._send(requests.build_apply_file("/scheduling-policy", file, after))
         )
 
     async def pause_all(self, scope: str, name: str, *, reason: str = "") -> DrainView:
@@ -667,23 +677,24 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
         """List up to `limit` dead letters, which are messages that could not be processed."""
         return [
             responses.parse_view(DeadLetterView, item)
-            for item in await self._send(HttpRequest("GET", "/parked", {"limit": limit}))
+            for item in await self._send(HttpRequest("GET", "/dead-letters", {"limit": limit}))
         ]
 
-    async def get_dead_letter(self, number: int) -> DeadLetterDetailView:
+    async def get_dead_letter(self, dead_letter_id: int) -> DeadLetterDetailView:
         """Return a dead letter with its headers and body."""
         return responses.parse_view(
-            DeadLetterDetailView, await self._send(HttpRequest("GET", requests.build_path("parked", number)))
+            DeadLetterDetailView,
+            await self._send(HttpRequest("GET", requests.build_path("dead-letters", dead_letter_id))),
         )
 
-    async def replay_dead_letter(self, number: int) -> DeadLetterView:
+    async def replay_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
         """Publish a dead letter to the broker again."""
-        request = HttpRequest("POST", requests.build_path("parked", number, "replay"), idempotent=False)
+        request = HttpRequest("POST", requests.build_path("dead-letters", dead_letter_id, "replay"), idempotent=False)
         return responses.parse_view(DeadLetterView, await self._send(request))
 
-    async def delete_dead_letter(self, number: int) -> DeadLetterView:
+    async def delete_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
         """Delete a dead letter permanently."""
-        request = HttpRequest("DELETE", requests.build_path("parked", number), idempotent=False)
+        request = HttpRequest("DELETE", requests.build_path("dead-letters", dead_letter_id), idempotent=False)
         return responses.parse_view(DeadLetterView, await self._send(request))
 
     async def list_alerts(
@@ -713,20 +724,20 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncMa
         )
         return [responses.parse_view(AlertView, item) for item in await self._send(request)]
 
-    async def get_alert(self, number: int) -> AlertDetailView:
+    async def get_alert(self, alert_id: int) -> AlertDetailView:
         """Return an alert with its details."""
         return responses.parse_view(
-            AlertDetailView, await self._send(HttpRequest("GET", requests.build_path("alerts", number)))
+            AlertDetailView, await self._send(HttpRequest("GET", requests.build_path("alerts", alert_id)))
         )
 
-    async def ack_alert(self, number: int, *, by: str, note: str = "") -> AlertView:
+    async def ack_alert(self, alert_id: int, *, by: str, note: str = "") -> AlertView:
         """Acknowledge an alert, to record that the user `by` is handling it.
 
         Raises:
             ConflictError: If the alert was already acknowledged.
         """
         body = {"by": by, "note": note}
-        request = HttpRequest("POST", requests.build_path("alerts", number, "ack"), body=body, idempotent=False)
+        request = HttpRequest("POST", requests.build_path("alerts", alert_id, "ack"), body=body, idempotent=False)
         return responses.parse_view(AlertView, await self._send(request))
 
     async def send_test_alert(self) -> AlertDetailView:

@@ -150,10 +150,12 @@ def _build_offer(package: CodePackage) -> tuple[HttpRequest, dict[str, memoryvie
     content = memoryview(package.content)
     chunks = [content[offset : offset + PACKAGE_CHUNK_BYTES] for offset in range(0, len(content), PACKAGE_CHUNK_BYTES)]
     digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
-    return HttpRequest("PUT", f"/packs/{package.digest}", body={"pieces": digests}), dict(
+    return HttpRequest("PUT", f"/code-packages/{package.digest}", body={"pieces": digests}), dict(
         zip(digests, chunks, strict=True)
     )
 
 
 def _build_chunk_upload(package: CodePackage, content: memoryview) -> HttpRequest:
-    return HttpRequest("POST", f"/packs/{package.digest}/pieces", body={"content": urlsafe_b64encode(content).decode()})
+    return HttpRequest(
+        "POST", f"/code-packages/{package.digest}/chunks", body={"content": urlsafe_b64encode(content).decode()}
+    )

@@ -15,7 +15,6 @@ from warrener.api.data import (
     CacheStatsView,
     CallbackResponse,
     CircuitView,
-    ConsumerAction,
     ConsumerType,
     ConsumerView,
     DatasetDetailView,
@@ -186,29 +185,56 @@ class DataApi(ABC):
         """
         return [
             parse_view(DeliveryView, item)
-            for item in self._send(_build_get(project, "consumers", consumer_type, name, "uptakes", **extra))
+            for item in self._send(_build_get(project, "consumers", consumer_type, name, "deliveries", **extra))
         ]
 
-    def control_consumer(
-        self,
-        consumer_type: ConsumerType,
-        name: str,
-        action: ConsumerAction,
-        *,
-        offsets: Iterable[int] = (),
-        project: str | None = None,
+    def pause_consumer(
+        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
     ) -> AffectedCountResponse:
-        """Pause or resume a trigger or an event source, or replay or discard its dead letters.
+        """Pause a trigger or source. It keeps its offset.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "pause")
+        return parse_view(AffectedCountResponse, self._send(request))
+
+    def resume_consumer(
+        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
+    ) -> AffectedCountResponse:
+        """Resume a paused trigger or source from its offset.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "resume")
+        return parse_view(AffectedCountResponse, self._send(request))
+
+    def replay_deliveries(
+        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Process the dead letters of a trigger or source again, with its current rule.
 
         `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
 
         Raises:
             NotFoundError: If there is no such trigger or source.
         """
-        return parse_view(
-            AffectedCountResponse,
-            self._send(_build_post_with_actor(project, "consumers", consumer_type, name, action, offsets=[*offsets])),
-        )
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "replay", offsets=[*offsets])
+        return parse_view(AffectedCountResponse, self._send(request))
+
+    def discard_deliveries(
+        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Discard the dead letters of a trigger or source.
+
+        `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "discard", offsets=[*offsets])
+        return parse_view(AffectedCountResponse, self._send(request))
 
     def get_cache_stats(self, *, project: str | None = None) -> CacheStatsView:
         """Return the statistics of a project's result cache."""
@@ -218,7 +244,7 @@ class DataApi(ABC):
         """List up to 200 entries of the result cache, starting after the key `after`."""
         return [
             parse_view(CacheEntryView, item)
-            for item in self._send(_build_get(project, "cache", "results", after=after))
+            for item in self._send(_build_get(project, "cache", "entries", after=after))
         ]
 
     def invalidate_cache(self, *, project: str | None = None, **filters: Any) -> AffectedCountResponse:
@@ -229,13 +255,14 @@ class DataApi(ABC):
         """List the circuit breakers that are open or have recorded failures."""
         return [parse_view(CircuitView, item) for item in self._send(_build_get(None, "circuits"))]
 
-    def control_circuit(
-        self, name: str, action: Literal["open", "close"], *, reason: str = ""
-    ) -> AffectedCountResponse:
-        """Open or close a circuit breaker, whose name is `target:NAME`, `framework:NAME` or `host:NAME`."""
-        return parse_view(
-            AffectedCountResponse, self._send(_build_post_with_actor(None, "circuits", name, action, reason=reason))
-        )
+    def open_circuit(self, name: str, *, reason: str = "") -> AffectedCountResponse:
+        """Open a circuit breaker, whose name is `target:NAME`, `framework:NAME` or `host:NAME`."""
+        request = _build_post_with_actor(None, "circuits", name, "open", reason=reason)
+        return parse_view(AffectedCountResponse, self._send(request))
+
+    def close_circuit(self, name: str) -> AffectedCountResponse:
+        """Close a circuit breaker."""
+        return parse_view(AffectedCountResponse, self._send(_build_post_with_actor(None, "circuits", name, "close")))
 
     def subscribe(self, name: str, *, project: str | None = None, **rule: Any) -> SubscriptionView:
         """Create a subscription, which records matching events from now on and keeps each for one day.
@@ -442,31 +469,56 @@ class AsyncDataApi(ABC):
         """
         return [
             parse_view(DeliveryView, item)
-            for item in await self._send(_build_get(project, "consumers", consumer_type, name, "uptakes", **extra))
+            for item in await self._send(_build_get(project, "consumers", consumer_type, name, "deliveries", **extra))
         ]
 
-    async def control_consumer(
-        self,
-        consumer_type: ConsumerType,
-        name: str,
-        action: ConsumerAction,
-        *,
-        offsets: Iterable[int] = (),
-        project: str | None = None,
+    async def pause_consumer(
+        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
     ) -> AffectedCountResponse:
-        """Pause or resume a trigger or an event source, or replay or discard its dead letters.
+        """Pause a trigger or source. It keeps its offset.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "pause")
+        return parse_view(AffectedCountResponse, await self._send(request))
+
+    async def resume_consumer(
+        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
+    ) -> AffectedCountResponse:
+        """Resume a paused trigger or source from its offset.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "resume")
+        return parse_view(AffectedCountResponse, await self._send(request))
+
+    async def replay_deliveries(
+        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Process the dead letters of a trigger or source again, with its current rule.
 
         `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
 
         Raises:
             NotFoundError: If there is no such trigger or source.
         """
-        return parse_view(
-            AffectedCountResponse,
-            await self._send(
-                _build_post_with_actor(project, "consumers", consumer_type, name, action, offsets=[*offsets])
-            ),
-        )
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "replay", offsets=[*offsets])
+        return parse_view(AffectedCountResponse, await self._send(request))
+
+    async def discard_deliveries(
+        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Discard the dead letters of a trigger or source.
+
+        `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
+
+        Raises:
+            NotFoundError: If there is no such trigger or source.
+        """
+        request = _build_post_with_actor(project, "consumers", consumer_type, name, "discard", offsets=[*offsets])
+        return parse_view(AffectedCountResponse, await self._send(request))
 
     async def get_cache_stats(self, *, project: str | None = None) -> CacheStatsView:
         """Return the statistics of a project's result cache."""
@@ -476,7 +528,7 @@ class AsyncDataApi(ABC):
         """List up to 200 entries of the result cache, starting after the key `after`."""
         return [
             parse_view(CacheEntryView, item)
-            for item in await self._send(_build_get(project, "cache", "results", after=after))
+            for item in await self._send(_build_get(project, "cache", "entries", after=after))
         ]
 
     async def invalidate_cache(self, *, project: str | None = None, **filters: Any) -> AffectedCountResponse:
@@ -489,13 +541,15 @@ class AsyncDataApi(ABC):
         """List the circuit breakers that are open or have recorded failures."""
         return [parse_view(CircuitView, item) for item in await self._send(_build_get(None, "circuits"))]
 
-    async def control_circuit(
-        self, name: str, action: Literal["open", "close"], *, reason: str = ""
-    ) -> AffectedCountResponse:
-        """Open or close a circuit breaker, whose name is `target:NAME`, `framework:NAME` or `host:NAME`."""
+    async def open_circuit(self, name: str, *, reason: str = "") -> AffectedCountResponse:
+        """Open a circuit breaker, whose name is `target:NAME`, `framework:NAME` or `host:NAME`."""
+        request = _build_post_with_actor(None, "circuits", name, "open", reason=reason)
+        return parse_view(AffectedCountResponse, await self._send(request))
+
+    async def close_circuit(self, name: str) -> AffectedCountResponse:
+        """Close a circuit breaker."""
         return parse_view(
-            AffectedCountResponse,
-            await self._send(_build_post_with_actor(None, "circuits", name, action, reason=reason)),
+            AffectedCountResponse, await self._send(_build_post_with_actor(None, "circuits", name, "close"))
         )
 
     async def subscribe(self, name: str, *, project: str | None = None, **rule: Any) -> SubscriptionView:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import date, datetime
 from pathlib import Path
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
@@ -83,15 +83,22 @@ class ScheduleApi(ABC):
         """
         return parse_view(ScheduleView, self._send(_build_post(project, workflow, "resume")))
 
-    def control_schedules(
-        self, label: str, action: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
-    ) -> list[ScheduleView]:
-        """Pause or resume all schedules that have a label, in one operation.
+    def pause_schedules(self, label: str, *, project: str | None = None, reason: str = "") -> list[ScheduleView]:
+        """Pause all schedules that have a label, in one operation.
 
         Raises:
             NotFoundError: If no schedule has this label.
         """
-        request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, action))
+        request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, "pause"))
+        return [parse_view(ScheduleView, item) for item in self._send(request)]
+
+    def resume_schedules(self, label: str, *, project: str | None = None) -> list[ScheduleView]:
+        """Resume all schedules that have a label, in one operation.
+
+        Raises:
+            NotFoundError: If no schedule has this label.
+        """
+        request = replace(_build_post(project), path=build_path("schedule-labels", label, "resume"))
         return [parse_view(ScheduleView, item) for item in self._send(request)]
 
     def trigger(
@@ -126,7 +133,7 @@ class ScheduleApi(ABC):
         Raises:
             NotFoundError: If the workflow is unknown.
         """
-        request = _build_get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
+        request = _build_get(project, workflow, "occurrences", before=before and before.isoformat(), limit=limit)
         return parse_view(OccurrencePage, self._send(request))
 
     def create_backfill(
@@ -156,14 +163,32 @@ class ScheduleApi(ABC):
         """
         return parse_view(BackfillView, self._send(HttpRequest("GET", build_path("backfills", backfill))))
 
-    def control_backfill(self, backfill: str, action: Literal["pause", "resume", "cancel"]) -> BackfillView:
-        """Pause, resume or cancel a backfill. The runs that it has already started continue.
+    def pause_backfill(self, backfill: str) -> BackfillView:
+        """Pause a backfill. The runs that it has already started continue.
 
         Raises:
             NotFoundError: If there is no such backfill.
             ConflictError: If the backfill has already ended.
         """
-        return parse_view(BackfillView, self._send(HttpRequest("POST", build_path("backfills", backfill, action))))
+        return parse_view(BackfillView, self._send(HttpRequest("POST", build_path("backfills", backfill, "pause"))))
+
+    def resume_backfill(self, backfill: str) -> BackfillView:
+        """Resume a paused backfill.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+            ConflictError: If the backfill has already ended.
+        """
+        return parse_view(BackfillView, self._send(HttpRequest("POST", build_path("backfills", backfill, "resume"))))
+
+    def cancel_backfill(self, backfill: str) -> BackfillView:
+        """Cancel a backfill. The runs that it has already started continue.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+            ConflictError: If the backfill has already ended.
+        """
+        return parse_view(BackfillView, self._send(HttpRequest("POST", build_path("backfills", backfill, "cancel"))))
 
 
 class AsyncScheduleApi(ABC):
@@ -231,15 +256,22 @@ class AsyncScheduleApi(ABC):
         """
         return parse_view(ScheduleView, await self._send(_build_post(project, workflow, "resume")))
 
-    async def control_schedules(
-        self, label: str, action: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
-    ) -> list[ScheduleView]:
-        """Pause or resume all schedules that have a label, in one operation.
+    async def pause_schedules(self, label: str, *, project: str | None = None, reason: str = "") -> list[ScheduleView]:
+        """Pause all schedules that have a label, in one operation.
 
         Raises:
             NotFoundError: If no schedule has this label.
         """
-        request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, action))
+        request = replace(_build_post(project, reason=reason), path=build_path("schedule-labels", label, "pause"))
+        return [parse_view(ScheduleView, item) for item in await self._send(request)]
+
+    async def resume_schedules(self, label: str, *, project: str | None = None) -> list[ScheduleView]:
+        """Resume all schedules that have a label, in one operation.
+
+        Raises:
+            NotFoundError: If no schedule has this label.
+        """
+        request = replace(_build_post(project), path=build_path("schedule-labels", label, "resume"))
         return [parse_view(ScheduleView, item) for item in await self._send(request)]
 
     async def trigger(
@@ -274,7 +306,7 @@ class AsyncScheduleApi(ABC):
         Raises:
             NotFoundError: If the workflow is unknown.
         """
-        request = _build_get(project, workflow, "fires", before=before and before.isoformat(), limit=limit)
+        request = _build_get(project, workflow, "occurrences", before=before and before.isoformat(), limit=limit)
         return parse_view(OccurrencePage, await self._send(request))
 
     async def create_backfill(
@@ -304,15 +336,37 @@ class AsyncScheduleApi(ABC):
         """
         return parse_view(BackfillView, await self._send(HttpRequest("GET", build_path("backfills", backfill))))
 
-    async def control_backfill(self, backfill: str, action: Literal["pause", "resume", "cancel"]) -> BackfillView:
-        """Pause, resume or cancel a backfill. The runs that it has already started continue.
+    async def pause_backfill(self, backfill: str) -> BackfillView:
+        """Pause a backfill. The runs that it has already started continue.
 
         Raises:
             NotFoundError: If there is no such backfill.
             ConflictError: If the backfill has already ended.
         """
         return parse_view(
-            BackfillView, await self._send(HttpRequest("POST", build_path("backfills", backfill, action)))
+            BackfillView, await self._send(HttpRequest("POST", build_path("backfills", backfill, "pause")))
+        )
+
+    async def resume_backfill(self, backfill: str) -> BackfillView:
+        """Resume a paused backfill.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+            ConflictError: If the backfill has already ended.
+        """
+        return parse_view(
+            BackfillView, await self._send(HttpRequest("POST", build_path("backfills", backfill, "resume")))
+        )
+
+    async def cancel_backfill(self, backfill: str) -> BackfillView:
+        """Cancel a backfill. The runs that it has already started continue.
+
+        Raises:
+            NotFoundError: If there is no such backfill.
+            ConflictError: If the backfill has already ended.
+        """
+        return parse_view(
+            BackfillView, await self._send(HttpRequest("POST", build_path("backfills", backfill, "cancel")))
         )
 
 

@@ -119,7 +119,8 @@ def _send_action(name: str, action: Literal["pause", "resume", "cancel"], *, as_
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        view = client.control_backfill(name, action)
+        send = {"pause": client.pause_backfill, "resume": client.resume_backfill, "cancel": client.cancel_backfill}
+        view = send[action](name)
     print_json(view) if as_json else print_line(format_backfill_progress(view))
 
 

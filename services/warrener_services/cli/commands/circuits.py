@@ -65,7 +65,7 @@ def open_circuit(name: _CircuitArgument, *, reason: ReasonOption = "", as_json: 
     from warrener.client.sync_client import Client
 
     with Client() as client:
-        done = client.control_circuit(name, "open", reason=reason)
+        done = client.open_circuit(name, reason=reason)
     print_result(done, f"{name} is open until `warrener circuits close {name}`.", as_json=as_json)
 
 
@@ -74,5 +74,5 @@ def close(name: _CircuitArgument, *, as_json: JsonOption = False) -> None:
     from warrener.client.sync_client import Client
 
     with Client() as client:
-        done = client.control_circuit(name, "close")
+        done = client.close_circuit(name)
     print_result(done, f"{name} is closed." if done.number else f"{name} was not open.", as_json=as_json)

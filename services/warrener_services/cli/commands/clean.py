@@ -121,7 +121,7 @@ def _open_cleaner(settings: Settings, *, is_remote: bool) -> Iterator[SiteCleane
         if not is_remote:
             yield SiteCleaner(
                 SiteLayout(settings.site, settings.site_dir),
-                _build_run_end_lookup(client.list_run_ends),
+                _build_run_end_lookup(client.list_run_completions),
                 on_file=_create_progress_callback(),
             )
             return
@@ -133,7 +133,7 @@ def _open_cleaner(settings: Settings, *, is_remote: bool) -> Iterator[SiteCleane
             try:
                 yield RemoteSiteCleaner(
                     wait(place.build_connector(program=CLEANUP_SERVER_MODULE, is_there=True)()),
-                    _build_run_end_lookup(client.list_run_ends),
+                    _build_run_end_lookup(client.list_run_completions),
                     wait,
                 )
             finally:
@@ -160,10 +160,10 @@ def parse_retention(older_than: str | None, keep_free: str | None, max_size: str
 
 
 def _build_run_end_lookup(
-    list_run_ends: Callable[[Sequence[str]], list[RunCompletion]],
+    list_run_completions: Callable[[Sequence[str]], list[RunCompletion]],
 ) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
     """Ask the gateway which runs are over; without an answer the command ends, and removes no folder."""
-    return lambda runs: {end.run: end for end in list_run_ends(list(runs))}
+    return lambda runs: {end.run: end for end in list_run_completions(list(runs))}
 
 
 def _create_progress_callback() -> Callable[[], None]:

@@ -217,7 +217,7 @@ def unset(name: SettingArgument, *, as_json: JsonOption = False) -> None:
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        done = client.set_config(name.lower(), None)
+        done = client.unset_config(name.lower())
     if as_json:
         print_json(done)
         return

@@ -192,7 +192,12 @@ class _ConsumerCommands:
         from warrener.client.sync_client import Client
 
         with Client() as client:
-            done = client.control_consumer(self._consumer_type, name, what, offsets=offsets or (), project=project)
+            if what in ("pause", "resume"):
+                set_paused = client.pause_consumer if what == "pause" else client.resume_consumer
+                done = set_paused(self._consumer_type, name, project=project)
+            else:
+                send = client.replay_deliveries if what == "replay" else client.discard_deliveries
+                done = send(self._consumer_type, name, offsets=offsets or (), project=project)
         print_result(done, says.format(name=name, number=done.number), as_json=as_json)
 
 

@@ -37,7 +37,7 @@ def set_address(
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        view = client.set_mailbox(address, owner=owner)
+        view = client.set_email_address(address, owner=owner)
     message = f"A code for `warrener notify confirm` goes to {address}; `warrener notify list` says how the mail went."
     print_json(view) if as_json else print_line(message)
 
@@ -51,7 +51,7 @@ def confirm(
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        view = client.confirm_mailbox(code)
+        view = client.confirm_email_address(code)
     print_json(view) if as_json else print_line(f"Mails about the runs of {view.owner} go to {view.address} now.")
 
 
@@ -62,8 +62,8 @@ def list_addresses(*, as_json: JsonOption = False) -> None:
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     with Client() as client:
-        found = client.list_mailboxes()
-        while found and (more := client.list_mailboxes(after=found[-1].owner)):
+        found = client.list_email_addresses()
+        while found and (more := client.list_email_addresses(after=found[-1].owner)):
             found += more
     if as_json:
         print_json(found)
@@ -83,5 +83,5 @@ def remove(
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        view = client.remove_mailbox(owner)
+        view = client.remove_email_address(owner)
     print_json(view) if as_json else print_line(f"{owner} has no address any more.")

@@ -24,7 +24,7 @@ _DEFER_EPILOG = """\
 
 [bold]Later, from anywhere[/bold]
   warrener complete TOKEN --output '{"purity": 0.98}'
-  curl --json '{"output": 0.98}' GATEWAY/callbacks/TOKEN
+  curl --json '{"output": 0.98}' GATEWAY/api/v1/callbacks/TOKEN
 """
 _MAX_BATCH_EVENTS, _MAX_BATCH_CHARS = 500, 100_000
 _MAX_LINE_BYTES = 1024 * 1024

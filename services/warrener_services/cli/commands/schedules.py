@@ -307,5 +307,8 @@ def _send_label_action(
     from warrener_services.cli.formatting.terminal import print_json
 
     with Client() as client:
-        found = client.control_schedules(label, action, project=project, reason=reason)
+        if action == "pause":
+            found = client.pause_schedules(label, project=project, reason=reason)
+        else:
+            found = client.resume_schedules(label, project=project)
     print_json(found) if as_json else print_schedules(found)

@@ -18,6 +18,7 @@ from typing import Any
 
 from starlette.routing import BaseRoute, Match
 
+from warrener.api.base import API_PREFIX
 from warrener.core.errors import OverloadedError
 from warrener.workflow.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.middleware.admission_control import AdmissionController, RejectionLogger
@@ -50,6 +51,7 @@ _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
 # this is a message, not a token
 _NO_TOKEN = "the token is missing or invalid; set WARRENER_TOKEN to the token that the gateway was started with"  # noqa: S105
+_SUBMIT_PATH = f"{API_PREFIX}/runs"
 _DEFINITION_PATHS = ("/rerun", "/change")
 _NEW_RUN_HINT = "continue in a new run instead: `warrener rescue RUN > DONE`, then `warrener submit FILE --rescue DONE`"
 _NO_JSON = "unsupported content type; send the body with Content-Type: application/json"
@@ -123,7 +125,7 @@ class RequestGuardMiddleware:
 
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
         """Apply admission control, then read the whole body, whether or not it is chunked."""
-        size_bytes, submission, max_bytes = _get_declared_size(scope), _is_submission(scope), _get_max_body_bytes(scope)
+        size_bytes, submission, max_bytes = _get_declared_size(scope), is_submission(scope), _get_max_body_bytes(scope)
         if size_bytes > max_bytes:
             raise _build_too_large_error(scope, max_bytes)
         stack.enter_context(self._admission.admit(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
@@ -172,12 +174,13 @@ def _get_client_address(scope: Scope) -> str:
     return scope["client"][0] if scope.get("client") else "unix socket"
 
 
-def _is_submission(scope: Scope) -> bool:
-    return bool(scope["path"] == "/runs" and scope["method"] == "POST")
+def is_submission(scope: Scope) -> bool:
+    """Return whether a request submits runs."""
+    return bool(scope["path"] == _SUBMIT_PATH and scope["method"] == "POST")
 
 
 def _get_max_body_bytes(scope: Scope) -> int:
-    return MAX_SUBMISSION_BYTES if _is_submission(scope) else MAX_BODY_BYTES
+    return MAX_SUBMISSION_BYTES if is_submission(scope) else MAX_BODY_BYTES
 
 
 def _build_too_large_error(scope: Scope, max_bytes: int) -> _RequestRejectedError:

@@ -27,7 +27,7 @@ AlertIdParam = Annotated[int, Path(ge=1, le=2**62, description="The alert's ID."
 class ListAlertsRequest(RequestModel):
     """The filters for listing alerts."""
 
-    open: bool = Field(default=False, description="Only alerts that are neither resolved nor acknowledged.")
+    open_only: bool = Field(default=False, description="Only alerts that are neither resolved nor acknowledged.")
     kind: list[AlertKind] = Field(default=[], description="Only alerts of these kinds.")
     severity: list[Severity] = Field(default=[], description="Only alerts with these severities.")
     site: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only alerts for this site.")
@@ -39,16 +39,21 @@ class ListAlertsRequest(RequestModel):
 
 
 @router.get("", summary="List alerts, newest first")
-async def list_alerts(asked: Annotated[ListAlertsRequest, Query()], gateway: GatewayDep) -> list[AlertView]:
+async def list_alerts(request: Annotated[ListAlertsRequest, Query()], gateway: GatewayDep) -> list[AlertView]:
     """List alerts, newest first. Resolved and acknowledged alerts are included unless `open` is set."""
     filters = AlertFilter(
-        open=asked.open, kinds=tuple(asked.kind), severities=tuple(asked.severity), site=asked.site, owner=asked.owner,
-        before=asked.before, limit=asked.limit,
-    )  # fmt: skip
+        open=request.open_only,
+        kinds=tuple(request.kind),
+        severities=tuple(request.severity),
+        site=request.site,
+        owner=request.owner,
+        before=request.before,
+        limit=request.limit,
+    )
     return build_views(await gateway.read(lambda tx: tx.alerts.list(filters)), build_alert_view)
 
 
-@router.post("/test", operation_id="test_alert", status_code=202, summary="Send a test alert")
+@router.post("/test", status_code=202, summary="Send a test alert")
 async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     """Create a test alert, which is delivered in the same way as a real one.
 
@@ -69,39 +74,39 @@ async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     return await gateway.write(write)
 
 
-@router.get("/{number}", operation_id="alert", summary="Get an alert")
-async def get_alert(number: AlertIdParam, gateway: GatewayDep) -> AlertDetailView:
+@router.get("/{alert_id}", summary="Get an alert")
+async def get_alert(alert_id: AlertIdParam, gateway: GatewayDep) -> AlertDetailView:
     """Return an alert with its log excerpt. A test alert also includes the outcomes of its notifications."""
 
     def read(tx: Transaction) -> AlertDetailView:
-        row = _get_alert_row(tx, number)
+        row = _get_alert_row(tx, alert_id)
         is_test = row.alert.kind == AlertKind.TEST
         return _build_alert_detail(row, tx.notifications.list_by_group(f"test:{row.alert.subject}") if is_test else [])
 
     return await gateway.read(read)
 
 
-@router.post("/{number}/ack", operation_id="ack_alert", summary="Acknowledge an alert")
-async def ack_alert(number: AlertIdParam, asked: AckAlertRequest, gateway: GatewayDep) -> AlertView:
+@router.post("/{alert_id}/ack", summary="Acknowledge an alert")
+async def ack_alert(alert_id: AlertIdParam, request: AckAlertRequest, gateway: GatewayDep) -> AlertView:
     """Record that someone is handling the alert. Acknowledging an alert does not resolve it."""
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> AlertView:
-        row = _get_alert_row(tx, number)
+        row = _get_alert_row(tx, alert_id)
         if row.acked_at is not None:
             raise ConflictError(
-                f"alert {number} was already acknowledged by {row.acked_by}: {row.note or 'without a note'}"
+                f"alert {alert_id} was already acknowledged by {row.acked_by}: {row.note or 'without a note'}"
             )
-        tx.alerts.ack(number, asked.by, asked.note, now)
-        return build_alert_view(_get_alert_row(tx, number))
+        tx.alerts.ack(alert_id, request.by, request.note, now)
+        return build_alert_view(_get_alert_row(tx, alert_id))
 
     return await gateway.write(write)
 
 
-def _get_alert_row(tx: Transaction, number: int) -> AlertRow:
-    rows = tx.alerts.load([number])
+def _get_alert_row(tx: Transaction, alert_id: int) -> AlertRow:
+    rows = tx.alerts.load([alert_id])
     if not rows or rows[0].alert.resolved:
-        raise NotFoundError(f"there is no alert {number}; `warrener alerts list` lists them")
+        raise NotFoundError(f"there is no alert {alert_id}; `warrener alerts list` lists them")
     return rows[0]
 
 

@@ -38,7 +38,7 @@ async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> CacheStat
     return await gateway.read(read)
 
 
-@router.get("/cache/results", summary="List cache entries")
+@router.get("/cache/entries", summary="List cache entries")
 async def list_cache_entries(
     project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[CacheEntryView]:
@@ -49,7 +49,7 @@ async def list_cache_entries(
 
 @router.post("/cache/invalidations", summary="Invalidate cached results")
 async def invalidate_cache(
-    asked: InvalidateCacheRequest, project: ProjectDep, gateway: GatewayDep
+    request: InvalidateCacheRequest, project: ProjectDep, gateway: GatewayDep
 ) -> AffectedCountResponse:
     """Remove the matching results from the cache, and return their number.
 
@@ -59,17 +59,17 @@ async def invalidate_cache(
     now, count = gateway.clock.now(), 0
 
     def matches(row: CacheEntryRow) -> bool:
-        is_old = not asked.older_than_s or now - row.at >= asked.older_than_s * SECOND
-        return is_old and row.key.startswith(asked.key or "") and asked.workflow in (None, row.workflow)
+        is_old = not request.older_than_s or now - row.at >= request.older_than_s * SECOND
+        return is_old and row.key.startswith(request.key or "") and request.workflow in (None, row.workflow)
 
     def invalidate_batch(after: str, journal: EventJournal) -> tuple[int, str | None]:
-        if asked.dataset is None:
+        if request.dataset is None:
             rows: Sequence[CacheEntryRow] = journal.rows.results.find(_BATCH_SIZE, after=after, project=project)
         else:
             rows = result_cache.find_derived_results(
-                journal, get_version(journal.rows, project, asked.dataset, asked.version)
+                journal, get_version(journal.rows, project, request.dataset, request.version)
             )
-        has_more = asked.dataset is None and len(rows) == _BATCH_SIZE
+        has_more = request.dataset is None and len(rows) == _BATCH_SIZE
         return result_cache.invalidate_results(journal, [*filter(matches, rows)]), rows[-1].key if has_more else None
 
     after: str | None = ""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from typing import Literal
 
 from fastapi import APIRouter
 
@@ -12,7 +11,7 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.data import AffectedCountResponse, CircuitActionRequest, CircuitView
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation import format_name
-from warrener.events.circuits import close_circuit, open_circuit
+from warrener.events import circuits
 from warrener.scheduling.circuits import CIRCUIT_NAME_PATTERN
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.routes.dependencies import GatewayDep
@@ -27,25 +26,30 @@ async def list_circuits(gateway: GatewayDep) -> list[CircuitView]:
     return [CircuitView(**row._asdict(), try_at=row.next_try_at) for row in rows]
 
 
-@router.post("/circuits/{name}/{what}", summary="Open or close a circuit breaker")
-async def control_circuit(
-    name: str, what: Literal["open", "close"], asked: CircuitActionRequest, gateway: GatewayDep
-) -> AffectedCountResponse:
-    """Open or close a circuit breaker.
+@router.post("/circuits/{name}/open", summary="Open a circuit breaker")
+async def open_circuit(name: str, request: CircuitActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
+    """Open a circuit breaker. The response is delayed until the schedulers have seen the change.
 
-    When a circuit is opened, the response is delayed until the schedulers have seen the change. A circuit that was
-    opened manually is not probed for recovery.
+    A circuit that was opened manually is not probed for recovery.
     """
+    _validate_name(name)
+    await gateway.write_journal(
+        lambda journal: circuits.open_circuit(journal, name, f"{request.by}: {request.reason or 'opened manually'}")
+    )
+    await asyncio.sleep(PROPAGATION_DELAY_S)
+    return AffectedCountResponse(number=1)
+
+
+@router.post("/circuits/{name}/close", summary="Close a circuit breaker")
+async def close_circuit(name: str, request: CircuitActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
+    """Close a circuit breaker. The response contains 0 if the circuit was not open."""
+    _validate_name(name)
+    was_open = await gateway.write_journal(lambda journal: circuits.close_circuit(journal, name, request.by))
+    return AffectedCountResponse(number=int(was_open))
+
+
+def _validate_name(name: str) -> None:
     if not re.fullmatch(CIRCUIT_NAME_PATTERN, name):
         raise InvalidRequestError(
             f"'{format_name(name)}' is not a valid circuit name; use target:NAME, framework:NAME or host:NAME"
         )
-    if what == "close":
-        return AffectedCountResponse(
-            number=int(await gateway.write_journal(lambda journal: close_circuit(journal, name, asked.by)))
-        )
-    await gateway.write_journal(
-        lambda journal: open_circuit(journal, name, f"{asked.by}: {asked.reason or 'opened manually'}")
-    )
-    await asyncio.sleep(PROPAGATION_DELAY_S)
-    return AffectedCountResponse(number=1)

@@ -9,6 +9,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Response
 
+from warrener.api.base import API_PREFIX
 from warrener.api.code_packages import OfferPackageRequest, OfferPackageResponse, UploadChunkRequest
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import new_token
@@ -19,15 +20,15 @@ from warrener.messages.signing import is_same_token
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(prefix="/packs", tags=["packs"])
-public_router = APIRouter(prefix="/packs", tags=["packs"])
+router = APIRouter(prefix="/code-packages", tags=["code packages"])
+public_router = APIRouter(prefix=f"{API_PREFIX}/code-packages", tags=["code packages"])
 
 PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 digest of the code package.")]
 
 
-@router.put("/{pack}", summary="Start or complete a code package upload")
+@router.put("/{digest}", summary="Start or complete a code package upload")
 async def upload_package(
-    pack: PackageDigestParam, asked: OfferPackageRequest, gateway: GatewayDep
+    digest: PackageDigestParam, request: OfferPackageRequest, gateway: GatewayDep
 ) -> OfferPackageResponse:
     """Start or complete the upload of a code package.
 
@@ -36,39 +37,39 @@ async def upload_package(
     """
 
     def offer(tx: Transaction) -> bool:
-        tx.packages.register(pack, new_token(gateway.rng), gateway.clock.now())
-        return tx.packages.get_complete(pack) is not None
+        tx.packages.register(digest, new_token(gateway.rng), gateway.clock.now())
+        return tx.packages.get_complete(digest) is not None
 
     if await gateway.write(offer):
         return OfferPackageResponse(missing=[])
-    missing = {*asked.pieces}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(pack)))
+    missing = {*request.pieces}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(digest)))
     if not missing:
         async with gateway.package_check_lock:
             await asyncio.to_thread(
-                _verify_package, pack, [await _read_chunk(gateway, pack, digest) for digest in asked.pieces]
+                _verify_package, digest, [await _read_chunk(gateway, digest, chunk) for chunk in request.pieces]
             )
-        await gateway.write(lambda tx: tx.packages.mark_complete(pack, asked.pieces))
+        await gateway.write(lambda tx: tx.packages.mark_complete(digest, request.pieces))
     return OfferPackageResponse(missing=sorted(missing))
 
 
-@router.post("/{pack}/pieces", summary="Upload a chunk of a code package")
-async def upload_chunk(pack: PackageDigestParam, asked: UploadChunkRequest, gateway: GatewayDep) -> None:
+@router.post("/{digest}/chunks", summary="Upload a chunk of a code package")
+async def upload_chunk(digest: PackageDigestParam, request: UploadChunkRequest, gateway: GatewayDep) -> None:
     """Upload one chunk of a code package.
 
     The response is sent once the chunk is committed. Uploading the same chunk again has no effect.
     """
 
     def add(tx: Transaction) -> None:
-        tx.packages.register(pack, new_token(gateway.rng), gateway.clock.now())
-        if tx.packages.get_complete(pack) is None:
-            tx.packages.add_chunk(pack, asked.content)
+        tx.packages.register(digest, new_token(gateway.rng), gateway.clock.now())
+        if tx.packages.get_complete(digest) is None:
+            tx.packages.add_chunk(digest, request.content)
 
     await gateway.write(add)
 
 
-@public_router.get("/{pack}/pieces/{n}", summary="Download a chunk of a code package", openapi_extra={"security": []})
+@public_router.get("/{digest}/chunks/{n}", summary="Download a chunk of a code package", openapi_extra={"security": []})
 async def download_chunk(
-    pack: PackageDigestParam,
+    digest: PackageDigestParam,
     n: Annotated[int, Path(ge=0, le=MAX_PACKAGE_CHUNKS - 1)],
     until_s: Annotated[int, Query(ge=0, le=2**53)],
     signature: Annotated[Token, Query()],
@@ -79,13 +80,13 @@ async def download_chunk(
     Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
     """
     row = (
-        await gateway.read(lambda tx: tx.packages.get_complete(pack))
+        await gateway.read(lambda tx: tx.packages.get_complete(digest))
         if until_s > gateway.clock.now().timestamp()
         else None
     )
     if row is None or not is_same_token(row.sign(until_s), signature) or n >= len(row.pieces):
         raise NotFoundError("this code package URL is invalid or has expired; each dispatch message contains a new one")
-    return Response(await _read_chunk(gateway, pack, row.pieces[n]), media_type="application/octet-stream")
+    return Response(await _read_chunk(gateway, digest, row.pieces[n]), media_type="application/octet-stream")
 
 
 async def _read_chunk(gateway: GatewayContext, package: str, digest: str) -> bytes:

@@ -16,12 +16,12 @@ from warrener.core.validation import format_error_detail, suggest_name
 from warrener.db.rows.configuration import SettingRow
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(prefix="/configuration", tags=["deployment"])
+router = APIRouter(prefix="/config", tags=["config"])
 
 SettingNameParam = Annotated[str, Path(description="The name of a setting, such as `log`.", max_length=100)]
 
 
-@router.get("", operation_id="configuration", summary="List the live configuration")
+@router.get("", summary="List the live configuration")
 async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
     """List the settings in the live configuration. For any other setting, each service uses its local value."""
     return [
@@ -32,16 +32,16 @@ async def list_config(gateway: GatewayDep) -> Sequence[ConfigValueView]:
 
 
 @router.put("/{name}", summary="Set a setting for all services")
-async def set_config(name: SettingNameParam, asked: SetConfigRequest, gateway: GatewayDep) -> ConfigValueView:
+async def set_config(name: SettingNameParam, request: SetConfigRequest, gateway: GatewayDep) -> ConfigValueView:
     """Set a value in the live configuration. Services that have a Serf agent receive it within seconds."""
-    _validate_setting(name, asked.value)
+    _validate_setting(name, request.value)
     now = gateway.clock.now()
-    version = await gateway.write(lambda tx: tx.configuration.set(name, asked.value, now))
+    version = await gateway.write(lambda tx: tx.configuration.set(name, request.value, now))
     await gateway.reload_config()
-    return ConfigValueView(name=name, value=asked.value, version=version, at=now)
+    return ConfigValueView(name=name, value=request.value, version=version, at=now)
 
 
-@router.delete("/{name}", operation_id="unconfigure", summary="Remove a setting from the live configuration")
+@router.delete("/{name}", summary="Remove a setting from the live configuration")
 async def unset_config(name: SettingNameParam, gateway: GatewayDep) -> ConfigValueView:
     """Remove a setting from the live configuration, so that each service uses its local value again.
 

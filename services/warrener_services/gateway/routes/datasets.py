@@ -30,13 +30,13 @@ from warrener.workflow.spec.data import MAX_CHECKS
 from warrener_services.gateway.queries import datasets as shown
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
-router = APIRouter(tags=["data"])
+router = APIRouter(tags=["datasets"])
 
 
 @router.post("/announcements", summary="Announce data set versions")
-async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
+async def announce(request: AnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep) -> list[PartitionView]:
     """Record new versions of data sets. The response is sent once they are committed."""
-    announcements = [versions.Announcement(by=asked.by, **dict(item)) for item in asked.announcements]
+    announcements = [versions.Announcement(by=request.by, **dict(item)) for item in request.announcements]
     return [
         *map(
             shown.build_version_view,
@@ -46,33 +46,33 @@ async def announce(asked: AnnouncementBatchRequest, project: ProjectDep, gateway
 
 
 @router.post("/retractions", summary="Retract a data set version")
-async def retract(asked: RetractionRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
+async def retract(request: RetractionRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
     """Retract a data set version, so that it no longer starts runs or satisfies waiting tasks.
 
     Runs that have already consumed the version continue, but their results are removed from the cache.
     """
 
     def write(journal: EventJournal) -> DatasetVersionRow:
-        version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
-        return versions.retract_version(journal, project, version, asked.by, asked.reason)
+        version = shown.get_version(journal.rows, project, request.dataset, request.version)
+        return versions.retract_version(journal, project, version, request.by, request.reason)
 
     return shown.build_version_view(await gateway.write_journal(write))
 
 
 @router.post("/checks", summary="Record quality checks for a data set version")
-async def check_dataset(asked: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
+async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> PartitionView:
     """Record the results of quality checks for a data set version.
 
     The version is blocked as long as any of its checks has failed. Otherwise, it is marked as checked.
     """
 
     def write(journal: EventJournal) -> DatasetVersionRow:
-        version = shown.get_version(journal.rows, project, asked.dataset, asked.version)
+        version = shown.get_version(journal.rows, project, request.dataset, request.version)
         if version.state == VersionState.RETRACTED:
-            raise ConflictError(f"version {version.version} of {asked.dataset} was retracted; announce a new one")
-        if len({*json.loads(version.checks), *asked.checks}) > MAX_CHECKS:
+            raise ConflictError(f"version {version.version} of {request.dataset} was retracted; announce a new one")
+        if len({*json.loads(version.checks), *request.checks}) > MAX_CHECKS:
             raise ConflictError(f"a data set version can have at most {MAX_CHECKS} checks")
-        return versions.record_checks(journal, project, version, asked.checks, asked.by)
+        return versions.record_checks(journal, project, version, request.checks, request.by)
 
     return shown.build_version_view(await gateway.write_journal(write))
 

@@ -51,7 +51,7 @@ def _get_replay_route(dead_letter: DeadLetterRow) -> tuple[str, str]:
     raise ConflictError(f"message {dead_letter.id} cannot be replayed: schedulers do not handle messages of its kind")
 
 
-router = APIRouter(prefix="/parked", tags=["dead letters"])
+router = APIRouter(prefix="/dead-letters", tags=["dead letters"])
 
 DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The dead letter's ID.")]
 
@@ -64,29 +64,29 @@ async def list_dead_letters(
     return build_views(await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit)), build_dead_letter_view)
 
 
-@router.get("/{number}", operation_id="parked_message", summary="Get a dead letter")
-async def get_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterDetailView:
+@router.get("/{dead_letter_id}", summary="Get a dead letter")
+async def get_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterDetailView:
     """Return a dead letter, with up to 64 KiB of its body as text, and with signatures hidden in its headers."""
-    return build_dead_letter_detail(await _load_dead_letter(gateway, number))
+    return build_dead_letter_detail(await _load_dead_letter(gateway, dead_letter_id))
 
 
-@router.post("/{number}/replay", operation_id="replay", summary="Replay a dead letter")
-async def replay_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
+@router.post("/{dead_letter_id}/replay", summary="Replay a dead letter")
+async def replay_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
     """Publish a dead letter again, and delete it once the broker has accepted it.
 
     The message is routed according to its kind, and its receivers detect duplicates. Only messages that a scheduler
     itself dead-lettered can be replayed, because the origin of other messages cannot be verified.
     """
-    dead_letter = await _load_dead_letter(gateway, number)
+    dead_letter = await _load_dead_letter(gateway, dead_letter_id)
     await gateway.broker.publish(build_replay_message(dead_letter, new_token(gateway.rng)))
     await _remove_dead_letter(gateway, dead_letter, "was replayed")
     return build_dead_letter_view(dead_letter)
 
 
-@router.delete("/{number}", summary="Delete a dead letter")
-async def delete_dead_letter(number: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
+@router.delete("/{dead_letter_id}", summary="Delete a dead letter")
+async def delete_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
     """Delete a dead letter permanently."""
-    message = await _load_dead_letter(gateway, number)
+    message = await _load_dead_letter(gateway, dead_letter_id)
     await _remove_dead_letter(gateway, message, "was deleted")
     return build_dead_letter_view(message)
 
@@ -105,8 +105,8 @@ async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, o
     await gateway.write(work)
 
 
-async def _load_dead_letter(gateway: GatewayContext, number: int) -> DeadLetterRow:
-    message = await gateway.read(lambda tx: tx.diagnostics.get_dead_letter(number))
+async def _load_dead_letter(gateway: GatewayContext, dead_letter_id: int) -> DeadLetterRow:
+    message = await gateway.read(lambda tx: tx.diagnostics.get_dead_letter(dead_letter_id))
     if message is None:
-        raise NotFoundError(f"there is no dead letter {number}; `warrener parked list` lists them")
+        raise NotFoundError(f"there is no dead letter {dead_letter_id}; `warrener parked list` lists them")
     return message

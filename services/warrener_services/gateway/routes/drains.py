@@ -22,7 +22,7 @@ from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.workers import build_drain_view, list_drain_scopes, list_open_drains
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(prefix="/drains", tags=["deployment"])
+router = APIRouter(prefix="/drains", tags=["drains"])
 
 _LIST_COMMANDS = {"target": "targets list", "class": "scheduling", "limit": "limits"}
 DrainNameParam = Annotated[
@@ -36,38 +36,38 @@ async def list_drains(gateway: GatewayDep) -> list[DrainView]:
     return build_views(await gateway.read(lambda tx: list_open_drains(tx, gateway.clock.now())), build_drain_view)
 
 
-@router.put("/{what}/{name}", summary="Drain workers, or pause tasks")
-async def drain(what: DrainScope, name: DrainNameParam, asked: DrainRequest, gateway: GatewayDep) -> DrainView:
+@router.put("/{scope}/{name}", summary="Drain workers, or pause tasks")
+async def drain(scope: DrainScope, name: DrainNameParam, request: DrainRequest, gateway: GatewayDep) -> DrainView:
     """Stop dispatching new work to the given workers, or stop dispatching the given group of tasks.
 
     Running attempts continue until they finish. The response is sent once the drain is committed, and the drain
     persists across restarts. The schedulers notify the workers within about a second.
     """
-    known = await _list_drainable_names(gateway, what, name)
+    known = await _list_drainable_names(gateway, scope, name)
     if name not in known:
-        list_command = _LIST_COMMANDS.get(what, "workers")
+        list_command = _LIST_COMMANDS.get(scope, "workers")
         raise NotFoundError(
-            f"unknown {what} {format_name(name)!r}{suggest_name(name, known)}; see `warrener {list_command}`"
+            f"unknown {scope} {format_name(name)!r}{suggest_name(name, known)}; see `warrener {list_command}`"
         )
-    row = DrainRow(what, name, asked.by, asked.reason, gateway.clock.now(), asked.begins_at, asked.ends_at)
-    if asked.ends_at is not None and asked.ends_at <= max(row.at, asked.begins_at or row.at):
+    row = DrainRow(scope, name, request.by, request.reason, gateway.clock.now(), request.begins_at, request.ends_at)
+    if request.ends_at is not None and request.ends_at <= max(row.at, request.begins_at or row.at):
         raise InvalidWorkflowError(["the end time must be in the future and after the start time"])
     await gateway.write(lambda tx: tx.host_restrictions.set_drain(row))
-    if what not in WORKER_DRAIN_SCOPES:
+    if scope not in WORKER_DRAIN_SCOPES:
         await asyncio.sleep(PROPAGATION_DELAY_S)
     return build_drain_view(row)
 
 
-@router.delete("/{what}/{name}", summary="End a drain or pause")
-async def undrain(what: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
+@router.delete("/{scope}/{name}", summary="End a drain or pause")
+async def undrain(scope: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
     """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
     known = {(row.what, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
-    row = known.get((what, name))
-    if row is None and what not in ("worker", "host", "target"):
-        raise NotFoundError(f"{what} {format_name(name)!r} is not paused; `warrener scheduling` lists the pauses")
+    row = known.get((scope, name))
+    if row is None and scope not in ("worker", "host", "target"):
+        raise NotFoundError(f"{scope} {format_name(name)!r} is not paused; `warrener scheduling` lists the pauses")
     if row is None:
-        raise NotFoundError(f"{what} {format_name(name)!r} is not drained{_suggest_drain(what, name, list(known))}")
-    await gateway.write(lambda tx: tx.host_restrictions.delete_drain(what, name))
+        raise NotFoundError(f"{scope} {format_name(name)!r} is not drained{_suggest_drain(scope, name, list(known))}")
+    await gateway.write(lambda tx: tx.host_restrictions.delete_drain(scope, name))
     return build_drain_view(row)
 
 

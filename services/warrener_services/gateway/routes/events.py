@@ -11,7 +11,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Header, Query, Request
 
-from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.base import API_PREFIX, MAX_PAGE_SIZE
 from warrener.api.data import (
     AffectedCountResponse,
     ApplySourcesRequest,
@@ -36,13 +36,13 @@ from warrener.db.rows.events import DeliveryOutcome
 from warrener.events import consumer_actions
 from warrener.messages.base import NameText
 from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
-from warrener_services.gateway.events import callbacks, ingestion
-from warrener_services.gateway.events import consumers as kept
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.events import callbacks, consumers, ingestion
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
 router = APIRouter(tags=["events"])
-public_router = APIRouter(tags=["events"])
+public_router = APIRouter(prefix=API_PREFIX, tags=["events"])
 
 _DECLARE_TIMEOUT_S = 5.0
 
@@ -65,18 +65,18 @@ async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
 @public_router.post(
     "/callbacks/{token}", status_code=202, summary="Complete a deferred task", openapi_extra={"security": []}
 )
-async def receive_callback(
-    token: Annotated[str, Depends(_validate_callback_token)], asked: CallbackRequest, gateway: GatewayDep
+async def complete(
+    token: Annotated[str, Depends(_validate_callback_token)], request: CallbackRequest, gateway: GatewayDep
 ) -> CallbackResponse:
     """Complete a deferred task with an output or an error.
 
     Only the first callback for a token is applied. It may arrive before the task's own process has exited.
     """
-    return await callbacks.handle_callback(gateway, token, asked)
+    return await callbacks.handle_callback(gateway, token, request)
 
 
 @router.post("/sources/{source}/events", status_code=202, summary="Store an event")
-async def ingest(
+async def ingest_raw(
     source: NameText, request: Request, gateway: GatewayDep, idempotency_key: Annotated[str | None, Header()] = None
 ) -> StoredEventsResponse:
     """Store the request body, unchanged, as an event of the source. The response is sent once it is committed."""
@@ -86,36 +86,36 @@ async def ingest(
 
 
 @router.post("/sources/{source}/batches", status_code=202, summary="Store a batch of events")
-async def ingest_many(source: NameText, asked: EventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
+async def ingest(source: NameText, request: EventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
     """Store a batch of events atomically: either all of them are stored, or none."""
     return await ingestion.store_events(
         gateway,
         source,
-        [ingestion.RawEvent(event.body.encode(errors="replace"), event.id, {}) for event in asked.events],
+        [ingestion.RawEvent(event.body.encode(errors="replace"), event.id, {}) for event in request.events],
     )
 
 
 @router.post("/signals", status_code=202, summary="Send an event to waiting tasks")
-async def signal(asked: SignalRequest, project: ProjectDep, gateway: GatewayDep) -> StoredEventsResponse:
+async def signal(request: SignalRequest, project: ProjectDep, gateway: GatewayDep) -> StoredEventsResponse:
     """Publish a named event to the tasks that are waiting for it. The response is sent once it is committed.
 
     Repeating the request creates another event. If you need deduplication, send the event through a source instead.
     """
-    event = callbacks.validate_output_json(asked.event, "event")
+    event = callbacks.validate_output_json(request.event, "event")
     offset = await gateway.write_journal(
-        lambda journal: consumer_actions.publish_event(journal, project, asked.name, asked.key or "", event)
+        lambda journal: consumer_actions.publish_event(journal, project, request.name, request.key or "", event)
     )
     return StoredEventsResponse(offsets=[offset], new=1)
 
 
 @router.post("/sources", summary="Create or update event sources")
-async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> ApplySourcesResponse:
+async def apply_sources(request: ApplySourcesRequest, gateway: GatewayDep) -> ApplySourcesResponse:
     """Create or update the event sources that a file defines.
 
     The response is sent once the sources are committed and, unless the broker is unavailable, their queues exist.
     """
     problems: list[Problem] = []
-    rules = await asyncio.to_thread(parse_sources, asked.file)
+    rules = await asyncio.to_thread(parse_sources, request.file)
     for name in (name for name, rule in rules.items() if "secret" in rule):
         try:
             await load_webhook_signer(gateway, rules[name]["secret"])
@@ -123,11 +123,11 @@ async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> Appl
             problems.append(Problem(("sources", name, "secret"), str(error)))
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
-    applied = await gateway.write_journal(lambda journal: kept.apply_sources(journal, rules, asked))
+    applied = await gateway.write_journal(lambda journal: consumers.apply_sources(journal, rules, request))
     gateway.streams.changed.set()
     try:
         async with asyncio.timeout(_DECLARE_TIMEOUT_S):
-            await gateway.broker.declare([] if asked.dry_run else [*map(get_ingest_queue, rules)])
+            await gateway.broker.declare([] if request.dry_run else [*map(get_ingest_queue, rules)])
     except (UnavailableError, TimeoutError) as error:
         applied.warnings.append(
             "the sources' queues cannot be declared at the moment: "
@@ -139,30 +139,33 @@ async def apply_sources(asked: ApplySourcesRequest, gateway: GatewayDep) -> Appl
 @router.post("/sources/{source}/remove", summary="Remove a source")
 async def remove_source(source: NameText, gateway: GatewayDep) -> AffectedCountResponse:
     """Remove a source, so that its events are no longer accepted. Its queue is not deleted from the broker."""
-    await gateway.write_journal(lambda journal: kept.remove_source(journal, source))
+    await gateway.write_journal(lambda journal: consumers.remove_source(journal, source))
     gateway.streams.changed.set()
     return AffectedCountResponse(number=1)
 
 
-@router.get("/consumers/{sort}", summary="List triggers or sources")
+@router.get("/consumers/{consumer_type}", summary="List triggers or sources")
 async def list_consumers(
-    sort: ConsumerType, project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
+    consumer_type: ConsumerType,
+    project: ProjectDep,
+    gateway: GatewayDep,
+    after: Annotated[str, SanitizeForStorage] = "",
 ) -> list[ConsumerView]:
     """List the triggers of a project or the sources of all projects, starting after the name `after`."""
 
     def read(tx: Transaction) -> list[ConsumerView]:
-        filters = {"sort": sort, "project": project} if sort == "trigger" else {"sort": sort}
+        filters = {"sort": consumer_type, "project": project} if consumer_type == "trigger" else {"sort": consumer_type}
         rows = tx.events.consumers.find(
-            MAX_SOURCES, after=kept.build_consumer_name(sort, project, after), backwards=False, **filters
+            MAX_SOURCES, after=consumers.build_consumer_name(consumer_type, project, after), backwards=False, **filters
         )
-        return [kept.build_consumer_view(tx.events, row) for row in rows]
+        return [consumers.build_consumer_view(tx.events, row) for row in rows]
 
     return await gateway.read(read)
 
 
-@router.get("/consumers/{sort}/{name}/uptakes", summary="List the deliveries of a trigger or source")
+@router.get("/consumers/{consumer_type}/{name}/deliveries", summary="List the deliveries of a trigger or source")
 async def list_deliveries(
-    sort: ConsumerType,
+    consumer_type: ConsumerType,
     name: NameText,
     project: ProjectDep,
     gateway: GatewayDep,
@@ -176,30 +179,64 @@ async def list_deliveries(
     Deliveries are kept for 30 days. Dead letters are kept until they are replayed or discarded.
     """
     return await gateway.read(
-        lambda tx: kept.list_deliveries(
-            tx.events, kept.build_consumer_name(sort, project, name), outcome, before, limit
+        lambda tx: consumers.list_deliveries(
+            tx.events, consumers.build_consumer_name(consumer_type, project, name), outcome, before, limit
         )
     )
 
 
-@router.post(
-    "/consumers/{sort}/{name}/{what}", summary="Pause or resume a trigger or source, or handle its dead letters"
-)
-async def control_consumer(
-    sort: ConsumerType,
+@router.post("/consumers/{consumer_type}/{name}/pause", summary="Pause a trigger or source")
+async def pause_consumer(
+    consumer_type: ConsumerType,
     name: NameText,
-    what: ConsumerAction,
-    asked: ConsumerActionRequest,
-    *,
+    request: ConsumerActionRequest,
     project: ProjectDep,
     gateway: GatewayDep,
 ) -> AffectedCountResponse:
-    """Pause or resume a trigger or source, or replay or discard its dead letters.
+    """Pause a trigger or source. It keeps its offset."""
+    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "pause", request)
 
-    A paused consumer keeps its offset. Replayed dead letters are processed with the consumer's current rule.
-    """
-    return AffectedCountResponse(
-        number=await gateway.write_journal(
-            lambda journal: kept.control_consumer(journal, kept.build_consumer_name(sort, project, name), what, asked)
-        )
+
+@router.post("/consumers/{consumer_type}/{name}/resume", summary="Resume a trigger or source")
+async def resume_consumer(
+    consumer_type: ConsumerType,
+    name: NameText,
+    request: ConsumerActionRequest,
+    project: ProjectDep,
+    gateway: GatewayDep,
+) -> AffectedCountResponse:
+    """Resume a paused trigger or source from its offset."""
+    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "resume", request)
+
+
+@router.post("/consumers/{consumer_type}/{name}/replay", summary="Replay the dead letters of a trigger or source")
+async def replay_deliveries(
+    consumer_type: ConsumerType,
+    name: NameText,
+    request: ConsumerActionRequest,
+    project: ProjectDep,
+    gateway: GatewayDep,
+) -> AffectedCountResponse:
+    """Process the dead letters of a trigger or source again, with its current rule."""
+    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "replay", request)
+
+
+@router.post("/consumers/{consumer_type}/{name}/discard", summary="Discard the dead letters of a trigger or source")
+async def discard_deliveries(
+    consumer_type: ConsumerType,
+    name: NameText,
+    request: ConsumerActionRequest,
+    project: ProjectDep,
+    gateway: GatewayDep,
+) -> AffectedCountResponse:
+    """Discard the dead letters of a trigger or source."""
+    return await _apply_action(gateway, consumers.build_consumer_name(consumer_type, project, name), "discard", request)
+
+
+async def _apply_action(
+    gateway: GatewayContext, consumer: str, action: ConsumerAction, request: ConsumerActionRequest
+) -> AffectedCountResponse:
+    changes = await gateway.write_journal(
+        lambda journal: consumers.control_consumer(journal, consumer, action, request)
     )
+    return AffectedCountResponse(number=changes)

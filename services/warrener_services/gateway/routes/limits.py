@@ -26,7 +26,7 @@ from warrener_services.gateway.formatting import format_list
 from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(prefix="/limits", tags=["deployment"])
+router = APIRouter(prefix="/limits", tags=["limits"])
 
 LimitNameParam = Annotated[
     str,
@@ -51,7 +51,7 @@ async def get_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitDetailVie
 
 
 @router.put("/{name}", summary="Set a limit")
-async def set_limit(name: LimitNameParam, asked: SetLimitRequest, gateway: GatewayDep) -> LimitView:
+async def set_limit(name: LimitNameParam, request: SetLimitRequest, gateway: GatewayDep) -> LimitView:
     """Create or change a limit. The response is sent once the change is committed.
 
     Lowering a limit does not stop running tasks. Raising it lets more tasks start within a second.
@@ -60,8 +60,8 @@ async def set_limit(name: LimitNameParam, asked: SetLimitRequest, gateway: Gatew
         message = "use letters and digits, optionally separated by . _ : or -; a pattern ends with *"
         raise InvalidWorkflowError([f"{format_name(name)!r} is not a valid limit name: {message}"])
     _reject_quota_name(name)
-    maximum = MAX_LIMIT_VALUE if asked.most is None else asked.most
-    row = LimitRow(name, maximum, asked.by, asked.reason, gateway.clock.now(), _parse_rate(asked))
+    maximum = MAX_LIMIT_VALUE if request.most is None else request.most
+    row = LimitRow(name, maximum, request.by, request.reason, gateway.clock.now(), _parse_rate(request))
     await gateway.write(lambda tx: tx.limits.set(row))
     return await _read_limit_view(gateway, name)
 
@@ -76,7 +76,7 @@ async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
 
 
 @router.put("/{name}/holds/{hold}", summary="Reserve part of a limit")
-async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest, gateway: GatewayDep) -> HoldView:
+async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldRequest, gateway: GatewayDep) -> HoldView:
     """Reserve part of a limit for a period of time, so that tasks cannot use that part.
 
     Repeat the request until the hold is `granted`. Repeating it also renews the hold.
@@ -95,20 +95,20 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, asked: HoldRequest
                 f"there is no individual limit {format_name(name)!r}{suggest_name(name, bounds.keys() - {name})}"
             )
         others = [row for row in holds if row.id != hold and row.until > now]
-        if (held := sum(row.weight for row in others)) + asked.weight > maximum:
+        if (held := sum(row.weight for row in others)) + request.weight > maximum:
             by = (
                 f", and {format_list([row.by for row in others])} hold{'s' * (len(others) == 1)} {held}"
                 if others
                 else ""
             )
-            raise ConflictError(f"cannot hold {asked.weight} of the limit {name}: its maximum is {maximum}{by}")
+            raise ConflictError(f"cannot hold {request.weight} of the limit {name}: its maximum is {maximum}{by}")
         if any(row.name != name for row in holds):
             raise ConflictError(f"hold {hold} belongs to another limit; choose a different ID")
         since = next((row.at for row in holds if row.id == hold), now)
         tx.limits.release_hold(hold)
         tx.limits.add_hold(
             LimitHoldRow(
-                hold, name, asked.weight, asked.by, asked.reason, since, now + timedelta(seconds=asked.seconds)
+                hold, name, request.weight, request.by, request.reason, since, now + timedelta(seconds=request.seconds)
             )
         )
         return _get_hold_view(tx, name, hold)

@@ -26,7 +26,7 @@ from warrener.messages.base import NameText
 from warrener_services.gateway.middleware.auth import Role
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 
-router = APIRouter(prefix="/mailboxes", tags=["alerts"])
+router = APIRouter(prefix="/email-addresses", tags=["alerts"])
 
 _CODE_TTL = timedelta(days=1)
 _ADMIN_ONLY_MESSAGE = (
@@ -36,7 +36,9 @@ _ADMIN_ONLY_MESSAGE = (
 
 
 @router.get("", summary="List owners' email addresses")
-async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = "") -> list[MailboxView]:
+async def list_email_addresses(
+    gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
+) -> list[MailboxView]:
     """List the email addresses of up to 1,000 owners, starting after the owner `after`."""
     return await gateway.read(
         lambda tx: _build_mailbox_views(tx, tx.email_addresses.list_page(after, MAX_PAGE_SIZE), gateway.clock.now())
@@ -44,15 +46,15 @@ async def list_mailboxes(gateway: GatewayDep, after: Annotated[str, SanitizeForS
 
 
 @router.post("", status_code=202, summary="Set an owner's email address")
-async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
+async def set_email_address(request: SetMailboxRequest, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
     """Set an owner's email address, and send a confirmation code to it.
 
     The previous address remains in use until the new one is confirmed. Any previous code becomes invalid.
     """
-    if (owner := asked.owner) is None or Role.ADMIN not in caller.roles:
+    if (owner := request.owner) is None or Role.ADMIN not in caller.roles:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
     try:
-        pending_address = validate_email_address(asked.address)
+        pending_address = validate_email_address(request.address)
     except ValueError as error:
         raise InvalidRequestError(str(error)) from None
     code, now = new_token(gateway.rng), gateway.clock.now()
@@ -75,12 +77,12 @@ async def set_mailbox(asked: SetMailboxRequest, caller: CallerDep, gateway: Gate
 
 
 @router.post("/confirm", summary="Confirm an email address")
-async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> MailboxView:
+async def confirm_email_address(request: ConfirmMailboxRequest, gateway: GatewayDep) -> MailboxView:
     """Confirm an email address with the code that was sent to it. A code can be used once, and expires after a day."""
 
     def write(tx: Transaction) -> MailboxView:
         tx.notifications.lock()
-        found = tx.email_addresses.find_by_code(_hash_code(asked.code))
+        found = tx.email_addresses.find_by_code(_hash_code(request.code))
         if found is None or gateway.clock.now() > found.set_at + _CODE_TTL:
             raise NotFoundError(
                 "this code is invalid, already used, or more than a day old; `warrener notify set` sends a new one"
@@ -92,7 +94,7 @@ async def confirm_mailbox(asked: ConfirmMailboxRequest, gateway: GatewayDep) -> 
 
 
 @router.delete("/{owner}", summary="Delete an owner's email addresses")
-async def remove_mailbox(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
+async def remove_email_address(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> MailboxView:
     """Delete an owner's confirmed and pending email addresses. Notifications that are already queued are still sent."""
     if Role.ADMIN not in caller.roles:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)

@@ -32,24 +32,24 @@ from warrener_services.gateway.run_commands import submit_run_command
 _MAX_DEFINITION_CHARS = 1_000_000
 """The maximum length of a definition that can be revised. The scheduler does nothing else while it parses it."""
 
-router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
+router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 
 
 @router.post("/change", status_code=202, summary="Change a run's parameters, priority or unstarted tasks")
 async def change(
-    run: RunIdParam, asked: ChangeRunRequest, caller: CallerDep, gateway: GatewayDep
+    run: RunIdParam, request: ChangeRunRequest, caller: CallerDep, gateway: GatewayDep
 ) -> RunCommandResponse:
     """Change a run's parameters, priority or workflow definition, or the fields of one of its tasks.
 
     Tasks that have already started are not affected.
     """
-    if asked.task is None and asked.fields:
+    if request.task is None and request.fields:
         raise ConflictError("fields: requires `task`, the name of the task to change")
-    if asked.task is not None and (asked.workflow or not asked.fields):
+    if request.task is not None and (request.workflow or not request.fields):
         raise ConflictError("task: requires `fields`, and cannot be combined with `workflow`")
-    if not (asked.params or asked.priority is not None or asked.task or asked.workflow):
+    if not (request.params or request.priority is not None or request.task or request.workflow):
         raise ConflictError("nothing to change; specify params, priority, a task's fields, or the workflow")
-    return await _revise_run(gateway, caller, run, "change", asked, asked)
+    return await _revise_run(gateway, caller, run, "change", request, request)
 
 
 async def rerun_with_definition(
@@ -61,9 +61,9 @@ async def rerun_with_definition(
 
 
 @router.post("/add", status_code=202, summary="Add tasks to a run")
-async def add(run: RunIdParam, asked: AddTasksRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
+async def add(run: RunIdParam, request: AddTasksRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
     """Add tasks to an unfinished run. The new tasks may depend on the run's existing tasks."""
-    return await _revise_run(gateway, caller, run, "add", asked, ChangeRunRequest(), added=asked.workflow)
+    return await _revise_run(gateway, caller, run, "add", request, ChangeRunRequest(), added=request.workflow)
 
 
 @router.get("/rescue", summary="Export a run's rescue file")

@@ -24,70 +24,72 @@ from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep,
 from warrener_services.gateway.routes.revisions import rerun_with_definition
 from warrener_services.gateway.run_commands import submit_run_command
 
-router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
+router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 
 
 @router.post("/rerun", status_code=202, summary="Rerun tasks of a run")
-async def rerun(run: RunIdParam, asked: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
+async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
     """Run tasks of a run again. If no tasks are named, the failed tasks and their downstream tasks run again."""
-    if asked.alone and not asked.tasks:
+    if request.alone and not request.tasks:
         raise ConflictError("alone: requires the names of the tasks to rerun")
-    if asked.workflow is not None:
-        if asked.fresh_items:
+    if request.workflow is not None:
+        if request.fresh_items:
             raise ConflictError(
                 "fresh_items: cannot be combined with an edited workflow; "
                 "changed maps recompute their items automatically"
             )
-        if asked.alone or asked.cancel:
+        if request.alone or request.cancel:
             raise ConflictError(
                 "workflow: cannot be combined with `alone` or `cancel`; with an edited workflow, "
                 "all downstream tasks run again and must have stopped first"
             )
-        await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), asked.tasks))
-        return await rerun_with_definition(gateway, caller, run, asked)
-    detail: dict[str, Json] = {"tasks": asked.tasks, "alone": asked.alone, "cancel": asked.cancel}
-    if asked.fresh_items:
+        await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), request.tasks))
+        return await rerun_with_definition(gateway, caller, run, request)
+    detail: dict[str, Json] = {"tasks": request.tasks, "alone": request.alone, "cancel": request.cancel}
+    if request.fresh_items:
         detail["fresh_items"] = True
-    return await _submit_command(gateway, run, "rerun", asked, detail, asked.tasks)
+    return await _submit_command(gateway, run, "rerun", request, detail, request.tasks)
 
 
 @router.post("/skip", status_code=202, summary="Skip a task")
-async def skip(run: RunIdParam, asked: SkipTaskRequest, gateway: GatewayDep) -> RunCommandResponse:
+async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Skip a task. The run continues as if the task had been skipped or, with `succeeded`, as if it had succeeded."""
-    if asked.output is not None and not asked.succeeded:
+    if request.output is not None and not request.succeeded:
         raise ConflictError("output: only a task that is marked as succeeded can have an output; add succeeded: true")
-    _check_output_size(asked.output, "output")
+    _check_output_size(request.output, "output")
     output = (
-        await gateway.read(lambda tx: _validate_skip_output(tx, find_run(tx, run), asked)) if asked.succeeded else None
+        await gateway.read(lambda tx: _validate_skip_output(tx, find_run(tx, run), request))
+        if request.succeeded
+        else None
     )
-    detail: dict[str, Json] = {"tasks": [asked.task], "succeeded": asked.succeeded, "output": output}
-    return await _submit_command(gateway, run, "skip", asked, detail, [asked.task])
+    detail: dict[str, Json] = {"tasks": [request.task], "succeeded": request.succeeded, "output": output}
+    return await _submit_command(gateway, run, "skip", request, detail, [request.task])
 
 
 @router.post("/pause", status_code=202, summary="Pause a run")
-async def pause(run: RunIdParam, asked: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
+async def pause(run: RunIdParam, request: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Pause a run. No new tasks start, but running tasks continue."""
-    return await _submit_command(gateway, run, "pause", asked)
+    return await _submit_command(gateway, run, "pause", request)
 
 
 @router.post("/resume", status_code=202, summary="Resume a paused run")
-async def resume(run: RunIdParam, asked: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
+async def resume(run: RunIdParam, request: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Resume a paused run. The tasks that the pause was holding back become ready."""
-    return await _submit_command(gateway, run, "resume", asked)
+    return await _submit_command(gateway, run, "resume", request)
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that is waiting for approval")
-async def approve(run: RunIdParam, asked: ApprovalRequest, gateway: GatewayDep) -> RunCommandResponse:
+async def approve(run: RunIdParam, request: ApprovalRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Approve or reject a task that is waiting for approval. A rejected task fails."""
-    action: CommandAction = "reject" if asked.rejected else "approve"
-    detail: dict[str, Json] = {"tasks": [asked.task]}
-    if asked.rejected and asked.answer:
+    action: CommandAction = "reject" if request.rejected else "approve"
+    detail: dict[str, Json] = {"tasks": [request.task]}
+    if request.rejected and request.answer:
         raise ConflictError("answer: not allowed when rejecting a task; use `reason` to explain the rejection")
-    if not asked.rejected:
-        answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), asked))
+    if not request.rejected:
+        answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), request))
         _check_output_size(answer, "answer")
         detail |= {} if answer is None else {"answer": answer}
-    return await _submit_command(gateway, run, action, asked, detail, [asked.task])
+    return await _submit_command(gateway, run, action, request, detail, [request.task])
 
 
 def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalRequest) -> dict[str, Json] | None:

@@ -112,46 +112,46 @@ class ListRunsRequest(RequestModel):
 
 
 @router.post("/runs", status_code=202, summary="Submit runs of a workflow")
-async def submit(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> SubmitResponse:
+async def submit(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> SubmitResponse:
     """Submit one or more runs of a workflow. The response is sent once the runs are committed.
 
     The same owner and key always identify the same run, so it is safe to retry the request.
     """
-    return await accept_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
+    return await accept_submission(gateway, caller, request.model_dump_json(exclude_unset=True).encode())
 
 
 @router.get("/runs", summary="List runs, newest first")
-async def list_runs(asked: Annotated[ListRunsRequest, Query()], gateway: GatewayDep) -> RunPage:
+async def list_runs(request: Annotated[ListRunsRequest, Query()], gateway: GatewayDep) -> RunPage:
     """List runs, newest first. To get the next page, pass the response's `next` value as `before`."""
-    before = RunId(asked.before) if asked.before else None
+    before = RunId(request.before) if request.before else None
     filters = RunFilter(
-        tuple(asked.state), asked.owner, asked.workflow, before, asked.limit,
-        tags=tuple(asked.tag), params=tuple(asked.param), outputs=tuple(asked.output),
+        tuple(request.state), request.owner, request.workflow, before, request.limit,
+        tags=tuple(request.tag), params=tuple(request.param), outputs=tuple(request.output),
     )  # fmt: skip
     rows, next_cursor = await gateway.read(lambda tx: tx.runs.search(filters))
     return RunPage(runs=build_views(rows, build_run_view), next=next_cursor)
 
 
 @router.get(
-    "/runs/{run}", operation_id="run", response_model=RunDetailView,
+    "/runs/{run}", response_model=RunDetailView,
     summary="Get a run and its tasks, optionally waiting for a change",
 )  # fmt: skip
-async def get_run(  # noqa: PLR0917 - FastAPI passes arguments by name
+async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     run: RunIdParam,
     gateway: GatewayDep,
     response: Response,
-    wait: Annotated[
+    wait_s: Annotated[
         float,
         Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for a change."),
     ] = 0,
-    seen: Annotated[
+    etag: Annotated[
         str,
         Query(
-            description="The `seen` value of the previous response. With `wait`, "
+            description="The `seen` value of the previous response. With `wait_s`, "
             "the response is delayed until it changes."
         ),
     ] = "",
-    most: Annotated[
+    max_tasks: Annotated[
         int | None,
         Query(
             ge=0,
@@ -162,18 +162,18 @@ async def get_run(  # noqa: PLR0917 - FastAPI passes arguments by name
 ) -> Any:
     """Return a run with its tasks.
 
-    For long polling, set `wait` and pass the `seen` value of the previous response. The response is then delayed until
-    the run has changed or `wait` seconds have passed.
+    For long polling, set `wait_s` and pass the `seen` value of the previous response. The response is then delayed
+    until the run has changed or `wait_s` seconds have passed.
     """
-    detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), most))
-    if wait and detail.seen == seen:
-        detail = await _wait_for_change(gateway, detail, wait, most)
-    etag = f'"{detail.seen}"'
+    detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), max_tasks))
+    if wait_s and detail.seen == etag:
+        detail = await _wait_for_change(gateway, detail, wait_s, max_tasks)
+    etag_header = f'"{detail.seen}"'
     # Serializing this many tasks can take seconds, which would block all other requests.
     if len(detail.tasks) > _MAX_INLINE_TASKS:
         body = await asyncio.to_thread(detail.model_dump_json)
-        return Response(body, media_type="application/json", headers={"ETag": etag})
-    response.headers["ETag"] = etag
+        return Response(body, media_type="application/json", headers={"ETag": etag_header})
+    response.headers["ETag"] = etag_header
     return detail
 
 
@@ -206,7 +206,7 @@ async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     return await gateway.read(read)
 
 
-@router.get("/runs/{run}/needs", operation_id="needs", summary="List the dependencies between a run's tasks")
+@router.get("/runs/{run}/dependencies", summary="List the dependencies between a run's tasks")
 async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyPage:
     """Return the run's dependency graph as a list of edges with their conditions. `for_each` items are not included."""
 
@@ -224,7 +224,7 @@ async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyP
     return await gateway.read(read)
 
 
-@router.get("/runs/{run}/why", operation_id="why", summary="Explain why a run is waiting")
+@router.get("/runs/{run}/explanation", summary="Explain why a run is waiting")
 async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationView:
     """Explain what the run and each of its unfinished tasks are waiting for."""
     now = gateway.clock.now()
@@ -292,7 +292,7 @@ BulkAction = Literal["cancel", "retry"]
 async def cancel(
     run: RunIdParam,
     gateway: GatewayDep,
-    wait: Annotated[
+    wait_s: Annotated[
         float,
         Query(
             ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for the run to finish."
@@ -304,12 +304,12 @@ async def cancel(
         SanitizeForStorage,
     ] = "",
 ) -> RunView:
-    """Cancel a run. The response is sent once the command is committed, unless `wait` is set.
+    """Cancel a run. The response is sent once the command is committed, unless `wait_s` is set.
 
     The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks.
     """
     view = await _cancel_run(gateway, run, reason)
-    return await _wait_until_finished(gateway, view, wait) if wait else view
+    return await _wait_until_finished(gateway, view, wait_s) if wait_s else view
 
 
 @router.post("/runs/{run}/retry", status_code=202, summary="Retry a failed or cancelled run")
@@ -321,23 +321,23 @@ async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
-async def cancel_many(asked: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
+async def cancel_many(request: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Cancel several runs. The response is sent once all commands are committed in one transaction.
 
     The result for a run that has already finished contains a `problem`.
     """
-    return await _submit_bulk_commands(gateway, asked, "cancel", asked.reason)
+    return await _submit_bulk_commands(gateway, request, "cancel", request.reason)
 
 
 @router.post("/runs/retry", status_code=202, summary="Retry several failed or cancelled runs")
-async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
+async def retry_many(request: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Retry several runs, and wait briefly for the schedulers to process the commands.
 
     A rejected retry has a `problem` in its result. A retry that is queued or has not been processed yet has `pending`.
     """
     ticket = new_token(gateway.rng)
     owned = await gateway.read(lambda tx: {item.shard for item in tx.shards.list_all() if item.owner})
-    stored = await _submit_bulk_commands(gateway, asked, "retry", detail=dump_json({TICKET_FIELD: ticket}))
+    stored = await _submit_bulk_commands(gateway, request, "retry", detail=dump_json({TICKET_FIELD: ticket}))
     runs = [RunId(item.run) for item in stored if not item.problem]
     outcomes = await wait_for_outcomes(
         gateway, runs, ticket, has_scheduler=not owned.isdisjoint(map(get_run_shard, runs))
@@ -345,25 +345,27 @@ async def retry_many(asked: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCo
     return [outcomes.get(RunId(item.run), item) for item in stored]
 
 
-@router.post("/runs/ends", summary="Get the completion status of several runs")
-async def list_run_ends(asked: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
+@router.post("/runs/completions", summary="Get the completion status of several runs")
+async def list_run_completions(request: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
     """Return the completion status of each of the given runs. Runs that were archived or purged are omitted."""
-    return await gateway.read(lambda tx: load_run_statuses(tx, [RunId(run) for run in asked.runs], gateway.clock.now()))
+    return await gateway.read(
+        lambda tx: load_run_statuses(tx, [RunId(run) for run in request.runs], gateway.clock.now())
+    )
 
 
 @router.post("/runs/results", summary="Wait for the results of single-task runs")
-async def poll_results(asked: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
+async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
     """Wait until at least one of the given single-task runs has finished, and return all available results.
 
     Repeat the request for the remaining runs. A response is limited to a few megabytes, and results that do not fit are
     returned by the next request.
     """
-    runs = [RunId(run) for run in dict.fromkeys(asked.runs)]
+    runs = [RunId(run) for run in dict.fromkeys(request.runs)]
     debounce_s = min(_DEBOUNCE_S, _DEBOUNCE_PER_RUN_S * (len(runs) - 1))
     clock = asyncio.get_running_loop().time
-    deadline_s = clock() + asked.wait
+    deadline_s = clock() + request.wait
     with gateway.run_watchers.watch(*runs) as watcher:
-        await asyncio.sleep(min(debounce_s, asked.wait))
+        await asyncio.sleep(min(debounce_s, request.wait))
         changed = runs
         while True:
             found = await gateway.read(partial(_read_results, changed))

@@ -5,8 +5,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import Annotated, Literal
+from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path, Query
 
@@ -28,16 +27,15 @@ from warrener.core.errors import NotFoundError
 from warrener.core.field_types import MAX_DATETIME, SanitizeForStorage, UtcDatetime
 from warrener.core.validation import format_name
 from warrener.db.base import Transaction
-from warrener.db.rows.schedules import BackfillDesiredState, ScheduleRow, build_schedule_name
+from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflow.spec.schedule import get_schedule_label
 from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep
 
 router = APIRouter(tags=["schedules"])
-
-_BACKFILL_STATES: Mapping[str, BackfillDesiredState] = {"pause": "paused", "resume": "running", "cancel": "cancelled"}
 
 
 _NameParam = Annotated[str, Path(max_length=200), SanitizeForStorage]
@@ -52,12 +50,12 @@ _PageSizeParam = Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)]
 
 
 @router.post("/schedules", summary="Deploy a workflow")
-async def deploy(asked: DeployRequest, project: ProjectDep, caller: CallerDep, gateway: GatewayDep) -> DeployResponse:
+async def deploy(request: DeployRequest, project: ProjectDep, caller: CallerDep, gateway: GatewayDep) -> DeployResponse:
     """Deploy a new version of a workflow. The response is sent once the version is committed.
 
     A new or changed schedule never fires for times in the past.
     """
-    return await deployments.deploy_workflow(gateway, caller, project, asked)
+    return await deployments.deploy_workflow(gateway, caller, project, request)
 
 
 @router.get("/schedules", summary="List deployed workflows")
@@ -80,7 +78,7 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
     return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
 
 
-@router.get("/schedules/{workflow}/fires", summary="List the history of a schedule")
+@router.get("/schedules/{workflow}/occurrences", summary="List the history of a schedule")
 async def list_occurrences(
     name: ScheduleNameDep, gateway: GatewayDep, before: UtcDatetime | None = None, limit: _PageSizeParam = 50
 ) -> OccurrencePage:
@@ -94,9 +92,9 @@ async def list_occurrences(
 
 
 @router.post("/schedules/{workflow}/pause", summary="Pause a schedule")
-async def pause_schedule(name: ScheduleNameDep, asked: PauseScheduleRequest, gateway: GatewayDep) -> ScheduleView:
+async def pause_schedule(name: ScheduleNameDep, request: PauseScheduleRequest, gateway: GatewayDep) -> ScheduleView:
     """Pause a schedule, so that it starts no new runs. Its existing runs and backfills continue."""
-    now, reason = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
+    now, reason = gateway.clock.now(), ": ".join(filter(None, (request.by, request.reason)))
 
     def write(tx: Transaction) -> ScheduleRow:
         tx.schedules.set_paused(name, deployments.get_scheduled_deployment(tx, name).paused_at or now, reason)
@@ -116,21 +114,31 @@ async def resume_schedule(name: ScheduleNameDep, gateway: GatewayDep) -> Schedul
     return build_schedule_view(await gateway.write(write), gateway.clock.now())
 
 
-@router.post("/schedule-labels/{label}/{what}", summary="Pause or resume the schedules with a label")
-async def control_schedules(
-    label: _NameParam,
-    what: Literal["pause", "resume"],
-    asked: PauseScheduleRequest,
-    project: ProjectDep,
-    gateway: GatewayDep,
+@router.post("/schedule-labels/{label}/pause", summary="Pause the schedules with a label")
+async def pause_schedules(
+    label: _NameParam, request: PauseScheduleRequest, project: ProjectDep, gateway: GatewayDep
 ) -> list[ScheduleView]:
-    """Pause or resume all schedules that have the label, in a single transaction."""
-    now, reason = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
+    """Pause all schedules that have the label, in a single transaction."""
+    return await _set_label_paused(gateway, project, label, request, paused=True)
+
+
+@router.post("/schedule-labels/{label}/resume", summary="Resume the schedules with a label")
+async def resume_schedules(
+    label: _NameParam, request: PauseScheduleRequest, project: ProjectDep, gateway: GatewayDep
+) -> list[ScheduleView]:
+    """Resume all schedules that have the label, in a single transaction."""
+    return await _set_label_paused(gateway, project, label, request, paused=False)
+
+
+async def _set_label_paused(
+    gateway: GatewayContext, project: str, label: str, request: PauseScheduleRequest, *, paused: bool
+) -> list[ScheduleView]:
+    now, reason = gateway.clock.now(), ": ".join(filter(None, (request.by, request.reason)))
     names = await gateway.read(lambda tx: _list_labelled_schedules(tx, project, label))
 
     def write(tx: Transaction) -> list[ScheduleRow]:
         for name in names:
-            since = (deployments.get_scheduled_deployment(tx, name).paused_at or now) if what == "pause" else None
+            since = (deployments.get_scheduled_deployment(tx, name).paused_at or now) if paused else None
             tx.schedules.set_paused(name, since, reason if since else "")
         return [_refresh_schedule(tx, name) for name in names]
 
@@ -138,36 +146,38 @@ async def control_schedules(
 
 
 @router.post("/schedules/{workflow}/remove", summary="Remove a deployed workflow")
-async def undeploy(name: ScheduleNameDep, asked: ActorRequest, gateway: GatewayDep) -> ScheduleView:
+async def undeploy(name: ScheduleNameDep, request: ActorRequest, gateway: GatewayDep) -> ScheduleView:
     """Remove a deployed workflow, which stops its schedule and cancels its backfills.
 
     Its existing runs continue, and its history is kept.
     """
     now = gateway.clock.now()
     return build_schedule_view(
-        await gateway.write_journal(lambda journal: deployments.undeploy_workflow(journal, name, asked.by)), now
+        await gateway.write_journal(lambda journal: deployments.undeploy_workflow(journal, name, request.by)), now
     )
 
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
-async def trigger(name: ScheduleNameDep, asked: TriggerRequest, caller: CallerDep, gateway: GatewayDep) -> SubmittedRun:
+async def trigger(
+    name: ScheduleNameDep, request: TriggerRequest, caller: CallerDep, gateway: GatewayDep
+) -> SubmittedRun:
     """Start a run of a deployed workflow now. The response is sent once the run is committed.
 
     The run starts even if the schedule is paused, but waits if the `overlap` policy does not allow another active run.
     """
-    return await deployments.trigger_run(gateway, caller, name, asked)
+    return await deployments.trigger_run(gateway, caller, name, request)
 
 
 @router.post("/schedules/{workflow}/backfills", status_code=202, summary="Create a backfill")
 async def create_backfill(
-    name: ScheduleNameDep, asked: BackfillRequest, caller: CallerDep, gateway: GatewayDep
+    name: ScheduleNameDep, request: BackfillRequest, caller: CallerDep, gateway: GatewayDep
 ) -> BackfillView:
     """Create a backfill, which starts runs for a range of past logical times.
 
     The response is sent once the backfill is committed. It keeps using the workflow version that is current at that
     time.
     """
-    return await backfills.create_backfill(gateway, caller, name, asked)
+    return await backfills.create_backfill(gateway, caller, name, request)
 
 
 @router.get("/backfills/{backfill}", summary="Get a backfill")
@@ -176,15 +186,24 @@ async def get_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillVie
     return await gateway.read(lambda tx: backfills.get_backfill_status(tx, backfill))
 
 
-@router.post("/backfills/{backfill}/{what}", summary="Pause, resume or cancel a backfill")
-async def control_backfill(
-    backfill: _NameParam, what: Literal["pause", "resume", "cancel"], gateway: GatewayDep
-) -> BackfillView:
-    """Pause, resume or cancel a backfill. Runs that it has already started continue.
+@router.post("/backfills/{backfill}/pause", summary="Pause a backfill")
+async def pause_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
+    """Pause a backfill. The runs that it has already started continue."""
+    await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, "paused"))
+    return await get_backfill(backfill, gateway)
 
-    The response is sent once the request is committed.
-    """
-    await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, _BACKFILL_STATES[what]))
+
+@router.post("/backfills/{backfill}/resume", summary="Resume a backfill")
+async def resume_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
+    """Resume a paused backfill."""
+    await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, "running"))
+    return await get_backfill(backfill, gateway)
+
+
+@router.post("/backfills/{backfill}/cancel", summary="Cancel a backfill")
+async def cancel_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
+    """Cancel a backfill. The runs that it has already started continue."""
+    await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, "cancelled"))
     return await get_backfill(backfill, gateway)
 
 

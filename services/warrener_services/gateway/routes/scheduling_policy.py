@@ -31,12 +31,12 @@ from warrener_services.gateway.queries.workers import build_drain_view, list_ope
 from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 
-router = APIRouter(tags=["deployment"])
+router = APIRouter(tags=["scheduling policy"])
 
 _MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 
-@router.get("/scheduling", summary="Get the scheduling policy")
+@router.get("/scheduling-policy", summary="Get the scheduling policy")
 async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     """Return the current scheduling policy, the largest fair-share usages, and everything that is paused or drained."""
     now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
@@ -55,14 +55,14 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     return await gateway.read(read)
 
 
-@router.put("/scheduling", summary="Replace the scheduling policy")
-async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
+@router.put("/scheduling-policy", summary="Replace the scheduling policy")
+async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep) -> AdminFileView:
     """Replace the scheduling policy.
 
     The response is sent once the policy is committed and the schedulers have had time to read it. Classes and rules
     apply only to runs that are planned afterwards. Fair shares, reserves and `floor` apply to all runs.
     """
-    bounds, now = (file := parse_scheduling_policy(asked.file)).quota_limits, gateway.clock.now()
+    bounds, now = (file := parse_scheduling_policy(request.file)).quota_limits, gateway.clock.now()
 
     def write(tx: Transaction) -> ConfigFileRow:
         known = load_limit_maximums(tx.limits)
@@ -76,8 +76,8 @@ async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) 
         for name in (name for name in known if name.startswith(QUOTA_PREFIX) and name not in bounds):
             tx.limits.remove(name)
         for name in (name for name in bounds if known.get(name) != bounds[name]):
-            tx.limits.set(LimitRow(name, bounds[name], asked.by, "max_running in the scheduling policy", now))
-        return add_file_version(tx.scheduling, "scheduling", asked, now)
+            tx.limits.set(LimitRow(name, bounds[name], request.by, "max_running in the scheduling policy", now))
+        return add_file_version(tx.scheduling, "scheduling", request, now)
 
     found = await gateway.write(write)
     gateway.invalidate_admin_files()
@@ -86,9 +86,9 @@ async def apply_scheduling_policy(asked: ApplyFileRequest, gateway: GatewayDep) 
 
 
 @router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
-async def plan(asked: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
+async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> PlanView:
     """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
-    submission = await validate_submission(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
+    submission = await validate_submission(gateway, caller, request.model_dump_json(exclude_unset=True).encode())
     if violations := await find_policy_violations(gateway, submission):
         raise InvalidWorkflowError(violations)
     text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()

@@ -26,22 +26,22 @@ router = APIRouter(tags=["subscriptions"])
 
 @router.post("/subscriptions/{name}", summary="Create or update a subscription")
 async def subscribe(
-    name: NameText, asked: SubscriptionRequest, project: ProjectDep, gateway: GatewayDep
+    name: NameText, request: SubscriptionRequest, project: ProjectDep, gateway: GatewayDep
 ) -> SubscriptionView:
     """Create or update a subscription.
 
     The response is delayed until the schedulers have seen the subscription, so every later event is recorded for it.
     """
-    if asked.webhook and asked.secret:
-        await load_webhook_signer(gateway, asked.secret)
+    if request.webhook and request.secret:
+        await load_webhook_signer(gateway, request.secret)
         try:
-            await RestrictedHttpClient(gateway.hosts).check_url(asked.webhook)
+            await RestrictedHttpClient(gateway.hosts).check_url(request.webhook)
         except TaskFailedError as error:
             raise InvalidRequestError(f"webhook: {error}") from error
-    if asked.amqp:
+    if request.amqp:
         await gateway.broker.declare([get_subscription_queue(project, name)])
     row = await gateway.write_journal(
-        lambda journal: subscriptions.subscribe(journal, project, format_topic("watch", project, name), asked)
+        lambda journal: subscriptions.subscribe(journal, project, format_topic("watch", project, name), request)
     )
     gateway.streams.changed.set()
     await asyncio.sleep(PROPAGATION_DELAY_S)

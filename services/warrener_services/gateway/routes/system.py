@@ -21,7 +21,8 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import apply_host_restrictions
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(tags=["deployment"])
+router = APIRouter(tags=["installation"])
+health_router = APIRouter(tags=["installation"])
 
 _PROBE_TIMEOUT_S = 3.0
 
@@ -54,7 +55,7 @@ async def list_pools(gateway: GatewayDep) -> Sequence[PoolView]:
     return gateway.pools.list(gateway.clock.now())
 
 
-@router.get("/health", summary="Check the gateway's health", responses={503: {"model": GatewayHealthView}})
+@health_router.get("/health", summary="Check the gateway's health", responses={503: {"model": GatewayHealthView}})
 async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthView:
     """Report the health of the gateway's database and broker. This route does not require a token.
 

@@ -10,10 +10,10 @@ from warrener_services.gateway.queries.workers import list_open_drains
 from warrener_services.gateway.routes.admin_files import add_file_version, get_file_view_fields
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(prefix="/targets", tags=["deployment"])
+router = APIRouter(prefix="/targets", tags=["targets"])
 
 
-@router.get("", operation_id="targets", summary="Get the targets file")
+@router.get("", summary="Get the targets file")
 async def get_targets(gateway: GatewayDep) -> TargetsView:
     """Return the current targets file. Its version is 0 if no file has been applied yet."""
     row, drains = await gateway.read(lambda tx: (tx.targets.get_latest(), list_open_drains(tx, gateway.clock.now())))
@@ -25,14 +25,14 @@ async def get_targets(gateway: GatewayDep) -> TargetsView:
     return TargetsView(**get_file_view_fields(row), paused=paused)
 
 
-@router.put("", operation_id="apply_targets", summary="Replace the targets file")
-async def apply_targets(asked: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
+@router.put("", summary="Replace the targets file")
+async def apply_targets(request: ApplyFileRequest, gateway: GatewayDep) -> TargetsView:
     """Replace the targets file. The response is sent once the file is committed.
 
     The new file applies only to runs that are planned afterwards. `after` must be the version that the file replaces.
     If someone else has applied another version in the meantime, nothing is changed.
     """
-    parse_targets_config(asked.file)
-    found = await gateway.write(lambda tx: add_file_version(tx.targets, "targets", asked, gateway.clock.now()))
+    parse_targets_config(request.file)
+    found = await gateway.write(lambda tx: add_file_version(tx.targets, "targets", request, gateway.clock.now()))
     gateway.invalidate_admin_files()
     return TargetsView(**get_file_view_fields(found))

@@ -38,14 +38,14 @@ class ListTasksRequest(RequestModel):
 
 
 @router.get("/tasks", summary="List the tasks of a run")
-async def list_tasks(run: RunIdParam, asked: Annotated[ListTasksRequest, Query()], gateway: GatewayDep) -> TaskPage:
+async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query()], gateway: GatewayDep) -> TaskPage:
     """List one page of a run's tasks, including `for_each` items, ordered by task number.
 
     If `since` is given, status 409 means that the changes are no longer known, and that the client must read all tasks
     again.
     """
-    filters = TaskFilter(asked.group, frozenset(asked.state), asked.after, limit=asked.limit)
-    return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, asked.since))
+    filters = TaskFilter(request.group, frozenset(request.state), request.after, limit=request.limit)
+    return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, request.since))
 
 
 @router.get("/groups", summary="Count the tasks of a run by group and state")

@@ -47,7 +47,7 @@ AttemptParam = Annotated[
 ]
 
 
-@router.get("", operation_id="task", summary="Get a task with its output and attempts")
+@router.get("", summary="Get a task with its output and attempts")
 async def get_task(
     run: RunIdParam,
     name: TaskNameParam,
@@ -66,7 +66,7 @@ async def get_task(
     return await gateway.read(read)
 
 
-@router.get("/why", operation_id="why_task", summary="Explain why a task is waiting")
+@router.get("/explanation", summary="Explain why a task is waiting")
 async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep) -> TaskExplanationView:
     """Explain why the task is waiting, and what would let it proceed."""
     now = gateway.clock.now()
@@ -140,7 +140,7 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
     return await gateway.read(read)
 
 
-@router.get("/logs/whole", summary="Read a job's full log from its site")
+@router.get("/logs/full", summary="Read a job's full log from its site")
 async def get_full_log_page(
     run: RunIdParam,
     name: TaskNameParam,

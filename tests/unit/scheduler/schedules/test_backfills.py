@@ -78,11 +78,11 @@ def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: S
     schedules_harness.finish_calls()
     assert schedules_harness.format_history("%d") == ["08 started", "09 started"]
     for what, started in (("pause", 2), ("resume", 4), ("cancel", 4)):
-        run_sync(routes.control_backfill(backfill.id, what, schedules_harness.gateway))
+        run_sync(getattr(routes, f"{what}_backfill")(backfill.id, schedules_harness.gateway))
         schedules_harness.finish_calls()
         assert schedules_harness.get_backfill(backfill).started == started
     with pytest.raises(ConflictError, match="has already ended"):
-        run_sync(routes.control_backfill(backfill.id, "resume", schedules_harness.gateway))
+        run_sync(routes.resume_backfill(backfill.id, schedules_harness.gateway))
 
 
 def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: SchedulesHarness) -> None:
