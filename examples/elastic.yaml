@@ -1,5 +1,5 @@
 # Rules for `warrener serve elastic`: WARRENER_ELASTIC=examples/elastic.yaml
-# Check them with `warrener elastic check examples/elastic.yaml`, look with `warrener elastic`.
+# Check them with `warrener workers autoscaler check examples/elastic.yaml`, look with `warrener workers autoscaler`.
 
 pools:
   # Processes of this host: none while there is nothing to do, four when there is much.

@@ -3,7 +3,7 @@
     warrener up --app warrener.replay --slots 32        # on one machine
     WARRENER_SLOTS=32 python -m warrener.replay         # in a fleet
 
-`warrener import` generates workflows that call this app.
+`warrener workflows import` generates workflows that call this app.
 """
 
 from __future__ import annotations

@@ -42,7 +42,8 @@ def _render_commands(above: str, group: Any) -> Iterator[str]:
 
 def _format_parameter(parameter: Any) -> str:
     if not parameter.opts[0].startswith("-"):
-        return str(parameter.metavar or parameter.name.upper())
+        name = str(parameter.metavar or parameter.name.upper()) + ("..." if parameter.nargs == -1 else "")
+        return name if parameter.required else f"[{name}]"
     return " ".join([", ".join(parameter.opts), parameter.metavar or ""]).strip()
 
 

@@ -93,7 +93,7 @@ def test_invalid_workflow_is_rejected_with_file_and_line(offline: MistakeTermina
 def test_empty_binary_or_missing_workflow_file_is_reported(offline: MistakeTerminal) -> None:
     assert "is empty" in offline.refused("submit", offline.writes("empty.yaml", ""))
     assert "UTF-8" in offline.refused("submit", offline.writes("binary.yaml", b"workflow: \xff\xfe"))
-    assert "is a folder" in offline.refused("submit", ".")
+    assert "is a directory" in offline.refused("submit", ".")
     assert "No such file" in offline.refused("submit", "nowhere.yaml")
 
 
@@ -103,8 +103,8 @@ def test_invalid_parameters_are_reported(terminal: MistakeTerminal) -> None:
     assert "params.n: this parameter is required" in terminal.refused("submit", file)
     assert "expected a whole number" in terminal.refused("submit", file, "-p", "n=many")
     assert "no such parameter; did you mean 'n'" in terminal.refused("submit", file, "-p", "n=1", "-p", "nn=1")
-    assert "n was given before" in terminal.refused("submit", file, "-p", "n=1", "-p", "n=2")
-    assert "no YAML value" in terminal.refused("submit", file, "-p", "n=[1,")
+    assert "n is set more than once" in terminal.refused("submit", file, "-p", "n=1", "-p", "n=2")
+    assert "invalid YAML value" in terminal.refused("submit", file, "-p", "n=[1,")
 
 
 def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> None:
@@ -205,7 +205,7 @@ def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
     assert "WARRENER_SLOTS" in offline.refused("up", WARRENER_SLOTS="many")
     assert "is not a valid listen address" in offline.refused("up", WARRENER_LISTEN="ftp://x")
     assert "needs a token" in offline.refused("up", WARRENER_LISTEN="http://127.0.0.1:1")
-    assert "warrener keys" in offline.refused(
+    assert "warrener admin keys" in offline.refused(
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
     )
     assert "is not a valid RabbitMQ URL" in offline.refused("serve", "env_setup", WARRENER_BROKER="amqp://a:b@h:99999/")

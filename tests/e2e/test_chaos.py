@@ -44,7 +44,7 @@ def shared_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
 
 def start(directory: Path, *args: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.chaos", *args, "--folder", str(directory)],
+        [sys.executable, "-m", "tests.chaos", *args, "--dir", str(directory)],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

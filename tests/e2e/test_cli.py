@@ -150,12 +150,16 @@ def test_status_graph_draws_run(terminal: Terminal) -> None:
 
 
 def test_imported_wfformat_execution_runs(terminal: Terminal) -> None:
-    done = terminal.run("import", "executed.json", "--time-scale", "0.01", "--submit", "--watch", "--key", "replayed")
+    done = terminal.run(
+        "workflows", "import", "executed.json", "--time-scale", "0.01", "--submit", "--watch", "--key", "replayed"
+    )
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
     assert run
     assert "two  succeeded  2 succeeded" in done.stdout
-    assert terminal.run("import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(run[0])
+    assert terminal.run("workflows", "import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(
+        run[0]
+    )
 
 
 def test_imported_dag_resumes_from_rescue_file(terminal: Terminal) -> None:
@@ -164,15 +168,15 @@ def test_imported_dag_resumes_from_rescue_file(terminal: Terminal) -> None:
     (directory / "x.dag").write_text("JOB A a.sub\nJOB B b.sub\nRETRY B 0\nPARENT A CHILD B\n")
     (directory / "a.sub").write_text("executable = /bin/sh\narguments = \"-c 'echo once >> a.out'\"\nqueue\n")
     (directory / "b.sub").write_text("executable = /bin/cat\narguments = late\noutput = b.out\nqueue\n")
-    failed = terminal.run("import", "dag/x.dag", "--submit", "--watch")
+    failed = terminal.run("workflows", "import", "dag/x.dag", "--submit", "--watch")
     run = RUN_ID.search(failed.stdout)
     assert run, failed.stderr
     assert failed.returncode == 1
-    written = terminal.run("import", "dag/x.dag", "--rescue-of", run[0], "-o", "dag/x.dag.rescue001")
+    written = terminal.run("workflows", "import", "dag/x.dag", "--rescue-of", run[0], "-o", "dag/x.dag.rescue001")
     assert written.returncode == 0, written.stderr
     assert "\nDONE A\n" in (directory / "x.dag.rescue001").read_text()
     (directory / "late").write_text("here")
-    done = terminal.run("import", "dag/x.dag", "--rescue", "dag/x.dag.rescue001", "--submit", "--watch")
+    done = terminal.run("workflows", "import", "dag/x.dag", "--rescue", "dag/x.dag.rescue001", "--submit", "--watch")
     assert done.returncode == 0, done.stderr
     assert ((directory / "a.out").read_text(), (directory / "b.out").read_text()) == ("once\n", "here")
 
@@ -239,7 +243,7 @@ def test_long_log_is_truncated_in_middle_and_available_in_full(terminal: Termina
     assert first.startswith("first\n1\n2\n")
     assert newest.endswith("\n499999\n500000\n")
     assert logs.stderr == "THE-REASON\n"
-    whole = terminal.run("logs", run[0], "talk", "--whole")
+    whole = terminal.run("logs", run[0], "talk", "--full")
     assert whole.stdout.split() == ["first", *map(str, range(1, 500_001))]
     assert whole.stderr == "THE-REASON\n"
 
@@ -247,7 +251,7 @@ def test_long_log_is_truncated_in_middle_and_available_in_full(terminal: Termina
 def test_failed_run_can_be_retried(terminal: Terminal) -> None:
     run = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert run
-    assert "another go" in terminal.run("retry", run[0]).stdout
+    assert "Rerunning the failed and cancelled tasks" in terminal.run("rerun", run[0]).stdout
     assert terminal.run("status", run[0], "--watch").returncode == 1
 
 
@@ -255,9 +259,9 @@ def test_clean_removes_only_directories_of_finished_runs(terminal: Terminal) -> 
     running = terminal.submit("slow.yaml")
     over = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert over
-    done = terminal.run("clean", "--older-than", "0s", "--yes", "--json")
+    done = terminal.run("admin", "clean", "--older-than", "0s", "--yes", "--json")
     assert done.returncode == 0, done.stderr
-    names = {directory["name"] for directory in json.loads(done.stdout)["folders"] if directory["removed"]}
+    names = {directory["name"] for directory in json.loads(done.stdout)["directories"] if directory["removed"]}
     assert over[0] in names
     assert running not in names
     assert terminal.run("cancel", running).returncode == 0
@@ -286,7 +290,7 @@ def test_ctrl_c_stops_watch_but_not_run(terminal: Terminal) -> None:
         watch.send_signal(signal.SIGINT)
         rest = watch.stdout.read()
         assert watch.wait(timeout=10) == 130
-    assert f"{run} goes on" in rest
+    assert f"{run} is still running" in rest
     assert "no worker for app absent is running" in terminal.run("why", f"{run}/wait").stdout
     assert json.loads(terminal.run("status", run, "--json").stdout)["state"] == "running"
     terminal.run("cancel", run)
@@ -313,7 +317,7 @@ def test_list_commands_show_runs_workers_and_dead_letters(terminal: Terminal) ->
     workers = terminal.run("workers").stdout
     for kind in ("env", "stage", "job", "call numbers"):
         assert kind in workers
-    assert terminal.run("parked", "list").stdout == "Nothing is parked.\n"
+    assert terminal.run("admin", "dead-letters", "list").stdout == "There are no dead letters.\n"
     assert json.loads(terminal.run("runs", "--json", "--owner", "lists").stdout)["runs"][0]["id"] == run
 
 
@@ -341,7 +345,7 @@ def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
         (("status", "zzzzzz"), 2, "there is no run zzzzzz"),
         (("status", "ab"), 2, "too short"),
         (("why", "/"), 2, "RUN or RUN/TASK"),
-        (("parked", "show", "7"), 2, "no dead letter 7"),
+        (("admin", "dead-letters", "show", "7"), 2, "no dead letter 7"),
         (("runs", "--state", "faild"), 2, "did you mean 'failed'?"),
     ],
 )
@@ -359,7 +363,7 @@ def test_invalid_input_prints_one_line_error(
 # ── with no services running ────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("args", [("runs",), ("submit", "hello.yaml"), ("workers",), ("parked", "list")])
+@pytest.mark.parametrize("args", [("runs",), ("submit", "hello.yaml"), ("workers",), ("admin", "dead-letters", "list")])
 def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tuple[str, ...]) -> None:
     done = offline.run(*args)
     assert done.returncode == 1
@@ -377,27 +381,39 @@ def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tup
             "2 problems\n  wrong.yaml:4: tasks.a.job: the command is missing; write argv: [PROGRAM",
         ),
         (("validate", "wrong.yaml"), "wrong.yaml:4"),
-        (("validate",), "give the FILE of a workflow, or --schema"),
-        (("import", "hello.yaml"), "warrener: hello.yaml: invalid JSON: line 1, column 1"),
-        (("import", "nope.json"), "nope.json: cannot be read: No such file or directory"),
-        (("import", "executed.json", "--submit", "-o", "x.yaml"), "--submit and --output: choose one"),
-        (("submit", "hello.yaml", "--rescue-to", "x"), "--rescue-to goes with --watch"),
-        (("import", "executed.json", "--watch"), "--watch and --key go with --submit"),
-        (("import", "executed.json", "--time-scale", "0"), "--time-scale 0: run times are multiplied by it"),
-        (("import", "executed.json", "--time-scale", "nan"), "--time-scale nan: "),
-        (("import", "executed.json", "--name", "My Run"), "warrener: --name: 'My Run' is no name"),
-        (("import", "executed.json", "-o", "/dev/null/x"), "--output /dev/null/x: cannot be written: Not a directory"),
-        (("import", "executed.json", "--time-scale", "1e9"), "a duration must be between 0 and 3650 days"),
-        (("import", "nope.dag"), "there is no file 'nope.dag' in "),
-        (("import", "nope.xml"), "there is no file 'nope.xml' in "),
-        (("import", "nope.xml", "--rescue-of", "x"), "--rescue and --rescue-of are for DAGs"),
-        (("import", "hello.yaml", "--check"), "--check, --folder, --rescue and --rescue-of are for DAGs"),
-        (("import", "nope.dag", "--json"), "--json goes with --check and --submit"),
-        (("import", "nope.dag", "--real"), "--time-scale and --real are for executions"),
+        (("validate",), "specify a workflow FILE, or --schema"),
+        (("workflows", "import", "hello.yaml"), "warrener: hello.yaml: invalid JSON: line 1, column 1"),
+        (("workflows", "import", "nope.json"), "nope.json: cannot be read: No such file or directory"),
+        (
+            ("workflows", "import", "executed.json", "--submit", "-o", "x.yaml"),
+            "--submit and --output cannot be combined",
+        ),
+        (("submit", "hello.yaml", "--rescue-to", "x"), "--rescue-to requires --watch"),
+        (("workflows", "import", "executed.json", "--watch"), "--watch and --key require --submit"),
+        (
+            ("workflows", "import", "executed.json", "--time-scale", "0"),
+            "--time-scale 0: the factor must be above 0",
+        ),
+        (("workflows", "import", "executed.json", "--time-scale", "nan"), "--time-scale nan: "),
+        (("workflows", "import", "executed.json", "--name", "My Run"), "warrener: --name: 'My Run' is no name"),
+        (
+            ("workflows", "import", "executed.json", "-o", "/dev/null/x"),
+            "--output /dev/null/x: cannot be written: Not a directory",
+        ),
+        (("workflows", "import", "executed.json", "--time-scale", "1e9"), "a duration must be between 0 and 3650 days"),
+        (("workflows", "import", "nope.dag"), "there is no file 'nope.dag' in "),
+        (("workflows", "import", "nope.xml"), "there is no file 'nope.xml' in "),
+        (
+            ("workflows", "import", "nope.xml", "--rescue-of", "x"),
+            "--rescue and --rescue-of apply only to DAGMan files",
+        ),
+        (("workflows", "import", "hello.yaml", "--check"), "--check and --dir apply only to DAGMan and Oozie"),
+        (("workflows", "import", "nope.dag", "--json"), "--json requires --check or --submit"),
+        (("workflows", "import", "nope.dag", "--real"), "--time-scale and --real apply only to WfFormat"),
         (("up", "--app", "no_such_module"), "there is no module no_such_module"),
         (("serve", "scheduler"), "WARRENER_BROKER is not set"),
         (("serve", "schedule"), "schedule"),
-        (("keys", "/dev/null/keys"), "cannot make keys"),
+        (("admin", "keys", "/dev/null/keys"), "cannot create keys"),
         (("nonsense",), "No such command"),
     ],
 )
@@ -410,7 +426,7 @@ def test_invalid_input_exits_with_2_without_traceback(offline: Terminal, args: t
 
 
 def test_validate_works_without_gateway(offline: Terminal) -> None:
-    assert offline.run("validate", "hello.yaml").stdout == "hello.yaml is right: workflow hello, 2 tasks.\n"
+    assert offline.run("validate", "hello.yaml").stdout == "hello.yaml is valid: workflow hello, 2 tasks.\n"
     assert json.loads(offline.run("validate", "--schema").stdout)["properties"]["tasks"]
 
 
@@ -423,26 +439,26 @@ def test_validate_reports_problems_as_json(offline: Terminal) -> None:
 
 
 def test_import_works_without_gateway(offline: Terminal) -> None:
-    written = offline.run("import", "executed.json", "--time-scale", "0.5", "--name", "half")
+    written = offline.run("workflows", "import", "executed.json", "--time-scale", "0.5", "--name", "half")
     assert written.returncode == 0, written.stderr
     (offline.directory / "half.yaml").write_text(written.stdout)
-    assert offline.run("validate", "half.yaml").stdout == "half.yaml is right: workflow half, 2 tasks.\n"
-    done = offline.run("import", "executed.json", "--real", "-o", "real.yaml")
-    assert done.stdout == "real.yaml has 2 tasks of 3 s together.\n"
+    assert offline.run("validate", "half.yaml").stdout == "half.yaml is valid: workflow half, 2 tasks.\n"
+    done = offline.run("workflows", "import", "executed.json", "--real", "-o", "real.yaml")
+    assert done.stdout == "real.yaml has 2 tasks, lasting 3 s in total.\n"
     assert "sleep" in (offline.directory / "real.yaml").read_text()
 
 
 def test_keys_command_keeps_existing_keys(offline: Terminal) -> None:
-    assert offline.run("keys", "keys").returncode == 0
+    assert offline.run("admin", "keys", "keys").returncode == 0
     before = (offline.directory / "keys/submit.key").read_text()
-    assert offline.run("keys", "keys").returncode == 0
+    assert offline.run("admin", "keys", "keys").returncode == 0
     assert (offline.directory / "keys/submit.key").read_text() == before
 
 
 def test_help_lists_commands_without_importing_heavy_modules(offline: Terminal) -> None:
     text = offline.run("--help").stdout
-    for command in ("up", "serve", "submit", "runs", "status", "logs", "cancel", "retry", "why", "workers", "validate"):
-        assert re.search(rf"│ {command} ", text), command
+    for command in ("up", "serve", "submit", "runs", "status", "logs", "cancel", "rerun", "why", "workers", "validate"):
+        assert re.search(rf"\n  {command} ", text), command
     heavy = ["pydantic", "httpx", "sqlalchemy", "yaml", "asyncio"]
     poll = f"import sys, warrener_services.cli.__main__; print([m for m in {heavy} if m in sys.modules])"
     loaded = subprocess.run([sys.executable, "-c", poll], capture_output=True, text=True, check=True)

@@ -106,7 +106,7 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
     token = (ROOT / ".warrener/stack/token").read_text().strip()
     gateway = f"http://127.0.0.1:{os.environ['STACK_PORT']}"
     request = subprocess.run(
-        [sys.executable, "-m", "warrener_services.cli", "alerts", "test"],
+        [sys.executable, "-m", "warrener_services.cli", "admin", "alerts", "test"],
         env={**os.environ, "WARRENER_GATEWAY": gateway, "WARRENER_TOKEN": token},
         capture_output=True, text=True, check=False, timeout=60,
     )  # fmt: skip

@@ -69,7 +69,7 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     second = wf.task("second", needs=[first], job={"shell": "test -e fixed"})
     wf.task("third", needs=[second], job={"argv": ["true"]})
     run = client.submit(wf)
-    assert "begins nothing new" in terminal.check_output("pause", run.id, "--reason", "lunch")
+    assert "is paused" in terminal.check_output("runs", "pause", run.id, "--reason", "lunch")
     directory = terminal.directory / "state/site/runs" / run.id
     while not directory.exists():
         assert client.get_status(run.id, wait_s=5).state == "running"
@@ -78,12 +78,12 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
         client.get_status(run.id, wait_s=1, etag="")
     assert client.get_task(run.id, "second").state == "waiting"
     assert "has been paused since" in terminal.check_output("why", f"{run.id}/second")
-    terminal.check_output("resume", run.id)
+    terminal.check_output("runs", "resume", run.id)
     assert run.wait(60).state == "failed"
-    terminal.check_output("skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
+    terminal.check_output("tasks", "skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
     assert run.wait(60).state == "succeeded"
     assert client.get_task(run.id, "second").output == 7
-    nothing = terminal.run("rerun", run.id)
+    nothing = terminal.run("rerun", run.id, "--failed")
     assert (nothing.returncode, "was not changed: the run has no failed tasks" in nothing.stderr) == (2, True)
     terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more")
     while client.get_task(run.id, "first").attempt == 1:
@@ -103,11 +103,11 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
     directory = terminal.directory / "state/site/runs" / run.id
     while not directory.exists():
         assert client.get_status(run.id, wait_s=5).state in ("accepted", "running")
-    terminal.check_output("change", run.id, "-p", "year=2014", "--reason", "a slip")
+    terminal.check_output("runs", "update", run.id, "-p", "year=2014", "--reason", "a slip")
     (terminal.directory / "more.yaml").write_text(
         'tasks: {third: {needs: [second], job: {shell: "cat year > copy; test -e mended"}}}'
     )
-    terminal.check_output("add", run.id, "more.yaml")
+    terminal.check_output("tasks", "add", run.id, "more.yaml")
     while len(client.get_status(run.id).tasks) < 3:
         client.get_status(run.id, wait_s=1, etag="")
     (directory / "go").touch()
@@ -130,8 +130,8 @@ def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, 
     run = client.submit(wf)
     while "deferred" not in {task.state for task in client.get_status(run.id).tasks}:
         client.get_status(run.id, wait_s=1, etag="")
-    assert f"warrener approve {run.id}/ask -a limit=…" in terminal.check_output("why", f"{run.id}/ask")
-    terminal.check_output("approve", f"{run.id}/ask", "-a", "limit=3")
+    assert f"warrener tasks approve {run.id}/ask -a limit=…" in terminal.check_output("why", f"{run.id}/ask")
+    terminal.check_output("tasks", "approve", f"{run.id}/ask", "-a", "limit=3")
     assert run.wait(60).state == "succeeded"
     assert {task.name: str(task.state) for task in client.get_status(run.id).tasks} == dict.fromkeys(
         ("ask", "use", "tidy"), "succeeded"
@@ -189,7 +189,7 @@ def test_rerun_keeps_code_package_and_values_unless_replaced(
     log, script = tmp_path / "log", tmp_path / "go"
     (tmp_path / "flow.yaml").write_text(WITH_CODE)
     script.write_text(f"touch $1; echo old-$1 >>{log}")
-    run = client.get_run(terminal.submit(f"{tmp_path}/flow.yaml", "--folder", str(tmp_path), "--env", "prod"))
+    run = client.get_run(terminal.submit(f"{tmp_path}/flow.yaml", "--dir", str(tmp_path), "--env", "prod"))
     assert run.wait(60).state == "succeeded"
     script.write_text(script.read_text().replace("old-", "new-"))
     client.rerun(run.id, ["plain"], workflow=client.prepare(tmp_path / "flow.yaml"))

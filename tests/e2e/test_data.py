@@ -91,12 +91,12 @@ def test_data_and_events_documentation_examples_work(terminal: Terminal, client:
     assert "Announcements of sst/* start it." in terminal.check_output("deploy", "data0.yaml", "data1.yaml")
     client.submit(terminal.directory / "data0.yaml")
     wait_until_sync(lambda: client.get_dataset("maps").versions)
-    assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.check_output("datasets", "show", "maps", "--upstream")
-    terminal.check_output("sources", "apply", "events0.yaml")
-    terminal.check_output("ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
+    assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.check_output("data", "show", "maps", "--upstream")
+    terminal.check_output("events", "sources", "apply", "events0.yaml")
+    terminal.check_output("events", "ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
     wait_until_sync(lambda: client.list_deliveries("source", "granules"))
-    assert "the event is not valid JSON" in terminal.check_output("sources", "history", "granules")
-    assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("retract", "sst/2026-03-01")
+    assert "the event is not valid JSON" in terminal.check_output("events", "sources", "history", "granules")
+    assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("data", "retract", "sst/2026-03-01")
 
 
 def test_signed_webhook_is_ingested_once_and_delivered_in_order(client: Client, address: str, outside: str) -> None:
@@ -140,7 +140,7 @@ def test_sensors_wait_and_reject_forbidden_paths_and_urls(
 
 
 def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, address: str, tmp_path: Path) -> None:
-    job = {"shell": f"{sys.executable} -m warrener defer > {tmp_path}/token"}
+    job = {"shell": f"{sys.executable} -m warrener tasks defer > {tmp_path}/token"}
     run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, "job": job}}}).id
     wait_until_sync(lambda: client.get_task(run, "a").state == "deferred", ignore=InvalidRequestError)
     httpx.post(
@@ -163,4 +163,4 @@ def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client:
         )
         assert tasks["uses"].state == "succeeded", tasks
     assert (tmp_path / "log").read_text().split() == ["a", "b", "b"]
-    assert "4 asked = 1 returned + 0 waited + 3 executed" in terminal.check_output("cache")
+    assert "4 lookups = 1 hits + 0 waited + 3 executed" in terminal.check_output("data", "cache")

@@ -1,4 +1,4 @@
-"""The templates that `warrener init` writes run on `warrener up` as their header comments describe."""
+"""The templates that `warrener workflows init` writes run on `warrener up` as their header comments describe."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def terminal() -> Iterator[Terminal]:
     with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
         terminal = Terminal.create(Path(directory))
         for template in ("pipeline", "sweep", "files", "calls"):
-            terminal.check_output("init", template)
+            terminal.check_output("workflows", "init", template)
         with terminal.run_up("--app", "prices", "--slots", "2"):
             yield terminal
 
@@ -60,7 +60,7 @@ def test_files_template_runs_task_per_file(terminal: Terminal) -> None:
 def test_sweep_template_runs_each_row_once(terminal: Terminal) -> None:
     args = ("submit", "sweep.yaml", "--param-file", "rates.csv", "--tag", "sweep")
     assert terminal.check_output(*args) == "4 rows: 4 new runs.\n"
-    assert terminal.check_output(*args).startswith("4 rows: 0 new runs and 4 known")
+    assert terminal.check_output(*args).startswith("4 rows: 0 new runs and 4 already submitted")
     wait_until_sync(
         lambda: json.loads(terminal.check_output("runs", "--tag", "sweep", "--state", "succeeded", "--json"))["runs"],
         lambda runs: len(runs) == 4,

@@ -228,14 +228,14 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     tasks = {"job": {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}}
     first = await client.submit({"workflow": "first", "tasks": tasks})
     await state_of(client, first.id, "job", "running")
-    reported = await asyncio.to_thread(warrener, testbed, "drain", "job-submision")
+    reported = await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submision")
     assert (reported.returncode, "did you mean 'job-submission'?" in reported.stderr) == (2, True)
-    await asyncio.to_thread(warrener, testbed, "drain", "job-submission", "--reason", "new disk")
+    await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--reason", "new disk")
     draining = await until(
         lambda: worker(client, "job-submission"), lambda one: one.state == "draining" and not one.free
     )
     assert draining.note.endswith(": new disk")
-    waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "drain", "job-submission", "--wait"))
+    waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--wait"))
     second = await client.submit({"workflow": "second", "tasks": tasks})
     await state_of(client, second.id, "job", "ready")
     why = await client.explain_run(second.id)
@@ -247,7 +247,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
         await restart(testbed, name)
     await until(lambda: worker(client, "job-submission"), lambda one: one.state == "drained" and one.limit == 0)
     assert (await client.get_task(second.id, "job")).state == "ready"
-    await asyncio.to_thread(warrener, testbed, "undrain", "job-submission")
+    await asyncio.to_thread(warrener, testbed, "workers", "undrain", "job-submission")
     await state_of(client, second.id, "job", "succeeded")
 
 

@@ -1,4 +1,4 @@
-"""`warrener health` is the readiness check of `warrener up`."""
+"""`warrener admin health` is the readiness check of `warrener up`."""
 
 from __future__ import annotations
 

@@ -51,12 +51,12 @@ def test_runs_in_backup_finish_without_overlapping_attempts(fleet: LocalInstalla
     with Client(f"unix:{fleet.state}/gateway.sock") as client:
         known = {client.submit(workflow, key=f"known-{n}").id for n in range(KNOWN)}
         wait_until_sync(lambda: "ends" in ledger.read_text(), timeout_s=90)
-        types(fleet, "backup", str(fleet.directory / "backup"))
+        types(fleet, "admin", "backup", str(fleet.directory / "backup"))
         unknown = {client.submit(workflow, key=f"unknown-{n}", priority=9).id for n in range(UNKNOWN)}
         wait_until_sync(lambda: any(run in ledger.read_text() for run in unknown), timeout_s=90)
         for name in programs:
             fleet.stop(name)
-        types(fleet, "restore", str(fleet.directory / "backup"))
+        types(fleet, "admin", "restore", str(fleet.directory / "backup"))
         for name in programs:
             fleet.restart(name)
         fleet.wait_until("gateway", lambda: fleet.read_log("gateway").count('"listening"') == 2)

@@ -27,26 +27,30 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
     terminal, log, file = Terminal.create(tmp_path), tmp_path / "log", tmp_path / "beat.yaml"
     file.write_text(BEAT.replace("LOG", str(log)))
     with terminal.run_up():
-        assert "beat is deployed as version 1. Its next fire is" in terminal.check_output("deploy", "beat.yaml")
+        assert "beat is deployed as version 1. It next fires on" in terminal.check_output("deploy", "beat.yaml")
         wait_until_sync(lambda: log.exists() and len(log.read_text().split()) >= 3)
-        assert "IST" in terminal.check_output("schedules", "next", "beat")
-        terminal.check_output("schedules", "pause", "beat", "--reason", "enough")
-        assert "paused" in terminal.check_output("schedules")
-        assert "3 of 3 done." in terminal.check_output("backfill", *RANGE)
-        assert "would start 0 runs" in terminal.check_output("backfill", *RANGE, "--dry-run")
-        assert "3 of 3 done, 3 left out." in terminal.check_output("backfill", *RANGE, "--failed")
+        assert "IST" in terminal.check_output("workflows", "schedules", "next", "beat")
+        terminal.check_output("workflows", "schedules", "pause", "beat", "--reason", "enough")
+        assert "paused" in terminal.check_output("workflows", "schedules")
+        assert "3 of 3 done." in terminal.check_output("workflows", "backfills", "create", *RANGE)
+        assert "would start 0 runs" in terminal.check_output("workflows", "backfills", "create", *RANGE, "--dry-run")
+        assert "3 of 3 done, 3 skipped." in terminal.check_output(
+            "workflows", "backfills", "create", *RANGE, "--failed"
+        )
         assert "2019-12-31 18:30:02Z" in terminal.check_output("runs")
-        assert "--yes" in terminal.run("backfill", *RANGE[:-1], "2020-01-01T01:00").stderr
-        assert "succeeded" in terminal.check_output("schedules", "trigger", "beat", "-p", "at=007", "--watch")
+        assert "--yes" in terminal.run("workflows", "backfills", "create", *RANGE[:-1], "2020-01-01T01:00").stderr
+        assert "succeeded" in terminal.check_output("workflows", "trigger", "beat", "-p", "at=007", "--watch")
         file.write_text(file.read_text().replace("1s", "1h"))
         assert "~ schedule.every" in terminal.check_output("deploy", "beat.yaml")
-        assert "enough" in terminal.check_output("schedules", "show", "beat")
-        assert "did you mean 'beat'" in terminal.run("schedules", "resume", "beet").stderr
+        assert "enough" in terminal.check_output("workflows", "show", "beat")
+        assert "did you mean 'beat'" in terminal.run("workflows", "schedules", "resume", "beet").stderr
         run = terminal.submit("beat.yaml", "-p", "at=never", "--in", "1h", "--expires", "5m").split()[0]
         assert "is scheduled to start at" in terminal.check_output("why", run)
-        terminal.check_output("undeploy", "beat")
-        assert "triggered by" in terminal.check_output("schedules", "history", "beat")
-        fires = json.loads(terminal.check_output("schedules", "history", "beat", "-n", "1000", "--json"))["fires"]
+        terminal.check_output("workflows", "undeploy", "beat")
+        assert "triggered by" in terminal.check_output("workflows", "schedules", "history", "beat")
+        fires = json.loads(terminal.check_output("workflows", "schedules", "history", "beat", "-n", "1000", "--json"))[
+            "fires"
+        ]
     noted = log.read_text().split()
     assert len(noted) == len({*noted}) == sum(one["run"] is not None for one in fires)
     assert {"007", "2020-01-01T00:00:02+05:30"} <= {*noted}

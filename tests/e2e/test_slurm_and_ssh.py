@@ -120,7 +120,7 @@ def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert "it is done" in terminal.check_output("logs", run, "one")
         assert count.read_text() == "ran\n"
-        assert f"run {run}" in terminal.check_output("targets", "clean", "--older-than", "1ms", "--yes")
+        assert f"run {run}" in terminal.check_output("admin", "targets", "clean", "--older-than", "1ms", "--yes")
     assert not count.exists()
 
 
@@ -199,7 +199,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
     (tmp_path / "named.yaml").write_text(NAMED)
     (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))
     with terminal.run_up():
-        assert "Version 1 holds" in terminal.check_output("targets", "apply", "targets.yaml")
+        assert "Version 1 applies" in terminal.check_output("admin", "targets", "apply", "targets.yaml")
         refused = terminal.run("submit", "wrong.yaml")
         assert refused.returncode == 2
         assert "jobs on hpc cannot use the partition 'small'; allowed values: large" in refused.stderr
@@ -207,7 +207,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert terminal.check_output("logs", run, "sim").split() == ["loaded", "large", "50"]
         assert "the module sim/2 cannot be loaded on this host" in terminal.check_output("status", f"{run}/broken")
-        checked = terminal.run("targets", "check", "hpc")
+        checked = terminal.run("admin", "targets", "check", "hpc")
         assert checked.returncode == 1
         for description in (
             "Slurm accepts the partition large",
@@ -216,7 +216,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
             "sim/2 cannot be loaded",
         ):
             assert description in checked.stdout
-        assert "these settings lead to the target hpc" in terminal.run("targets", "check", "other").stderr
+        assert "settings are for the target hpc" in terminal.run("admin", "targets", "check", "other").stderr
 
 
 def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:

@@ -79,8 +79,8 @@ async def test_malformed_messages_are_dead_lettered_without_side_effects(
             await reports.publish(aio_pika.Message(body, type=kind, headers={"x": "\0"}), "submissions")
         await reports.publish(aio_pika.Message(b" " * 1_100_000, type="submit/1"), "submissions")
         await dispatches.publish(aio_pika.Message(b"{}", type="orders/1", headers={"signature": "00"}), "job")
-    fleet.wait_until("scheduler", lambda: len(json.loads(types(fleet, "parked", "list", "--json"))) >= 7)
-    listed = types(fleet, "parked", "list")
+    fleet.wait_until("scheduler", lambda: len(json.loads(types(fleet, "admin", "dead-letters", "list", "--json"))) >= 7)
+    listed = types(fleet, "admin", "dead-letters", "list")
     for reason in ("malformed", "this service supports submit/1", "n�ul/1", "???", "(none)", "at most", "signed"):
         assert reason in listed
     assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)

@@ -207,7 +207,7 @@ async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: Alerti
     largest = max(server.mails, key=lambda mail: len(mail["Subject"]))
     body = largest.get_body(("plain",)).get_content()
     assert body.count("\nERROR  task failed: run/") == 12
-    assert "more: warrener alerts list" in body
+    assert "more: warrener admin alerts list" in body
     assert len(bytes(largest)) < 64 * 1024
 
 

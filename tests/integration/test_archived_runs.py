@@ -60,12 +60,12 @@ def test_archived_runs_can_be_restored_exported_and_imported(tmp_path: Path, mon
     first, second = asyncio.run(archive_runs(Settings(state=here)))
 
     def run(*args: str, code: int = 0) -> str:
-        result = CliRunner().invoke(app, ["archive", *args])
+        result = CliRunner().invoke(app, ["admin", "archive", *args])
         assert result.exit_code == code, result.output
         return result.output
 
-    assert run("restore", first) == "Back in the store: 1. There already: 0.\n"
-    assert run("restore", first) == "Back in the store: 0. There already: 1.\n"
+    assert run("restore", first) == "Runs restored: 1. Already in the database: 0.\n"
+    assert run("restore", first) == "Runs restored: 0. Already in the database: 1.\n"
     assert asyncio.run(runs_in(here)) == {first}
     exported = run("export", "--since", "2026-03-02")
     assert {json.loads(line)["table"] for line in exported.splitlines()} == {"runs", "workflows"}
@@ -74,11 +74,11 @@ def test_archived_runs_can_be_restored_exported_and_imported(tmp_path: Path, mon
     assert run("export", "--workflow", "w1", "--until", "2026-03-02") == ""
     (tmp_path / "runs.jsonl").write_text(exported)
     monkeypatch.setenv("WARRENER_STATE", str(there))
-    assert run("import", str(tmp_path / "runs.jsonl")).startswith("Back in the store: 1.")
+    assert run("import", str(tmp_path / "runs.jsonl")).startswith("Runs restored: 1.")
     assert asyncio.run(runs_in(there)) == {second}
-    again = CliRunner().invoke(app, ["archive", "import", "-"], input=exported.encode("utf-8-sig"))
-    assert again.output.startswith("Back in the store: 0. There already: 1.")
-    forged = CliRunner().invoke(app, ["archive", "import", "-"], input=exported.replace('\\"true', '\\"id'))
+    again = CliRunner().invoke(app, ["admin", "archive", "import", "-"], input=exported.encode("utf-8-sig"))
+    assert again.output.startswith("Runs restored: 0. Already in the database: 1.")
+    forged = CliRunner().invoke(app, ["admin", "archive", "import", "-"], input=exported.replace('\\"true', '\\"id'))
     assert "does not match its digest" in forged.output
-    nested = CliRunner().invoke(app, ["archive", "import", "-"], input="[" * 100_000)
+    nested = CliRunner().invoke(app, ["admin", "archive", "import", "-"], input="[" * 100_000)
     assert "is not valid JSON Lines" in str(nested.exception)

@@ -151,7 +151,7 @@ def test_standby_autoscaler_takes_over_when_leader_dies(testbed: AutoscalerTestb
 def test_invalid_config_file_is_rejected_with_clear_error(testbed: AutoscalerTestbed) -> None:
     path = Path(testbed.fleet.settings["WARRENER_ELASTIC"])
     path.write_text(RULES.replace("maximum", "maximun"))
-    for args in (["elastic", "check", str(path)], ["serve", "elastic"]):
+    for args in (["workers", "autoscaler", "check", str(path)], ["serve", "elastic"]):
         done = subprocess.run(
             [sys.executable, "-m", "warrener_services.cli", *args], env={**os.environ, **testbed.fleet.settings},
             capture_output=True, text=True, timeout=30, check=False,

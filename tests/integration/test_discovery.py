@@ -138,7 +138,7 @@ async def test_service_discovers_installation_and_ignores_forged_replies(tmp_pat
         assert found.store == ""
         assert "carrot" not in str(logs)
 
-        command = [sys.executable, "-m", "warrener_services.cli.__main__", "find", here]
+        command = [sys.executable, "-m", "warrener_services.cli.__main__", "admin", "discover", here]
         env = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "WARRENER_KEYS": str(tmp_path / "keys"), "HOME": str(tmp_path)}
         typed = await asyncio.to_thread(subprocess.run, command, env=env, capture_output=True, text=True, timeout=60)
         assert typed.returncode == 0, typed.stderr

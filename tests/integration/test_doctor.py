@@ -1,4 +1,4 @@
-"""`warrener doctor` against real servers that are healthy, unreachable, misconfigured or degraded."""
+"""`warrener admin doctor` against real servers that are healthy, unreachable, misconfigured or degraded."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Doctor = Callable[..., tuple[int, dict[str, list[dict[str, str]]]]]
 
 @pytest.fixture
 def doctor(tmp_path: Path) -> Doctor:
-    """Provide a function that runs `warrener doctor`, and returns its exit code and its findings by subject."""
+    """Provide a function that runs `warrener admin doctor`, and returns its exit code and its findings by subject."""
 
     def call(**settings: str) -> tuple[int, dict[str, list[dict[str, str]]]]:
         env = os.environ | {"WARRENER_STATE": str(tmp_path)}

@@ -1,4 +1,4 @@
-"""The `warrener doctor` checks of the target on which jobs run."""
+"""The `warrener admin doctor` checks of the target on which jobs run."""
 
 from __future__ import annotations
 

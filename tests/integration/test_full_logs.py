@@ -61,5 +61,5 @@ async def test_full_log_is_available_while_job_runs_and_after_receipt(tmp_path: 
 
 def test_full_log_is_not_available_for_calls(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()})
-    with pytest.raises(NotFoundError, match=r"full logs are kept only for jobs; omit --whole to see the start"):
+    with pytest.raises(NotFoundError, match=r"full logs are kept only for jobs; omit --full to see the start"):
         harness.transact(lambda tx: full_logs._locate_attempt(tx, run, "a", None))

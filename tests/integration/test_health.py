@@ -218,7 +218,7 @@ worker.run()
 
 
 def run_health_command(fleet: LocalInstallation, *args: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "warrener_services.cli", "health", *args]
+    command = [sys.executable, "-m", "warrener_services.cli", "admin", "health", *args]
     return subprocess.run(
         command, env={**os.environ, **fleet.settings, "PATH": ""}, capture_output=True, text=True, check=False
     )
@@ -239,15 +239,15 @@ def test_every_service_reports_its_health(tmp_path: Path) -> None:
         fleet.wait_until("scheduler", all_well)
         displayed = run_health_command(fleet).stdout
         for name in ("scheduler", "gateway-", "gossip-", "env-setup", "data-staging", "job-submission", "images"):
-            assert any(line.startswith(name) and " well " in line for line in displayed.splitlines()), displayed
+            assert any(line.startswith(name) and " healthy " in line for line in displayed.splitlines()), displayed
         scheduler = f"unix:{fleet.state}/health/scheduler.sock"
         assert run_health_command(fleet, scheduler).returncode == 0
 
         fleet.rabbitmq.kill()
         fleet.wait_until("scheduler", lambda: run_health_command(fleet, scheduler).returncode == 1)
         done = run_health_command(fleet, scheduler)
-        assert "unwell" in done.stdout
+        assert "unhealthy" in done.stdout
         assert "no connection to the broker" in done.stdout
         assert run_health_command(fleet, scheduler, "--live").returncode == 0
         fleet.kill("scheduler")
-        assert "no program listens there" in run_health_command(fleet, scheduler).stdout
+        assert "nothing is listening" in run_health_command(fleet, scheduler).stdout

@@ -33,7 +33,7 @@ def client(fleet: LocalInstallation) -> Iterator[Client]:
 
 
 def serve(fleet: LocalInstallation, *options: str) -> None:
-    command = [sys.executable, "-m", "warrener_services.cli", "serve", "worker", "--settle", "1s", *options]
+    command = [sys.executable, "-m", "warrener_services.cli", "serve", "worker", "--rebalance-interval", "1s", *options]
     fleet.run("several", command)
 
 

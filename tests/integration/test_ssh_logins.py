@@ -55,10 +55,13 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
         subprocess.run(["ssh-keygen", "-H", "-f", known], capture_output=True, check=True)
     other, its = known.read_text().splitlines()
     async with TargetFactory(settings) as location:
-        for given, description in (("", "no terminal"), (STRANGE.get_fingerprint(), "not the key that you expect")):
+        for given, description in (
+            ("", "without a terminal"),
+            (STRANGE.get_fingerprint(), "does not match --fingerprint"),
+        ):
             with pytest.raises(InvalidRequestError, match=description):
                 await asyncio.to_thread(verify_and_pin_host_key, settings, "", given)
-            with pytest.raises(UnavailableError, match=f"`warrener targets trust 127.0.0.1:{sshd.port}`"):
+            with pytest.raises(UnavailableError, match=f"`warrener admin targets trust 127.0.0.1:{sshd.port}`"):
                 await log_in(location)
         for _ in range(2):
             await asyncio.to_thread(verify_and_pin_host_key, settings, "", fingerprint())

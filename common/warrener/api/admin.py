@@ -124,7 +124,7 @@ class MemberView(ResponseModel):
     workers: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     """The member's workers, currently or when it was last seen."""
     asks: bool = False
-    """Whether the member is not a host, but a temporary agent that queries the pool for `warrener find`."""
+    """Whether the member is not a host, but a temporary agent that queries the pool for `warrener admin discover`."""
 
 
 class DrainView(ResponseModel):

@@ -82,7 +82,7 @@ class RemoteFunction:
         if result.state is None:
             raise NotFoundError(
                 f"{self.name}: run {result.run} and its result are no longer in the database; "
-                "`warrener archive list` shows archived runs"
+                "`warrener admin archive list` shows archived runs"
             )
         cancelled = result.state == RunState.CANCELLED
         cause = (

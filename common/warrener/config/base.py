@@ -92,7 +92,7 @@ class CommonSettings(BaseModel):
     preset: Preset = "laptop"
     """The size of the installation, which selects default values: `laptop`, `lab` or `fleet`.
 
-    `warrener settings --preset NAME` shows the values that a preset changes.
+    `warrener config show --preset NAME` shows the values that a preset changes.
     """
     state: Path = Field(default_factory=lambda: Path.home() / ".local/state/warrener")
     """The directory for all of the installation's data on this host. Other settings can move parts of it elsewhere."""

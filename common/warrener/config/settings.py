@@ -91,7 +91,7 @@ class WorkerSettings(CommonSettings):
     )  # fmt: skip
     """A comma-separated list of programs that the worker searches for on its PATH and among the modules in MODULEPATH.
 
-    `warrener workers NAME` shows the programs that it found.
+    `warrener workers show NAME` shows the programs that it found.
     """
     labels: CommaList = ()
     """A comma-separated list of labels for the worker's host, such as `ssd` or `rack=a3`. Tasks can require labels."""
@@ -294,14 +294,14 @@ class SiteSettings(CommonSettings):
     keep_logs: PositiveDuration = timedelta(days=1)
     """How long a site keeps the full log of a job whose log exceeds the 1 MiB stored in the database.
 
-    `warrener logs RUN TASK --whole` reads the full log. A site keeps at most 64 MiB per job and 2 GiB in total. A
+    `warrener logs RUN TASK --full` reads the full log. A site keeps at most 64 MiB per job and 2 GiB in total. A
     longer period uses more disk space.
     """
     keep_folders: PositiveDuration | None = None
     """How long a site keeps the directories of finished runs, and environments that no run uses any longer.
 
     By default, they are kept for at least 30 days, and after that until the free disk space falls below 10% or 10 GB.
-    `warrener clean` removes them earlier. A longer period uses more disk space, but runs can be retried for longer.
+    `warrener admin clean` removes them earlier. A longer period uses more disk space, but allows later reruns.
     """
 
     keep_inputs: ByteSize | None = None

@@ -236,8 +236,9 @@ _FOREIGN_FIELD_HINTS = {
     ),
     **dict.fromkeys(("if", "unless", "condition"), "write when: EXPRESSION in a task"),
     "start_date": "write from: DATE in the schedule",
-    "catchup": "write misfire: all and catch_up: 3d in the schedule; use `warrener backfill` for past dates",
-    "sources": "validate a sources file with `warrener sources apply FILE --dry-run`",
+    "catchup": "write misfire: all and catch_up: 3d in the schedule; "
+    "use `warrener workflows backfills create` for past dates",
+    "sources": "validate a sources file with `warrener events sources apply FILE --dry-run`",
     "hold": "to wait for manual approval, write approve: true in the task",
     "switch": "write a separate task with switch: {cases: {EXPRESSION: NAME}}",
     "limits": "write limits: [NAME] in the task, next to job:",

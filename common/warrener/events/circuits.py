@@ -57,6 +57,8 @@ def _save_circuit(journal: EventJournal, old: Circuit, new: Circuit) -> Circuit:
     if new.opened_at and not old.opened_at:
         message = f"{new.name} is down. Its tasks are waiting and do not use up retries."
         journal.add_alert(
-            Alert(AlertKind.CIRCUIT_OPEN, new.name, message, cause=new.reason, suggested_command="warrener circuits")
+            Alert(
+                AlertKind.CIRCUIT_OPEN, new.name, message, cause=new.reason, suggested_command="warrener admin circuits"
+            )
         )
     return new

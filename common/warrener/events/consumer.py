@@ -437,6 +437,7 @@ class EventConsumer:
 def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = False) -> Alert:
     """Build the single alert that covers all dead letters of a consumer, or its resolution."""
     name = get_display_name(row.name)
+    command = "events sources" if row.sort == "source" else "data triggers"
     return Alert(
         AlertKind.DEAD_LETTER,
         row.name,
@@ -444,7 +445,7 @@ def build_dead_letter_alert(row: ConsumerRow, message: str, *, resolved: bool = 
         resolved=resolved,
         owner=row.owner,
         project=row.project,
-        suggested_command=f"warrener {row.sort}s history {name} --outcome dead --project {row.project}",
+        suggested_command=f"warrener {command} history {name} --outcome dead --project {row.project}",
     )
 
 

@@ -172,7 +172,7 @@ def _publish_version(
                 None if is_blocked else Severity.WARNING,
                 resolved=not failed_checks,
                 project=project,
-                suggested_command=f"warrener datasets show {get_version_path(row)} --project {project}",
+                suggested_command=f"warrener data show {get_version_path(row)} --project {project}",
             )
         )
     return row._replace(reached=reached)
@@ -240,5 +240,5 @@ def _build_stale_alert(row: DatasetRow, message: str, *, resolved: bool = False)
         f"The data set {name} {message}.",
         resolved=resolved,
         project=row.project,
-        suggested_command=f"warrener datasets show {name} --project {row.project}",
+        suggested_command=f"warrener data show {name} --project {row.project}",
     )

@@ -100,7 +100,7 @@ def _fetch_and_checkout(directory: Path, url: str, revision: str) -> str:
     commit = _run_git(directory, "rev-parse", "-q", "--verify", f"{revision}^{{commit}}").strip()
     _run_git(directory, "checkout", "-q", "--detach", commit)
     if re.search(r"^160000 ", _run_git(directory, "ls-files", "--stage"), re.MULTILINE):
-        raise InvalidRequestError("it has submodules; clone it with them, and use --folder")
+        raise InvalidRequestError("it has submodules; clone it with them, and use --dir")
     return commit
 
 

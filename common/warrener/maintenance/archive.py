@@ -301,7 +301,7 @@ def _select_definitions(
 
 
 def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
-    """Read the rows that `warrener archive export` has written.
+    """Read the rows that `warrener admin archive export` has written.
 
     Raises:
         InvalidRequestError: If a line is not a row, or the input is too large to import in one step.
@@ -319,7 +319,7 @@ def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
                 raise InvalidRequestError(f"{name} is not valid JSON Lines: {error}") from error
             is_row = isinstance(row, dict) and isinstance(row.get("table"), str)
             if not is_row or any(isinstance(value, list | dict) for value in row.values()):
-                raise InvalidRequestError(f"{name} has lines that `warrener archive export` did not write")
+                raise InvalidRequestError(f"{name} has lines that `warrener admin archive export` did not write")
             rows.append(row)
     return rows
 

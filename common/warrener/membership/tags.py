@@ -22,7 +22,7 @@ WORKER_TAG_PREFIX = "w:"
 SITE_TAG = "site"
 """The tag that holds the site of an agent's host. It is needed because a host may have no workers."""
 QUERY_ONLY_TAG = "asks"
-"""The tag of an agent that joins only to send a query (`warrener find`), and that does not count as a host."""
+"""The tag of an agent that joins only to send a query (`warrener admin discover`) and does not count as a host."""
 UNKNOWN = "-"
 _STATES = {"u": "up", "d": "draining", "l": "leaving"}
 _KINDS = {"e": TaskKind.ENV, "s": TaskKind.STAGE, "j": TaskKind.JOB, "c": TaskKind.CALL}

@@ -215,7 +215,7 @@ def _read_hex(path: Path) -> bytes:
         content = bytes.fromhex(read_text_limited(path, MAX_KEY_FILE_BYTES).strip())
     except FileNotFoundError:
         raise InvalidSettingsError(
-            f"there is no {path}; create the installation's keys with `warrener keys {path.parent}`, "
+            f"there is no {path}; create the installation's keys with `warrener admin keys {path.parent}`, "
             "or set WARRENER_KEYS to the directory that contains them"
         ) from None
     except (OSError, ValueError) as error:

@@ -38,7 +38,9 @@ from warrener.messages.submissions import SubmitMessage
 from warrener.scheduling.alerts import to_single_line
 
 _SQLITE_PREFIX = "sqlite:///"
-_NO_TABLE_MESSAGE = "the database has no table warrener_submissions; create it with `warrener relay DATABASE --init`"
+_NO_TABLE_MESSAGE = (
+    "the database has no table warrener_submissions; create it with `warrener admin relay DATABASE --init`"
+)
 _INVALID_URL_MESSAGE = (
     "specify the database as sqlite:///path/to/file or postgresql://user@host/database, with the password in PGPASSWORD"
 )

@@ -92,7 +92,7 @@ class AlertKind(StrEnum):
     STORE_UNAVAILABLE = "store-trouble"  # Resolved when the database is available again.
     MEMBERSHIP_UNAVAILABLE = "gossip-trouble"  # Resolved when the Serf agent is available again.
     CLOCK_SKEW = "clock-trouble"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
-    TEST = "test"  # Raised by `warrener alerts test`.
+    TEST = "test"  # Raised by `warrener admin alerts test`.
     RUN_ENDED = "run-ended"  # A run with `notify` has succeeded or was cancelled.
     RUN_FAILED = "run-failed"  # A run with `notify` has failed.
 

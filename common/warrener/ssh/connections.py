@@ -181,7 +181,7 @@ class SshConnectionPool:
 
         name, port = host
         named = f"{name}:{port}" if port else name
-        known_hosts, trust = self._directory / "known_hosts", f"`warrener targets trust {named}`"
+        known_hosts, trust = self._directory / "known_hosts", f"`warrener admin targets trust {named}`"
         if not known_hosts.is_file():
             raise UnavailableError(
                 f"this worker has no trusted SSH hosts: {known_hosts} is missing; run {trust} to create it"

@@ -155,7 +155,7 @@ class TargetUnreachable(JobPostponed):
 
 
 DISK_FULL = JobPostponed(
-    "waiting for disk space: the target's disk or quota is full; see `warrener targets clean`", 30.0
+    "waiting for disk space: the target's disk or quota is full; see `warrener admin targets clean`", 30.0
 )
 """Returned by batch and SSH targets. The job waits, because any other worker would use the same disk."""
 

@@ -609,7 +609,7 @@ class JobRunner:
         if step == "group":
             return (
                 f"cannot apply the resource limits to the command: {_describe_errno(int(number))}; "
-                "see `warrener doctor`"
+                "see `warrener admin doctor`"
             )
         subject = (
             f"the directory {_decode_name(self._directory)}"

@@ -491,7 +491,9 @@ def _resolve_target_settings(
     installations = targets_config.programs.get(application or "", {})
     if application is not None and application not in targets_config.programs:
         message = f"there is no application '{format_name(application)}' in this installation"
-        hint = "" if targets_config.programs else "; an admin can define applications with `warrener targets apply`"
+        hint = (
+            "" if targets_config.programs else "; an admin can define applications with `warrener admin targets apply`"
+        )
         problems.append(Problem((*path, "program"), message + hint, application, targets_config.programs))
     target = targets_config.get_target(name)
     if target is None:

@@ -294,7 +294,7 @@ class _PoolController:
             f"{self.name} on {self._host}",
             text,
             site=self._site,
-            suggested_command="warrener elastic",
+            suggested_command="warrener workers autoscaler",
             resolved=not self._error,
         )
 

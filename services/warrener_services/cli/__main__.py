@@ -51,22 +51,33 @@ from warrener_services.cli.commands import (
     tasks,
     workers,
 )
+from warrener_services.cli.groups import create_command_groups
 
-_EPILOG = """\
-[bold]A first run, in two terminals[/bold]
-  warrener up
-  warrener submit hello.yaml --watch
+_EPILOG = "Get started: run `warrener up`, then `warrener submit FILE --watch`."
 
-[bold]Settings are environment variables[/bold]
-  WARRENER_STATE                     the folder of everything
-  WARRENER_GATEWAY, WARRENER_TOKEN   where the gateway is
-  WARRENER_BROKER, WARRENER_STORE    for a fleet: RabbitMQ and PostgreSQL
-  WARRENER_GOSSIP, WARRENER_KEYS     and Serf, and the folder of its keys
-"""
+_COMMON_COMMANDS = ("up", "submit", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy")
 
 
 class _RootCommandGroup(TyperGroup):
-    """The root command group. It replaces the pydantic error messages that Typer would show with Warrener's own."""
+    """The root command group. It has a compact help screen, and rewords the pydantic errors that Typer would show."""
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        others = [name for name in super().list_commands(ctx) if name not in _COMMON_COMMANDS]
+        return [*_COMMON_COMMANDS, *sorted(others, key=lambda name: name == "serve")]
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Print the help without Typer's panels, so that it fits on one screen."""
+        del formatter  # Like Typer's own help, this is printed directly.
+        lines = ["Usage: warrener COMMAND [ARGS]...", self.help or ""]
+        headings = {0: "Common commands:", len(_COMMON_COMMANDS): "More commands:"}
+        for index, name in enumerate(self.list_commands(ctx)):
+            if index in headings:
+                lines += ["", typer.style(headings[index], bold=True)]
+            summary = (self.commands[name].help or "").partition("\n")[0]
+            lines.append(f"  {name:<11}{summary}")
+        options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))
+        lines += ["", f"Options: {options}", "Every command has --help, with examples.", self.epilog or ""]
+        typer.echo("\n".join(lines))
 
     def invoke(self, ctx: Any) -> Any:
         try:
@@ -84,7 +95,7 @@ class _RootCommandGroup(TyperGroup):
 app = typer.Typer(
     name="warrener",
     cls=_RootCommandGroup,
-    help="Run workflows of tasks on machines that have room.",
+    help="Run workflows on one machine or across a cluster.",
     epilog=_EPILOG,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
@@ -105,20 +116,23 @@ def _print_version(requested: bool) -> None:  # noqa: FBT001 - Typer passes the 
 def _top(
     *,
     version: Annotated[
-        bool, typer.Option("--version", help="Say the version.", callback=_print_version, is_eager=True)
+        bool, typer.Option("--version", help="Show the version.", callback=_print_version, is_eager=True)
     ] = False,
 ) -> None:
     pass
 
 
-for _part in (
-    submit, runs, tasks, run_control, init, import_,
-    deploy, schedules, backfills, datasets, consumers, events, cache, circuits, subscriptions, provenance,
-    serve, workers, limits,
-    policy, targets, discover, config, health, autoscaler, dead_letters, alerts, archive, backup, clean, doctor,
-    emails, relay,
+# The order of the modules determines the order of the commands in each group, and the first is the group's default.
+_groups = create_command_groups(app)
+for _module in (
+    runs, tasks, run_control, provenance,
+    schedules, init, import_, submit, deploy, backfills,
+    datasets, events, consumers, cache, subscriptions,
+    workers, autoscaler, config,
+    doctor, health, backup, clean, serve, discover, relay,
+    alerts, emails, policy, limits, targets, circuits, dead_letters, archive,
 ):  # fmt: skip
-    _part.register(app)
+    _module.register(_groups)
 
 
 def main() -> None:

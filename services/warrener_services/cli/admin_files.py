@@ -23,6 +23,6 @@ def apply_admin_file(
     for line in lines:
         print_line(line)
     if not lines:
-        print_line("Nothing changes.")
+        print_line("No changes.")
     elif apply is not None:
-        print_line(f"Version {current.version} holds for runs that are planned from now on.")
+        print_line(f"Version {current.version} applies to runs that are planned from now on.")

@@ -1,4 +1,4 @@
-"""Implement `warrener targets trust`, with which a user verifies an SSH host key before any worker logs in."""
+"""Implement `warrener admin targets trust`, with which a user verifies an SSH host key before any worker logs in."""
 
 from __future__ import annotations
 
@@ -29,21 +29,23 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
     """
     offered = asyncio.run(fetch_host_key(settings.ssh_dir, _resolve_host(settings, name)))
     known_hosts, is_new = settings.ssh_dir / "known_hosts", offered.fingerprint not in offered.pinned
-    print_stderr(f"{offered.name} shows the key {offered.fingerprint} ({offered.key.split()[0]}).")
+    print_stderr(f"{offered.name} presents the key {offered.fingerprint} ({offered.key.split()[0]}).")
     if is_new and offered.pinned:
         print_stderr(
-            f"It has CHANGED from {', '.join(offered.pinned)}: the host is new, or somebody pretends to be it."
+            f"It has CHANGED from {', '.join(offered.pinned)}: either the host was reinstalled, "
+            "or someone is impersonating it."
         )
     if fingerprint and fingerprint != offered.fingerprint:
         raise InvalidRequestError(
-            "that is not the key that you expect, and nothing is changed; ask the host's admins why"
+            "the host's key does not match --fingerprint, so it was not pinned; contact the host's administrators"
         )
     if is_new and not fingerprint:
         if not sys.stdin.isatty():
             raise InvalidRequestError(
-                "this is no terminal to ask at: give --fingerprint with the one that its admins publish"
+                "cannot ask for confirmation without a terminal: "
+                "use --fingerprint with the value that the host's administrators publish"
             )
-        typer.confirm("Is this the fingerprint that its admins publish?", abort=True, err=True)
+        typer.confirm("Does this match the fingerprint that the host's administrators publish?", abort=True, err=True)
     if is_new:
         try:
             pin_host_key(settings.ssh_dir, offered)
@@ -53,7 +55,9 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
         print_json({"host": offered.name, "fingerprint": offered.fingerprint, "changed": is_new})
     else:
         print_line(
-            f"It is pinned in {known_hosts}. Workers that run take it at once." if is_new else "It is pinned already."
+            f"The key is pinned in {known_hosts}. Running workers use it immediately."
+            if is_new
+            else "The key is already pinned."
         )
 
 
@@ -63,6 +67,6 @@ def _resolve_host(settings: Settings, name: str) -> SshHost:
     found = _HOST_PATTERN.fullmatch((urlsplit(url).netloc if url else name).lower())
     if found is None or int(found[2] or 0) > _MAX_PORT:
         raise InvalidRequestError(
-            "name a HOST or HOST:PORT, or a site of WARRENER_OTHER_SITES; or set WARRENER_JOBS_AT"
+            "specify a HOST, a HOST:PORT or a site from WARRENER_OTHER_SITES, or set WARRENER_JOBS_AT"
         )
     return found[1], int(found[2]) if found[2] else None

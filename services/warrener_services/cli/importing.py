@@ -1,4 +1,4 @@
-"""Implement `warrener import`, which converts workflows from other systems.
+"""Implement `warrener workflows import`, which converts workflows from other systems.
 
 Oozie workflows and DAGMan DAGs (with their rescue files) are converted with a report on each source line. An execution
 recorded in WfFormat is converted into a workflow that replays it.
@@ -55,7 +55,7 @@ class WorkflowImportReport:
         """Return YAML comments for the top of the workflow file, listing the lines that were not fully converted."""
         lost = self.list_lossy_lines()
         more = [f"… and {len(lost) - _MAX_HEADER_COMMENTS} more lines"] if len(lost) > _MAX_HEADER_COMMENTS else []
-        lines = [f"Made of {Path(self.file).name}. Not carried over whole:"] if lost else []
+        lines = [f"Imported from {Path(self.file).name}. These lines were not fully converted:"] if lost else []
         return "".join(f"# {line}\n" for line in (*lines, *map(str, lost[:_MAX_HEADER_COMMENTS]), *more))
 
     def print_summary(self, output: Path | None) -> None:
@@ -66,7 +66,7 @@ class WorkflowImportReport:
             print_line(f"{output} has {self._format_counts()}.")
         if lost := len(self.list_lossy_lines()):
             lines = "1 line was" if lost == 1 else f"{lost} lines were"
-            print_stderr(f"{lines} not carried over whole: warrener import {self.file} --check")
+            print_stderr(f"{lines} not fully converted: warrener workflows import {self.file} --check")
 
     def print_report(self, *, as_json: bool) -> int:
         """Print the result for each source line. Return the exit code, which is 1 if any line is unsupported."""
@@ -94,7 +94,7 @@ class WorkflowImportReport:
         """Return the counts and the result for each source line."""
         verdicts = [
             {
-                "file": verdict.line.file, "line": verdict.line.number, "says": verdict.excerpt,
+                "file": verdict.line.file, "line": verdict.line.number, "text": verdict.excerpt,
                 "verdict": verdict.status.value, "reasons": verdict.reasons,
             }
             for verdict in self.imported.report
@@ -105,12 +105,14 @@ class WorkflowImportReport:
         """Raise `InvalidRequestError` if submitting this workflow would behave differently from the original."""
         if "schedule" in self.definition:
             raise InvalidRequestError(
-                f"{self.file} starts runs by the clock: write it with --output, then `warrener deploy` that"
+                f"{self.file} has a schedule: write the workflow with --output, then use `warrener deploy`"
             )
         lost = self.list_lossy_lines(ImportStatus.UNSUPPORTED)
         if lost:
-            first = f"{len(lost)} of its lines would be missing, the first is {lost[0]}"
-            raise InvalidRequestError(f"{self.file}: {first}. Write it with --output, look at it, and submit that file")
+            first = f"{len(lost)} of its lines cannot be converted; the first is {lost[0]}"
+            raise InvalidRequestError(
+                f"{self.file}: {first}. Write the workflow with --output, review it, and submit that file"
+            )
 
 
 def import_oozie_file(
@@ -166,7 +168,7 @@ def build_dagman_rescue_file(dag: DagImportReport, run: str) -> str:
     nodes = [node for node in dag.imported.graph.nodes if not node.name.startswith("+")]
     names = build_task_names(node.name for node in dag.imported.graph.nodes)
     if unknown := tasks.keys() - {*names.values()}:
-        raise InvalidRequestError(f"{run} is no run of {dag.file}: the DAG has no node for its task {min(unknown)}")
+        raise InvalidRequestError(f"{run} is not a run of {dag.file}: the DAG has no node for its task {min(unknown)}")
     states = {node.name: tasks[names[node.name]].state for node in nodes if names[node.name] in tasks}
     retries_left = {}
     for node in nodes:
@@ -196,15 +198,15 @@ class ReplayImportReport:
         if output is None:
             return
         count = len(self.definition["tasks"])
-        print_line(f"{output} has {count} task{'' if count == 1 else 's'} of {self.work_s:.6g} s together.")
+        print_line(f"{output} has {count} task{'' if count == 1 else 's'}, lasting {self.work_s:.6g} s in total.")
         if not self.real:
-            print_stderr("Its tasks wait in a worker of the app replay: warrener up --app warrener.replay --slots 32")
+            print_stderr("Its tasks need a worker for the replay app: warrener up --app warrener.replay --slots 32")
 
 
 def import_execution_file(file: str, time_scale: float, *, real: bool, name: str | None) -> ReplayImportReport:
     """Read a WfFormat execution and build its replay workflow. Raise `InvalidRequestError` on invalid input."""
     if not 0 < time_scale <= 1e9:  # noqa: PLR2004 - a larger factor must be a typo
-        raise InvalidRequestError(f"--time-scale {time_scale:g}: run times are multiplied by it; give a number above 0")
+        raise InvalidRequestError(f"--time-scale {time_scale:g}: the factor must be above 0 and at most 1e9")
     execution = _read_execution_source(file)
     workflow = build_replay_workflow(execution, time_scale=time_scale, real=real, name=name)
     return ReplayImportReport(

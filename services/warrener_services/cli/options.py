@@ -11,20 +11,19 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 
-RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run's id, or the first characters of one.")]
-RunsArgument = Annotated[
-    list[str], typer.Argument(metavar="RUN...", help="Ids of runs, or the first characters of them.")
-]
+RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`.")]
+RunsArgument = Annotated[list[str], typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")]
 RunOrTaskArgument = Annotated[
-    str, typer.Argument(metavar="RUN[/TASK]", help="A run's id, or the first characters of one; with a task's name.")
+    str,
+    typer.Argument(metavar="RUN[/TASK]", help="A run ID, a unique prefix of one, or `last`, optionally with a task."),
 ]
-TaskArgument = Annotated[str | None, typer.Argument(metavar="[TASK]", help="The task, if it is not named with RUN.")]
+TaskArgument = Annotated[str | None, typer.Argument(metavar="TASK", help="The task, as an alternative to RUN/TASK.")]
 CodeDirOption = Annotated[
     Path | None,
-    typer.Option("--folder", metavar="FOLDER", help="Send its files along: jobs find them where they work."),
+    typer.Option("--dir", metavar="DIR", help="Upload this directory's files to the jobs' working directory."),
 ]
 EnvOption = Annotated[
-    str | None, typer.Option("--env", metavar="NAME", help="Which of its `values` hold, such as prod.")
+    str | None, typer.Option("--env", metavar="NAME", help="Select a set of the workflow's `values`, e.g. prod.")
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
@@ -33,9 +32,9 @@ def split_run_and_task(text: str, task_argument: str | None = None) -> tuple[str
     """Return the run and the task, given as `RUN/TASK` or as two arguments. The task is `None` if it is omitted."""
     run, slash, task = text.partition("/")
     if not run or (slash and not task):
-        raise InvalidRequestError(f"{text!r} names no run; write RUN or RUN/TASK, as in 01h8xk2m/plot")
+        raise InvalidRequestError(f"{text!r} is not a valid run; use RUN or RUN/TASK, such as 01h8xk2m/plot")
     if task and task_argument is not None:
-        raise InvalidRequestError(f"{text} names a task already; leave out {task_argument!r}")
+        raise InvalidRequestError(f"{text} already includes a task; remove {task_argument!r}")
     return run, task_argument or task or None
 
 
@@ -43,38 +42,20 @@ def require_run_and_task(run: str, task: str | None) -> tuple[str, str]:
     """Return the run and the task like `split_run_and_task`, but raise `InvalidRequestError` without a task."""
     run, task = split_run_and_task(run, task)
     if task is None:
-        raise InvalidRequestError(f"name a task of the run too: {run}/TASK; `warrener status {run}` lists them")
+        raise InvalidRequestError(f"specify a task, as in {run}/TASK; `warrener status {run}` lists the tasks")
     return run, task
 
 
 UNVERIFIED_OWNER_NOTE = (
-    "Shares, quotas and `allow` go by the owner or project that a caller claims: a courtesy, no protection."
+    "Shares, quotas and `allow` rely on the owner or project that a client claims. They are not a security boundary."
 )
 
 
 T = TypeVar("T")
-DATA_PANEL = "Data and events"
+
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
-ReasonOption = Annotated[str, typer.Option(help="Why; it is kept.")]
-CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many.")]
-
-
-def add_command_group(
-    app: typer.Typer, name: str, help_text: str, epilog: str, commands: dict[str, Callable[..., None]]
-) -> None:
-    """Add a command group that runs its first command if it is invoked without a subcommand."""
-    group = typer.Typer(help=help_text, epilog=epilog, invoke_without_command=True, rich_markup_mode="rich")
-
-    @group.callback()
-    def overview(context: typer.Context, *, as_json: JsonOption = False) -> None:
-        if context.invoked_subcommand is None:
-            next(iter(commands.values()))(as_json=as_json)
-        elif as_json:
-            raise typer.BadParameter(f"write the options behind `{context.invoked_subcommand}`")
-
-    for title, command in commands.items():
-        group.command(title)(command)
-    app.add_typer(group, name=name, rich_help_panel=DATA_PANEL)
+ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
+CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]
 
 
 def parse_json_argument(text: str, label: str) -> Any:
@@ -82,7 +63,9 @@ def parse_json_argument(text: str, label: str) -> Any:
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise InvalidRequestError(f"""{label} is no JSON ({error}); write it as in '{{"id": 7}}'""") from None
+        raise InvalidRequestError(
+            f"""{label} is not valid JSON ({error}); for example, write '{{"id": 7}}'"""
+        ) from None
 
 
 def fetch_all_pages(fetch_page: Callable[[str], Sequence[T]], get_cursor: Callable[[T], str]) -> list[T]:

@@ -36,7 +36,7 @@ def read_definition(
         return load_workflow(read_stdin(), "stdin", check, attachments.workflow_fields)
     path = attachments.resolve_path(file)
     if path.is_dir():
-        raise InvalidWorkflowError([f"{file}: is a folder; give the file of a workflow"])
+        raise InvalidWorkflowError([f"{file}: is a directory; specify a workflow file"])
     return load_workflow(path, str(Path(file)), check, attachments.workflow_fields)
 
 
@@ -61,7 +61,7 @@ def read_stdin() -> str:
     except OSError as error:
         raise InvalidWorkflowError([f"stdin: cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
-        raise InvalidWorkflowError([f"stdin: is no text in UTF-8 (byte {error.start})"]) from error
+        raise InvalidWorkflowError([f"stdin: is not valid UTF-8 (byte {error.start})"]) from error
 
 
 def parse_datetime(text: str) -> datetime:
@@ -69,14 +69,14 @@ def parse_datetime(text: str) -> datetime:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise InvalidRequestError(f"{text!r} is no moment; write it as in 2026-12-23T06:00Z") from None
+        raise InvalidRequestError(f"{text!r} is not a valid timestamp; use a form such as 2026-12-23T06:00Z") from None
     try:
         if moment.tzinfo is not None:
             return to_utc(moment)
-        reason = "its offset from UTC is missing"
+        reason = "its UTC offset is missing"
     except ValueError as error:
         reason = str(error)
-    raise InvalidRequestError(f"{text!r} is no moment: {reason}; write it as in 2026-12-23T06:00Z")
+    raise InvalidRequestError(f"{text!r} is not a valid timestamp: {reason}; use a form such as 2026-12-23T06:00Z")
 
 
 def parse_start_options(at: str | None, delay: str | None, expires: str | None) -> dict[str, datetime | None]:
@@ -88,7 +88,7 @@ def parse_start_options(at: str | None, delay: str | None, expires: str | None) 
         InvalidRequestError: If an option is invalid, or both `at` and `delay` are given.
     """
     if at is not None and delay is not None:
-        raise InvalidRequestError("give either --at or --in")
+        raise InvalidRequestError("use either --at or --in, not both")
     now = datetime.now(UTC)
     not_before = parse_datetime(at) if at is not None else None if delay is None else _add_duration(now, delay, "--in")
     if expires is None:
@@ -117,7 +117,7 @@ def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path
         if not equals or not name:
             raise InvalidRequestError(f"-p {pair!r}: write a parameter as name=value")
         if name in typed:
-            raise InvalidRequestError(f"-p {pair!r}: {name} was given before; give each parameter once")
+            raise InvalidRequestError(f"-p {pair!r}: {name} is set more than once")
         typed.add(name)
         params[name] = _parse_param_value(definition, name, text)
     return params
@@ -129,7 +129,7 @@ def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
     for pair in pairs:
         name, equals, text = pair.partition("=")
         if not equals or not name or name in found:
-            raise InvalidRequestError(f"{option} {pair!r}: write each value once, as name=value")
+            raise InvalidRequestError(f"{option} {pair!r}: expected name=value, with each name used once")
         found[name] = parse_yaml(text, f"{option} {name}")[0]
     return found
 
@@ -157,7 +157,7 @@ def read_mapping(
     try:
         text = read_stdin() if file == "-" else read_text_limited(Path(file))
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
         raise InvalidRequestError(f"{label}: cannot be read: {reason}") from error
     value = _parse_json_or_yaml(text, file) if is_json else parse_yaml(text, file, is_params=is_params)[0]
     if not isinstance(value, Mapping):
@@ -181,4 +181,4 @@ def _parse_param_value(definition: WorkflowDefinition, name: str, text: str) -> 
         return parse_yaml(text, f"-p {name}", is_params=True)[0]
     except InvalidWorkflowError as error:
         reason = "; ".join(problem.partition(": ")[2] for problem in error.problems)
-        raise InvalidRequestError(f"-p {name}={text!r}: this is no YAML value: {reason}") from error
+        raise InvalidRequestError(f"-p {name}={text!r}: invalid YAML value: {reason}") from error

@@ -29,8 +29,8 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Problem]
             targets_config = parse_targets_config(client.get_targets().file) if uses_targets else None
             limits = client.list_limits() if definition.limits else []
     except WarrenerError as error:
-        reason = "no gateway answers" if isinstance(error, UnavailableError) else str(error)
-        print_stderr(f"Its targets, programs, options and limits were not checked: {reason}.")
+        reason = "the gateway is unavailable" if isinstance(error, UnavailableError) else str(error)
+        print_stderr(f"Targets, applications, options and limits were not checked: {reason}.")
         return
     if targets_config is not None:
         yield from validate_jobs(definition, targets_config)

@@ -55,14 +55,14 @@ def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[Para
     """
     reader = {".csv": _read_csv_rows, ".jsonl": _read_json_rows, ".ndjson": _read_json_rows}.get(file.suffix.lower())
     if reader is None:
-        raise InvalidRequestError(f"--param-file {file}: name it .csv (a table) or .jsonl (a mapping on each line)")
+        raise InvalidRequestError(f"--param-file {file}: the file name must end in .csv or .jsonl")
     try:
         with file.open(encoding="utf-8-sig", newline="") as text:
             yield from reader(text, file, specs)
     except OSError as error:
         raise InvalidRequestError(f"--param-file {file}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise InvalidRequestError(f"--param-file {file}: it is no text in UTF-8") from error
+        raise InvalidRequestError(f"--param-file {file}: it is not valid UTF-8") from error
 
 
 def _read_lines(text: TextIO, file: Path) -> Iterator[str]:
@@ -85,12 +85,14 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
         try:
             value = json.loads(line)
         except (ValueError, RecursionError):
-            yield ParamRow(number, {}, ['expected a mapping in JSON, as {"year": 2012}'])
+            yield ParamRow(number, {}, ['expected a JSON object, such as {"year": 2012}'])
             continue
         if isinstance(value, dict):
             yield ParamRow(number, value)
         else:
-            yield ParamRow(number, {}, [f'expected a mapping, as {{"year": 2012}}, got {describe_value(value)}'])
+            yield ParamRow(
+                number, {}, [f'expected a JSON object, such as {{"year": 2012}}, got {describe_value(value)}']
+            )
 
 
 # CSV
@@ -106,7 +108,7 @@ def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> 
             cells = next(table, None)
         except csv.Error as error:
             raise InvalidWorkflowError(
-                [f"{file}:{line}: this row is no CSV ({error}); quotes may be missing"]
+                [f"{file}:{line}: this row is not valid CSV ({error}); quotes may be missing"]
             ) from None
         if cells is None:
             return
@@ -120,12 +122,14 @@ def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> 
 def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, ParamSpec]) -> list[str]:
     names = [cell.strip() for cell in cells]
     problems = [
-        f"{location}: the first line names parameters, "
-        f"and the workflow has no {format_name(name)!r}{suggest_name(name, specs)}"
+        f"{location}: the header must list parameters, "
+        f"but the workflow has no {format_name(name)!r}{suggest_name(name, specs)}"
         for name in names
         if name not in specs
     ]
-    problems += [f"{location}: {name} is there twice" for name in dict.fromkeys(names) if names.count(name) > 1]
+    problems += [
+        f"{location}: the column {name} appears twice" for name in dict.fromkeys(names) if names.count(name) > 1
+    ]
     if problems:
         raise InvalidWorkflowError(problems)
     return names
@@ -133,14 +137,14 @@ def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, Param
 
 def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> ParamRow:
     if len(cells) != len(names):
-        return ParamRow(line, {}, [f"it has {len(cells)} cells, and the first line has {len(names)}"])
+        return ParamRow(line, {}, [f"the row has {len(cells)} cells, but the header has {len(names)}"])
     row = ParamRow(line, {})
     for name, cell in zip(names, cells, strict=True):
         if cell:
             try:
                 row.params[name] = _parse_cell(specs[name], cell)
             except InvalidWorkflowError:
-                row.problems.append(f"params.{name}: {describe_value(cell)} is no YAML value")
+                row.problems.append(f"params.{name}: {describe_value(cell)} is not a valid YAML value")
     return row
 
 
@@ -185,7 +189,7 @@ class ParameterSweep:
                     summary.add(client.submit_many(self.definition.definition, batch, owner=self.owner))
                     progress.report(summary.runs)
         except (WarrenerError, KeyboardInterrupt):
-            print_stderr(f"{summary.runs:,} of {rows:,} rows were submitted; the same command goes on with the others.")
+            print_stderr(f"{summary.runs:,} of {rows:,} rows were submitted; repeat the command to submit the rest.")
             raise
         summary.finish()
 
@@ -205,7 +209,7 @@ class ParameterSweep:
             progress.report(rows)
         if invalid:
             raise InvalidRequestError(
-                f"{invalid:,} of {rows:,} rows of {self.file} are faulty, and nothing was submitted"
+                f"{invalid:,} of {rows:,} rows of {self.file} are invalid, so nothing was submitted"
             )
         if not rows:
             raise InvalidRequestError(f"{self.file} has no rows, so there is nothing to submit")
@@ -277,7 +281,7 @@ class _SweepSummary:
             sys.stdout.write("]\n")
             return
         known = self.runs - self.new
-        before = f" and {known:,} known (--key NAME starts all anew)" if known else ""
+        before = f" and {known:,} already submitted (use a new --key to run them all again)" if known else ""
         print_line(f"{_format_count(self.runs, 'row')}: {_format_count(self.new, 'new run')}{before}.")
 
 

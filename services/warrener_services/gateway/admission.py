@@ -112,7 +112,7 @@ def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
     return [
         (
             f"code: code package {definition.pack[:12]} has not been uploaded to the gateway; "
-            "upload it with --folder or Client.prepare"
+            "upload it with --dir or Client.prepare"
         )
     ]
 
@@ -124,7 +124,7 @@ def check_notify_address(tx: Transaction, owner: str) -> list[str]:
     return [
         (
             f"notify: {owner} has no confirmed email address yet; "
-            f"ask an administrator to run `warrener notify set ADDRESS --owner {owner}`"
+            f"ask an administrator to run `warrener admin emails set ADDRESS --owner {owner}`"
         )
     ]
 

@@ -122,7 +122,7 @@ def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDe
 def _get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
     if (row := tx.schedules.get_backfill(backfill)) is None:
         raise NotFoundError(
-            f"there is no backfill '{format_name(backfill)}'; `warrener schedules show WORKFLOW` lists them"
+            f"there is no backfill '{format_name(backfill)}'; `warrener workflows show WORKFLOW` lists them"
         )
     return row
 

@@ -91,7 +91,7 @@ def get_deployment(tx: Transaction, name: str) -> ScheduleRow:
     ]
     hint = (
         suggest_name(workflow, others)
-        or "; use `warrener deploy FILE` to deploy one, or `warrener schedules` to list them"
+        or "; use `warrener deploy FILE` to deploy one, or `warrener workflows schedules` to list them"
     )
     raise NotFoundError(f"no workflow '{format_name(workflow)}' is deployed in the project {project}{hint}")
 
@@ -107,7 +107,7 @@ def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
     if row.deployed.rule is None:
         raise ConflictError(
             f"{row.deployed.workflow} has no schedule; add one and deploy it again. For its `on:` triggers, "
-            "see `warrener triggers`"
+            "see `warrener data triggers`"
         )
     return row
 
@@ -402,7 +402,10 @@ async def _validate_next_run(
     schedule = await asyncio.to_thread(load_schedule, version.rule)
     warnings = await asyncio.to_thread(lambda: [*iter_schedule_warnings(definition.definition, schedule)])
     if (first := schedule.timetable.seek(version.at)) is None:
-        return [*warnings, "the schedule has no future occurrences; use `warrener backfill` to run past ones"]
+        return [
+            *warnings,
+            "the schedule has no future occurrences; use `warrener workflows backfills create` to run past ones",
+        ]
     return [*warnings, *await validate_scheduled_run(gateway, caller, version, definition.definition, first)]
 
 

@@ -19,7 +19,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_task
 
 REPLY_TIMEOUT_S = 10.0
-_STORED_LOG_HINT = "omit --whole to see the start and the end of the log of {}"
+_STORED_LOG_HINT = "omit --full to see the start and the end of the log of {}"
 
 
 async def fetch_full_log_page(
@@ -41,7 +41,7 @@ async def fetch_full_log_page(
         )
     if not page.kept:
         raise NotFoundError(
-            f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --whole"
+            f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --full"
         )
     chunks = [FullLogChunkView(stream=chunk.stream, text=chunk.text) for chunk in page.pieces]
     return FullLogPageView(attempt=ref.attempt, pieces=chunks, next=page.next)

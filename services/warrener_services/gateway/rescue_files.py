@@ -136,7 +136,9 @@ def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added
     if not isinstance(tasks, dict) or not all(
         isinstance(entry, dict) and "digest" in entry for entry in tasks.values()
     ):
-        raise InvalidWorkflowError(["rescue: not a valid rescue file; create one with `warrener rescue RUN`"])
+        raise InvalidWorkflowError(
+            ["rescue: not a valid rescue file; create one with `warrener rerun RUN --rescue-to FILE`"]
+        )
     if workflow_name != plan.name:
         raise InvalidWorkflowError(
             [f"rescue: the file belongs to workflow {format_name(workflow_name)}, not to {plan.name}"]

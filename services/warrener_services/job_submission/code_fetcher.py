@@ -128,7 +128,7 @@ class CodePackageFetcher:
 
         if address is None:
             raise InvalidRequestError(
-                "the gateway does not have it; upload it with `warrener rerun RUN --with FILE --folder FOLDER`"
+                "the gateway does not have it; upload it with `warrener rerun RUN --with FILE --dir DIR`"
             )
         socket = self._gateway.removeprefix("unix:") if self._gateway.startswith("unix:") else None
         base = "http://warrener" if socket else self._gateway.rstrip("/")

@@ -204,7 +204,7 @@ class JobFileStager:
             try:
                 return await self._upload_inputs(remote_store, dispatch, files, report_wait)
             except DiskFullError as error:
-                report_wait(f"waiting for disk space: {error}; see `warrener targets clean`")
+                report_wait(f"waiting for disk space: {error}; see `warrener admin targets clean`")
                 await backoff.wait()
 
     async def _upload_inputs(

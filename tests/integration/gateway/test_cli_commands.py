@@ -62,7 +62,7 @@ async def publish_message(settings: Settings, key: str, body: MessageBody) -> No
 async def test_workers_command_lists_workers_and_shows_details(
     run_cli: Typed, client: AsyncClient, settings: Settings
 ) -> None:
-    assert "No worker was heard" in (await run_cli("workers")).stdout
+    assert "No worker has reported" in (await run_cli("workers")).stdout
     seen = [MemberInfo(name="node1", status="alive", address="10.0.0.1"), MemberInfo(name="node2", status="failed")]
     await publish_message(settings, "member", MembershipUpdate(members=seen, full=True))
     await publish_message(settings, "heartbeat", BEAT)
@@ -70,20 +70,20 @@ async def test_workers_command_lists_workers_and_shows_details(
     await wait_until(client.list_members)
     table = (await run_cli("workers")).stdout
     assert all(token in table for token in ("job-a", "north", "alive", "node2", "failed"))
-    one = (await run_cli("workers", "job-a")).stdout
+    one = (await run_cli("workers", "show", "job-a")).stdout
     assert all(token in one for token in ("3 free of 4", "at 10.0.0.1", "cpus       16", "rack=a3"))
-    assert parsed(await run_cli("workers", "job-a", "--json"))["attributes"]["cores"] == 16
-    assert "did you mean 'job-a'?" in str((await run_cli("workers", "job-b")).exception)
-    assert "10.0.0.1" in (await run_cli("workers", "--members")).stdout
-    assert len(parsed(await run_cli("workers", "--members", "--json"))) == 2
+    assert parsed(await run_cli("workers", "show", "job-a", "--json"))["attributes"]["cores"] == 16
+    assert "did you mean 'job-a'?" in str((await run_cli("workers", "show", "job-b")).exception)
+    assert "10.0.0.1" in (await run_cli("workers", "members")).stdout
+    assert len(parsed(await run_cli("workers", "members", "--json"))) == 2
     assert [one["name"] for one in parsed(await run_cli("workers", "--json"))] == ["job-a"]
-    assert "give one of NAME" in str((await run_cli("workers", "job-a", "--watch")).exception)
+    assert "cannot be combined" in str((await run_cli("workers", "--json", "--watch")).exception)
 
 
 async def test_autoscaler_pools_are_listed_with_reasons(
     run_cli: Typed, client: AsyncClient, settings: Settings
 ) -> None:
-    assert "No pool was heard of" in (await run_cli("elastic")).stdout
+    assert "No autoscaler has reported" in (await run_cli("workers", "autoscaler")).stdout
     token = AutoscalerStatus(
         who="e", host="node1", pool="burst", turn="burst", acting=True, lanes=["job"], site="north", minimum=0,
         maximum=9, wanted=3, running=2, why="the backlog is long", action="started a worker", action_at=NOW,
@@ -91,24 +91,26 @@ async def test_autoscaler_pools_are_listed_with_reasons(
     )  # fmt: skip
     await publish_message(settings, "elastic", token)
     await wait_until(client.list_pools)
-    text = (await run_cli("elastic")).stdout
-    assert all(part in text for part in ("0-9", "burst: the backlog is long.", "last: started", "trouble: no room"))
-    assert parsed(await run_cli("elastic", "--json"))[0]["wanted"] == 3
-    assert "is right" in (await run_cli("elastic", "check", "examples/elastic.yaml")).stdout
-    assert parsed(await run_cli("elastic", "check", "examples/elastic.yaml", "--json"))["pools"]
-    assert "name a FILE of rules" in str((await run_cli("elastic", "check")).exception)
+    text = (await run_cli("workers", "autoscaler")).stdout
+    assert all(
+        part in text for part in ("0-9", "burst: the backlog is long.", "last action: started", "error: no room")
+    )
+    assert parsed(await run_cli("workers", "autoscaler", "--json"))[0]["wanted"] == 3
+    assert "is valid" in (await run_cli("workers", "autoscaler", "check", "examples/elastic.yaml")).stdout
+    assert parsed(await run_cli("workers", "autoscaler", "check", "examples/elastic.yaml", "--json"))["pools"]
+    assert "specify an autoscaler FILE" in str((await run_cli("workers", "autoscaler", "check")).exception)
 
 
 async def test_config_command_changes_live_settings(run_cli: Typed) -> None:
-    assert "Nothing is configured" in (await run_cli("config", "list")).stdout
+    assert "No overrides are set" in (await run_cli("config", "list")).stdout
     assert "backlog is 5000" in (await run_cli("config", "set", "BACKLOG", "5000")).stdout
     assert parsed(await run_cli("config", "set", "keep_runs", "9d", "--json"))["version"] == 2
     listed = (await run_cli("config", "list")).stdout
     assert "backlog" in listed
     assert "5000" in listed
-    assert "Running programs have 5000 instead" in (await run_cli("settings", "backlog")).stdout
-    assert parsed(await run_cli("settings", "backlog", "--json"))["configured"] == "5000"
-    assert "as each program's own settings say" in (await run_cli("config", "unset", "backlog")).stdout
+    assert "Running services use the override 5000 instead" in (await run_cli("config", "show", "backlog")).stdout
+    assert parsed(await run_cli("config", "show", "backlog", "--json"))["configured"] == "5000"
+    assert "no longer overridden" in (await run_cli("config", "unset", "backlog")).stdout
     assert not parsed(await run_cli("config", "unset", "keep_runs", "--json"))["value"]
     assert parsed(await run_cli("config", "list", "--json")) == []
 
@@ -119,29 +121,29 @@ async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: Typed, stor
         for n in range(2)
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(dead_letters=dead_letters)))
-    assert "three strikes" in (await run_cli("parked", "list")).stdout
-    number = str(parsed(await run_cli("parked", "list", "--json"))[0]["id"])
-    displayed = (await run_cli("parked", "show", number)).stdout
+    assert "three strikes" in (await run_cli("admin", "dead-letters", "list")).stdout
+    number = str(parsed(await run_cli("admin", "dead-letters", "list", "--json"))[0]["id"])
+    displayed = (await run_cli("admin", "dead-letters", "show", number)).stdout
     assert all(part in displayed for part in ("three strikes", "warrener.control wake", "header   x: y"))
-    assert parsed(await run_cli("parked", "show", number, "--json"))["body"] == "{}"
-    assert "was dropped" in (await run_cli("parked", "drop", number)).stdout
-    assert "no dead letter" in str((await run_cli("parked", "replay", number)).exception)
+    assert parsed(await run_cli("admin", "dead-letters", "show", number, "--json"))["body"] == "{}"
+    assert "was deleted" in (await run_cli("admin", "dead-letters", "delete", number)).stdout
+    assert "no dead letter" in str((await run_cli("admin", "dead-letters", "replay", number)).exception)
 
 
 async def test_settings_command_shows_values_sources_and_presets(
     run_cli: Typed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WARRENER_SLOTS", "7")
-    everything = (await run_cli("settings")).stdout
+    everything = (await run_cli("config", "show")).stdout
     assert "the environment" in everything
-    assert parsed(await run_cli("settings", "--json"))["slots"] == {"value": "7", "from": "the environment"}
-    one = (await run_cli("settings", "WARRENER_LOAD_FULL")).stdout
+    assert parsed(await run_cli("config", "show", "--json"))["slots"] == {"value": "7", "from": "the environment"}
+    one = (await run_cli("config", "show", "WARRENER_LOAD_FULL")).stdout
     assert "warrener config set load_full" in one
-    assert parsed(await run_cli("settings", "lease", "--json"))["name"] == "lease"
-    assert "did you mean 'lease'?" in str((await run_cli("settings", "leas")).exception)
-    assert "WARRENER_" in (await run_cli("settings", "--preset", "fleet")).stdout
-    assert parsed(await run_cli("settings", "--preset", "laptop", "--json")) == {}
-    assert "the presets are laptop, lab, fleet" in str((await run_cli("settings", "--preset", "x")).exception)
+    assert parsed(await run_cli("config", "show", "lease", "--json"))["name"] == "lease"
+    assert "did you mean 'lease'?" in str((await run_cli("config", "show", "leas")).exception)
+    assert "WARRENER_" in (await run_cli("config", "show", "--preset", "fleet")).stdout
+    assert parsed(await run_cli("config", "show", "--preset", "laptop", "--json")) == {}
+    assert "the presets are laptop, lab, fleet" in str((await run_cli("config", "show", "--preset", "x")).exception)
 
 
 TARGETS = """
@@ -154,35 +156,37 @@ programs:
 
 async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: Typed, tmp_path: Path) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    assert not parsed(await run_cli("targets", "apply", str(file), "--dry-run", "--json"))["applied"]
-    assert "No targets are described" in (await run_cli("targets", "list")).stdout
-    assert "Version 1 holds" in (await run_cli("targets", "apply", str(file))).stdout
-    assert "Nothing changes" in (await run_cli("targets", "apply", str(file))).stdout
-    table = " ".join((await run_cli("targets", "list")).stdout.split())
+    assert not parsed(await run_cli("admin", "targets", "apply", str(file), "--dry-run", "--json"))["applied"]
+    assert "No targets are defined" in (await run_cli("admin", "targets", "list")).stdout
+    assert "Version 1 applies" in (await run_cli("admin", "targets", "apply", str(file))).stdout
+    assert "No changes" in (await run_cli("admin", "targets", "apply", str(file))).stdout
+    table = " ".join((await run_cli("admin", "targets", "list")).stdout.split())
     assert "hpc cpus 8 partition batch, gpu plot here plot" in table
-    assert parsed(await run_cli("targets", "list", "--json"))["version"] == 1
-    assert "cpus: 8" in (await run_cli("targets", "show", "hpc")).stdout
-    assert parsed(await run_cli("targets", "show", "here", "--json"))["programs"] == {"plot": {"argv": ["plot"]}}
-    assert "did you mean 'hpc'" in str((await run_cli("targets", "show", "hpcc")).exception)
+    assert parsed(await run_cli("admin", "targets", "list", "--json"))["version"] == 1
+    assert "cpus: 8" in (await run_cli("admin", "targets", "show", "hpc")).stdout
+    assert parsed(await run_cli("admin", "targets", "show", "here", "--json"))["programs"] == {
+        "plot": {"argv": ["plot"]}
+    }
+    assert "did you mean 'hpc'" in str((await run_cli("admin", "targets", "show", "hpcc")).exception)
 
 
 @pytest.mark.parametrize("how", [(), ("--json",)])
 async def test_target_can_be_paused_and_resumed(run_cli: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    await run_cli("targets", "apply", str(file))
-    assert "hpc" in (await run_cli("targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
-    assert re.search(r"hpc is paused .*new disks", (await run_cli("targets", "list")).stdout)
-    assert (await run_cli("targets", "resume", "hpc", *how)).exit_code == 0
-    assert "is paused" not in (await run_cli("targets", "list")).stdout
+    await run_cli("admin", "targets", "apply", str(file))
+    assert "hpc" in (await run_cli("admin", "targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
+    assert re.search(r"hpc is paused .*new disks", (await run_cli("admin", "targets", "list")).stdout)
+    assert (await run_cli("admin", "targets", "resume", "hpc", *how)).exit_code == 0
+    assert "is paused" not in (await run_cli("admin", "targets", "list")).stdout
 
 
 async def test_limit_can_be_set_shown_and_removed(run_cli: Typed) -> None:
-    assert parsed(await run_cli("limits", "set", "tape", "3", "--json"))["most"] == 3
-    assert "tape 3 0 0" in " ".join((await run_cli("limits")).stdout.split())
-    assert "tape: 0 of 3 taken, 0 waiting" in (await run_cli("limits", "show", "tape")).stdout
-    assert parsed(await run_cli("limits", "show", "tape", "--json"))["held_by"] == []
-    assert "There is no limit tape any more" in (await run_cli("limits", "remove", "tape")).stdout
-    assert "There are no limits" in (await run_cli("limits")).stdout
+    assert parsed(await run_cli("admin", "limits", "set", "tape", "3", "--json"))["most"] == 3
+    assert "tape 3 0 0" in " ".join((await run_cli("admin", "limits")).stdout.split())
+    assert "tape: 0 of 3 in use, 0 waiting" in (await run_cli("admin", "limits", "show", "tape")).stdout
+    assert parsed(await run_cli("admin", "limits", "show", "tape", "--json"))["held_by"] == []
+    assert "Deleted the limit tape" in (await run_cli("admin", "limits", "delete", "tape")).stdout
+    assert "There are no limits" in (await run_cli("admin", "limits")).stdout
 
 
 @pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
@@ -191,9 +195,11 @@ async def test_drain_is_shown_until_undrained(
 ) -> None:
     await publish_message(settings, "heartbeat", BEAT)
     await wait_until(client.list_workers)
-    assert f"{named[0]} gets no more work" in (await run_cli("drain", *named, "--reason", "new disks")).stdout
+    assert (
+        f"{named[0]} gets no new tasks" in (await run_cli("workers", "drain", *named, "--reason", "new disks")).stdout
+    )
     assert "new disks" in (await run_cli("workers")).stdout
-    assert f"{named[0]} gets work again" in (await run_cli("undrain", *named)).stdout
+    assert f"{named[0]} accepts tasks again" in (await run_cli("workers", "undrain", *named)).stdout
     assert "new disks" not in (await run_cli("workers")).stdout
 
 
@@ -203,10 +209,10 @@ async def test_clean_requires_confirmation(
     run = await client.submit(WORKFLOW)
     await set_run_state(store, run.id, "succeeded")
     (directory := SiteLayout(settings.site, settings.site_dir).get_run_dir(run.id)).mkdir(parents=True)
-    assert "give --yes" in str((await run_cli("clean")).exception)
-    assert isinstance((await run_cli("clean", "--most", "much", "--yes")).exception, InvalidRequestError)
-    assert "Nothing has to go" in (await run_cli("clean", "--yes")).stdout
-    assert run.id in (await run_cli("clean", "--older-than", "0s", "--dry-run")).stdout
+    assert "use --yes" in str((await run_cli("admin", "clean")).exception)
+    assert isinstance((await run_cli("admin", "clean", "--max-size", "much", "--yes")).exception, InvalidRequestError)
+    assert "Nothing to delete" in (await run_cli("admin", "clean", "--yes")).stdout
+    assert run.id in (await run_cli("admin", "clean", "--older-than", "0s", "--dry-run")).stdout
     assert directory.exists()
-    assert "Removed 1 folder" in (await run_cli("clean", "--older-than", "0s", "--yes")).stdout
+    assert "Removed 1 directory" in (await run_cli("admin", "clean", "--older-than", "0s", "--yes")).stdout
     assert not directory.exists()

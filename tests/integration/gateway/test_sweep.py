@@ -36,7 +36,7 @@ async def test_each_row_creates_one_run(
     file.write_text(f"{file.read_text()}8\n")
     await asyncio.to_thread(rows.submit, json_wanted=True)
     first, _, listed = capsys.readouterr().out.partition("\n")
-    assert first == "8 rows: 7 new runs and 1 known (--key NAME starts all anew)."
+    assert first == "8 rows: 7 new runs and 1 already submitted (use a new --key to run them all again)."
     assert [run["new"] for run in json.loads(listed)] == [False] * 8 + [True]
     runs = (await client.list_runs(tags=["july"], owner="ada")).runs
     assert len(runs) == 8
@@ -49,7 +49,7 @@ async def test_all_invalid_rows_are_reported_before_anything_is_submitted(
     file = tmp_path / "rows.jsonl"
     file.write_text('{"n": 1}\n{"n": 0}\n{"n": "x", "dya": 1}\n{}\n{"n": 2}\n')
     with pytest.raises(
-        InvalidRequestError, match=r"3 of 5 rows of .*rows\.jsonl are faulty, and nothing was submitted"
+        InvalidRequestError, match=r"3 of 5 rows of .*rows\.jsonl are invalid, so nothing was submitted"
     ):
         await asyncio.to_thread(ParameterSweep(DEFINITION, file, RunRequest(), "ada").submit)
     assert [line.removeprefix(f"{file}:") for line in capsys.readouterr().err.splitlines()] == [

@@ -70,12 +70,12 @@ async def test_cli_pages_through_tasks_and_counts_groups(settings: Settings, run
         done = await asyncio.to_thread(CliRunner(env=env).invoke, app, args, catch_exceptions=False)
         return " ".join(done.output.split())
 
-    page = await typed("tasks", run, "--group", "m", "--state", "ready", "--after", "2", "--limit", "1")
+    page = await typed("tasks", "list", run, "--group", "m", "--state", "ready", "--after", "2", "--limit", "1")
     assert [name for name in ("m[0]", "m[1]", "m[2]") if name in page] == ["m[1]"]
     assert "--after 3" in page
-    assert "There are no such tasks" in await typed("tasks", run, "--group", "other")
-    assert "m 3 ready" in await typed("groups", run)
-    assert f"`warrener tasks {run} --group m`" in await typed("logs", run, "m")
+    assert "There are no matching tasks" in await typed("tasks", "list", run, "--group", "other")
+    assert "m 3 ready" in await typed("tasks", "summary", run)
+    assert f"`warrener tasks list {run} --group m`" in await typed("logs", run, "m")
 
 
 @pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])

@@ -12,7 +12,7 @@
    fires: [2026-10-31T04:00Z, 2026-11-01T04:00Z, 2026-11-02T04:00Z]}
 - {cron: "*/10 * * * *", zone: Europe/London, from: 2026-10-25T00:00Z, to: 2026-10-25T02:00Z,
    count: 12, first: 2026-10-25T00:00Z, last: 2026-10-25T01:50Z, every: 10m}
-- {cron: "@reboot", refused: "a schedule has no reboot"}
+- {cron: "@reboot", refused: "@reboot is not supported"}
 
 # md-raid-utilities/mdadm
 - {cron: "5 1 1-7 * 0", days: both, zone: Europe/London, from: 2025-10-01T00:00Z, to: 2026-05-01T00:00Z,
@@ -39,7 +39,7 @@
    fires: [2028-01-31T23:55Z, 2028-02-29T23:55Z, 2028-03-31T23:55Z, 2028-04-30T23:55Z]}
 - {cron: "0 0 31 * *", zone: UTC, from: 2026-01-01T00:00Z, to: 2027-01-01T00:00Z, count: 7}
 - {cron: "0 0 29 2 *", zone: UTC, from: 2026-11-29T00:00Z, to: 2029-01-01T00:00Z, fires: [2028-02-29T00:00Z]}
-- {cron: "0 0 30 2 *", refused: "never comes"}
+- {cron: "0 0 30 2 *", refused: "never occurs"}
 
 # digitalaidseattle/plymouth-housing#534
 - {cron: "*/5 13-16 * * 3,4", zone: America/Los_Angeles, from: 2026-05-13T00:00Z, to: 2026-05-15T07:00Z,

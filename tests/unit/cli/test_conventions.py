@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import pytest
 import typer
@@ -18,14 +18,13 @@ from typer.testing import CliRunner
 from warrener_services.cli.__main__ import app
 
 WITHOUT_JSON = {
-    "provenance": "both of its formats are JSON",
-    "rescue": "it prints the file, which is JSON",
-    "up": "a program",
-    "defer": "prints only a token",
-    "subscriptions events": "prints lines of JSON anyway",
-    "serve": "a program",
-    "archive show": "prints lines of JSON anyway",
-    "archive export": "prints lines of JSON anyway",
+    "runs provenance": "both of its formats are JSON",
+    "up": "it runs services",
+    "tasks defer": "prints only a token",
+    "events subscriptions read": "prints lines of JSON anyway",
+    "serve": "it runs services",
+    "admin archive show": "prints lines of JSON anyway",
+    "admin archive export": "prints lines of JSON anyway",
 }
 
 
@@ -35,14 +34,36 @@ def _commands(group: TyperGroup | None = None, *above: str) -> Iterator[tuple[st
     for name, command in group.commands.items():
         if isinstance(command, TyperGroup):
             yield from _commands(command, *above, name)
-            if not command.invoke_without_command:
-                continue
+            continue
         yield " ".join((*above, name)), cast("list[TyperArgument | TyperOption]", command.params)
 
 
 def test_every_command_has_json_option_or_listed_exemption() -> None:
     without = {name for name, params in _commands() if "--json" not in {one for param in params for one in param.opts}}
     assert without == WITHOUT_JSON.keys()
+
+
+def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
+    lines = CliRunner().invoke(app, ["--help"]).stdout.rstrip().splitlines()
+    assert len(lines) < 30  # One line is left for the shell's prompt.
+    assert max(map(len, lines)) <= 80
+    listed = [line.split()[0] for line in lines if line.startswith("  ")]
+    assert listed[:10] == ["up", "submit", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy"]
+    assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
+    assert len(listed) <= 18
+
+
+def test_commands_are_at_most_three_levels_deep() -> None:
+    assert [name for name, _ in _commands() if len(name.split()) > 3] == []
+
+
+def test_every_command_has_example_in_its_help() -> None:
+    root = typer.main.get_command(app)
+    for name, _ in _commands():
+        command: Any = root
+        for word in name.split():
+            command = command.commands[word]
+        assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), name
 
 
 def _checked() -> Iterator[str]:

@@ -57,9 +57,9 @@ def test_json_lines_keep_their_types_and_report_invalid_rows(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("text", "description"),
     [
-        ("dya,n\nx,1\n", "rows.csv:1: the first line names .* has no 'dya'; did you mean 'day'"),
-        ("day,day\nx,1\n", "rows.csv:1: day is there twice"),
-        ('day,n\nx,1\n"y,2\nz,3\n', "rows.csv:3: this row is no CSV"),
+        ("dya,n\nx,1\n", "rows.csv:1: the header must list .* has no 'dya'; did you mean 'day'"),
+        ("day,day\nx,1\n", "rows.csv:1: the column day appears twice"),
+        ('day,n\nx,1\n"y,2\nz,3\n', "rows.csv:3: this row is not valid CSV"),
         ("day\n" + "x" * (MAX_LINE_CHARS + 1), "rows.csv:2: the line is longer"),
     ],
 )  # fmt: skip
@@ -70,12 +70,12 @@ def test_invalid_csv_error_includes_line_number(tmp_path: Path, text: str, descr
 
 def test_row_with_wrong_cell_count_is_reported(tmp_path: Path) -> None:
     (row,) = rows(tmp_path / "rows.csv", "day,n\nx\n")
-    assert row.problems == ["it has 1 cells, and the first line has 2"]
+    assert row.problems == ["the row has 1 cells, but the header has 2"]
 
 
 def test_unsupported_or_unreadable_file_is_rejected(tmp_path: Path) -> None:
     for name, content, description in (
-        ("rows.xlsx", b"", "name it .csv"), ("rows.csv", b"day\n\xff\xfe\n", "no text in UTF-8"),
+        ("rows.xlsx", b"", "must end in .csv"), ("rows.csv", b"day\n\xff\xfe\n", "not valid UTF-8"),
     ):  # fmt: skip
         with pytest.raises(InvalidRequestError, match=description):
             rows(tmp_path / name, content)

@@ -28,7 +28,7 @@ def test_run_and_task_are_split_at_slash() -> None:
     assert split_run_and_task("01h8xk2m/plot") == ("01h8xk2m", "plot")
     assert split_run_and_task("01h8xk2m") == ("01h8xk2m", None)
     assert split_run_and_task("01h8xk2m", "plot") == ("01h8xk2m", "plot")
-    with pytest.raises(InvalidRequestError, match="names a task already"):
+    with pytest.raises(InvalidRequestError, match="already includes a task"):
         split_run_and_task("01h8xk2m/plot", "table")
 
 
@@ -56,7 +56,7 @@ def test_command_line_params_override_params_file(tmp_path: Path) -> None:
 def test_timestamp_must_have_offset_and_be_in_range() -> None:
     assert parse_datetime("2026-12-23T07:00+01:00") == datetime(2026, 12, 23, 6, tzinfo=UTC)
     for wrong in ("2026-12-23T06:00", "tomorrow", "0001-01-01T00:00+14:00", ""):
-        with pytest.raises(InvalidRequestError, match="is no moment"):
+        with pytest.raises(InvalidRequestError, match="is not a valid timestamp"):
             parse_datetime(wrong)
 
 
@@ -75,7 +75,7 @@ def test_params_file_must_exist_and_contain_mapping(tmp_path: Path) -> None:
 
 
 def test_directory_is_rejected_as_workflow_file(tmp_path: Path) -> None:
-    with pytest.raises(InvalidWorkflowError, match="is a folder"):
+    with pytest.raises(InvalidWorkflowError, match="is a directory"):
         read_definition(str(tmp_path))
 
 
@@ -90,7 +90,7 @@ def test_stdin_is_decoded_like_file(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\\ud83d\\ude00"}'), "utf-8"))
     assert read_mapping("-", is_json=True) == {"a": "\N{GRINNING FACE}"}
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
-    with pytest.raises(InvalidWorkflowError, match=r"stdin: is no text in UTF-8 \(byte 10\)"):
+    with pytest.raises(InvalidWorkflowError, match=r"stdin: is not valid UTF-8 \(byte 10\)"):
         read_definition("-")
 
 

@@ -1,4 +1,4 @@
-"""Tests for `warrener schedules preview`, using schedules taken from other projects."""
+"""Tests for `warrener workflows schedules preview`, using schedules taken from other projects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CASES = parse_yaml(Path(__file__).with_name("schedules_of_others.yaml").read_tex
 
 
 def preview(*args: str) -> Any:
-    return CliRunner().invoke(app, ["schedules", "preview", *args], catch_exceptions=False)
+    return CliRunner().invoke(app, ["workflows", "schedules", "preview", *args], catch_exceptions=False)
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.get('cron')} {case.get('zone', '')}")
@@ -34,7 +34,7 @@ def test_schedule_from_other_project_fires_at_intended_times(case: dict[str, Any
             preview(*args)
         return
     result = preview(*args, "--json")
-    fires = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["fires"]]
+    fires = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["occurrences"]]
     found = {"fires": fires, "count": len(fires), "first": fires[0], "last": fires[-1]}
     assert found | case == case | found
     assert ("warning" in result.stderr) == case.get("warned", False)
@@ -54,10 +54,10 @@ def test_preview_uses_time_zone_of_file_and_includes_end_date(tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("args", "description"),
     [
-        ([], "either the FILE"),
-        (["w.yaml", "--zone=UTC"], "either the FILE"),
+        ([], "either a workflow FILE"),
+        (["w.yaml", "--zone=UTC"], "either a workflow FILE"),
         (["--every=1h", "--to=soon"], "is not a valid date or time"),
-        (["--every=1h", "--to=2001-01-01"], "lies before"),
+        (["--every=1h", "--to=2001-01-01"], "is earlier than"),
         (["--every=1h", "--zone=Europe/Berln"], "--zone: .* 'Europe/Berlin'"),
     ],
 )

@@ -193,10 +193,10 @@ def test_cli_prints_intact_runs_and_reports_corruption(tmp_path: Path) -> None:
     (path,) = tmp_path.iterdir()
     path.write_bytes(path.read_bytes() * 2 + b"?")
     for command in (["list"], ["show", RUN]):
-        result = CliRunner().invoke(app, ["archive", *command, "--folder", str(tmp_path)])
+        result = CliRunner().invoke(app, ["admin", "archive", *command, "--dir", str(tmp_path)])
         assert result.exit_code == 1
         assert RUN in result.stdout
-        assert "1 damaged places" in result.stderr
+        assert "1 damaged parts" in result.stderr
         assert "Traceback" not in result.output
 
 
@@ -204,7 +204,7 @@ def test_archive_list_shows_time_since_run_finished(tmp_path: Path) -> None:
     finished = datetime.now(UTC) - timedelta(days=2, hours=3, minutes=1)
     written = f"{finished:%Y-%m-%dT%H:%M:%S}"
     ArchiveWriter(tmp_path, "one").append([row("runs", workflow="w", owner="o", state="failed", finished_at=written)])
-    listed = CliRunner().invoke(app, ["archive", "list", "--folder", str(tmp_path)])
+    listed = CliRunner().invoke(app, ["admin", "archive", "list", "--dir", str(tmp_path)])
     assert listed.stdout.splitlines()[-1].endswith("2 d 3 h ago")
 
 

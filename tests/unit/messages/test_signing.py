@@ -77,7 +77,9 @@ def test_public_key_may_be_world_readable(directory: Path) -> None:
 
 
 def test_missing_key_error_explains_how_to_create_it(tmp_path: Path) -> None:
-    with pytest.raises(InvalidSettingsError, match=r"submit\.key; create the installation's keys with `warrener keys"):
+    with pytest.raises(
+        InvalidSettingsError, match=r"submit\.key; create the installation's keys with `warrener admin keys"
+    ):
         read_submit_key(tmp_path)
 
 

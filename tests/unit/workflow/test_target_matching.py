@@ -150,7 +150,7 @@ def test_timeout_growth_leaves_time_for_other_job_steps():
 
 def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = refusals({"program": "gromacs"}, EMPTY_TARGETS_CONFIG)
-    assert "`warrener targets apply`" in description
+    assert "`warrener admin targets apply`" in description
     (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
     assert description == "tasks.t.job.options.partition: jobs on hpcpartition cannot set ; it offers no options"
 

@@ -1,4 +1,4 @@
-"""Check whether services can use a RabbitMQ broker, without changing its state. Used by `warrener doctor`."""
+"""Check whether services can use a RabbitMQ broker, without changing its state. Used by `warrener admin doctor`."""
 
 from __future__ import annotations
 
@@ -89,7 +89,9 @@ async def _diagnose_node(
 
 async def _connect_and_diagnose(url: URL, queues: Sequence[str], owners: Sequence[str]) -> BrokerDiagnostics:
     address = BrokerNodes([url]).display_address
-    connection = aio_pika.Connection(make_url(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener doctor")))
+    connection = aio_pika.Connection(
+        make_url(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
+    )
     alarm = ResourceAlarm(address)
     try:
         with translate_errors(f"no connection to the broker at {address}"):

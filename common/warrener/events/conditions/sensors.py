@@ -145,7 +145,9 @@ def check_deferred_result(
             WakeReason.MET, "the deferred result", result.get("output"), {"answer": entries[0].offset}
         )
     if "id" not in condition:
-        return ConditionResult(None, "the deferred result, sent with `warrener complete TOKEN`", interests=subjects)
+        return ConditionResult(
+            None, "the deferred result, sent with `warrener tasks complete TOKEN`", interests=subjects
+        )
     job_result = _check_external_job(check_context, wait, condition, progress)
     return job_result._replace(interests=[*subjects, *job_result.interests])
 

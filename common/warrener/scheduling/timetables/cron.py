@@ -163,7 +163,7 @@ def parse_cron(text: str) -> CronExpression:
         ValueError: If the expression is invalid. The message suggests a correction.
     """
     if text.strip().lower() == "@reboot":
-        raise ValueError("@reboot is not supported; start the workflow with `warrener schedules trigger`")
+        raise ValueError("@reboot is not supported; start the workflow with `warrener workflows trigger`")
     fields = _NICKNAMES.get(text.strip().lower(), text).upper().split()
     if len(fields) != len(_COLUMNS):
         message = (

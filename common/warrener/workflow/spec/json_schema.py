@@ -209,7 +209,7 @@ _DEFAULTS_PROPERTIES: Schema = {
     "limits": {
         "anyOf": [_LIMIT, {"type": "array", "items": _LIMIT, "maxItems": 8}],
         "description": "Named concurrency limits that are shared by all runs. "
-        "Set their values with `warrener limits set`.",
+        "Set their values with `warrener admin limits set`.",
     },
     "class": _build_string(
         "The task class, such as urgent or batch. It provides defaults for fields that are not set."
@@ -461,7 +461,7 @@ _WORKFLOW_PROPERTIES: Schema = {
             "source": _build_string("The origin of the package, for display."),
         },
         required=("digest",),
-        description="The code package with the files of all jobs. --folder sets this field.",
+        description="The code package with the files of all jobs. --dir sets this field.",
     ),
     "notify": _build_object(
         {
@@ -704,7 +704,7 @@ _DEFS: Schema = {
                 "type": "string",
                 "pattern": APPLICATION_NAME_REGEX,
                 "description": "An application from the targets file, instead of a command. "
-                "See `warrener targets list`.",
+                "See `warrener admin targets list`.",
             },
             "args": {"type": "array", "items": _PROCESS_TEXT, "description": "The arguments for `program`."},
             "env": _build_map(_PROCESS_TEXT, "Environment variables; secret://name is fetched at launch."),

@@ -88,7 +88,7 @@ class KindSpecParser:
             return None
         if kind is TaskKind.JOB and "setup" in spec:
             self.problems.append(
-                Problem((*path, "setup"), "can be set only in the targets file; see `warrener targets`")
+                Problem((*path, "setup"), "can be set only in the targets file; see `warrener admin targets`")
             )
             return None
         if kind is TaskKind.JOB and "secrets" in spec:
@@ -96,7 +96,7 @@ class KindSpecParser:
             return None
         if kind is TaskKind.JOB and "code" in spec:
             self.problems.append(
-                Problem((*path, "code"), "cannot be set per job; submit the code for all jobs with --folder")
+                Problem((*path, "code"), "cannot be set per job; submit the code for all jobs with --dir")
             )
             return None
         if kind is TaskKind.JOB and "environment" in spec:

@@ -178,7 +178,7 @@ def _filter_replace(budget: RenderBudget, value: Json, old: Json, new: Json) -> 
 def _format_date(budget: RenderBudget, value: Json, format_spec: Json = "%Y-%m-%d", zone: Json = None) -> str:
     pattern = validate_date_format(format_spec)
     if value is None:
-        hint = "run.logical_time is null unless a schedule, or `warrener schedules trigger`, has started the run"
+        hint = "run.logical_time is null unless a schedule, or `warrener workflows trigger`, has started the run"
         raise TemplateError(f"{_build_type_error('date', 'a date such as 2026-11-21', value)}; {hint}")
     try:
         timestamp = datetime.fromisoformat(_require_string(value, "date"))

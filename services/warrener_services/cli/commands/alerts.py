@@ -1,4 +1,4 @@
-"""`warrener alerts`: the alerts for admins, their acknowledgement, and a test of the mails."""
+"""`warrener admin alerts`: list and acknowledge alerts, and test their delivery."""
 
 from __future__ import annotations
 
@@ -7,55 +7,57 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.api.alerts import AlertDetailView, AlertView, NotificationView
     from warrener.client.sync_client import Client
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener alerts list --open
-  warrener alerts list --severity critical --site lab
-  warrener alerts show 7
-  warrener alerts ack 7 "the disk is ordered"
-  warrener alerts test          # does the mail arrive?
+  warrener admin alerts list --open
+  warrener admin alerts show 7
+  warrener admin alerts ack 7 "replacing the disk"
+  warrener admin alerts test
 
-Who is told of what: WARRENER_MAIL_TO, WARRENER_WEBHOOK and WARRENER_ALERT_ROUTES of the gossip program.
+To choose who receives alerts, set WARRENER_MAIL_TO, WARRENER_WEBHOOK or WARRENER_ALERT_ROUTES for the gossip service.
 """
 _DELIVERY_TIMEOUT_S = 60.0
 _PROCESSING_TIMEOUT_S = 10.0
 _POLL_INTERVAL_S = 0.3
 
-AlertIdArgument = Annotated[int, typer.Argument(metavar="NUMBER", help="As `warrener alerts list` shows it.", min=1)]
+AlertIdArgument = Annotated[
+    int, typer.Argument(metavar="ID", help="The alert's ID, from `warrener admin alerts list`.", min=1)
+]
 
-alerts = typer.Typer(
-    help="List alerts, acknowledge them, and test the mails.",
-    epilog=_EPILOG,
-    no_args_is_help=True,
-    rich_markup_mode="rich",
-)
+alerts = create_group("List and acknowledge alerts, and test their delivery.", _EPILOG)
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(alerts, name="alerts", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(alerts, name="alerts")
 
 
 @alerts.command("list")
 def list_alerts(
     *,
-    open_only: Annotated[bool, typer.Option("--open", help="Only what is neither over nor acknowledged.")] = False,
-    kind: Annotated[list[str] | None, typer.Option("--kind", help="Only this kind, as task-failed; repeat.")] = None,
-    severity: Annotated[
-        list[str] | None, typer.Option("--severity", help="Only critical, error, warning or info; repeat.")
+    open_only: Annotated[bool, typer.Option("--open", help="Only unresolved, unacknowledged alerts.")] = False,
+    kind: Annotated[
+        list[str] | None, typer.Option("--kind", help="Only this kind, e.g. task-failed. Repeatable.")
     ] = None,
-    site: Annotated[str | None, typer.Option(help="Only of this site.")] = None,
-    owner: Annotated[str | None, typer.Option(help="Only of this owner's runs.")] = None,
-    limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=1000)] = 50,
+    severity: Annotated[
+        list[str] | None, typer.Option("--severity", help="Only this severity: critical, error, warning or info.")
+    ] = None,
+    site: Annotated[str | None, typer.Option(help="Only alerts about this site.")] = None,
+    owner: Annotated[str | None, typer.Option(help="Only alerts about this owner's runs.")] = None,
+    limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=1000, help="The maximum number of alerts.")] = 50,
     as_json: JsonOption = False,
 ) -> None:
-    """List alerts, newest first."""
+    """List alerts, newest first.
+
+    Example: warrener admin alerts list --severity critical --site lab
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table, render_state
 
@@ -66,10 +68,10 @@ def list_alerts(
     if as_json:
         print_json(found)
     elif not found:
-        print_line("No alert is open." if open_only else "There is no such alert.")
+        print_line("No open alerts." if open_only else "No matching alerts.")
     else:
         print_table(
-            ("NUMBER", "SEVERITY", "KIND", "ABOUT", "SINCE", "STATE", "WHAT"),
+            ("ID", "SEVERITY", "KIND", "SUBJECT", "SINCE", "STATE", "MESSAGE"),
             [
                 (
                     str(item.id),
@@ -82,76 +84,85 @@ def list_alerts(
                 )
                 for item in found
             ],
-            right=("NUMBER",),
+            right=("ID",),
         )
 
 
 def _format_state(alert: AlertView) -> str:
     repeats = f" ({alert.repeats + 1} times)" if alert.repeats else ""
     if alert.over_at is not None:
-        return f"over{repeats}"
+        return f"resolved{repeats}"
     if alert.acked_at is not None:
         return f"acknowledged by {alert.acked_by}{repeats}"
     return f"open{repeats}"
 
 
 @alerts.command()
-def show(number: AlertIdArgument, *, as_json: JsonOption = False) -> None:
-    """Show an alert in full."""
+def show(alert_id: AlertIdArgument, *, as_json: JsonOption = False) -> None:
+    """Show an alert's details and notifications.
+
+    Example: warrener admin alerts show 7
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_json, print_line
 
     with Client() as client:
-        alert = client.get_alert(number)
+        alert = client.get_alert(alert_id)
     if as_json:
         print_json(alert)
         return
     facts = [
         ("alert", f"{alert.id}, {alert.kind}, {alert.severity}"),
-        ("about", alert.subject),
-        ("what", alert.text),
+        ("subject", alert.subject),
+        ("message", alert.text),
         ("since", f"{alert.at:%Y-%m-%d %H:%M:%S} UTC ({format_age(alert.at)})"),
-        ("again", f"raised {alert.repeats} times more" if alert.repeats else ""),
-        ("over", f"{format_age(alert.over_at)}: {alert.over_text}" if alert.over_at else ""),
+        ("repeated", f"{alert.repeats} more times" if alert.repeats else ""),
+        ("resolved", f"{format_age(alert.over_at)}: {alert.over_text}" if alert.over_at else ""),
         ("acknowledged", f"by {alert.acked_by}, {format_age(alert.acked_at)}: {alert.note}" if alert.acked_at else ""),
         ("site", alert.site),
         ("owner", alert.owner),
         ("cause", alert.cause),
-        ("look", alert.look),
+        ("see", alert.look),
     ]
     for name, value in facts:
         if value:
             print_line(f"{name:<13} {format_one_line(value, 1000)}")
     for notification in alert.letters:
-        print_line(f"{'letter':<13} {format_one_line(_format_notification(notification), 1000)}")
+        print_line(f"{'notification':<13} {format_one_line(_format_notification(notification), 1000)}")
     if alert.excerpt:
         print_line(f"\n{alert.excerpt}")
 
 
 @alerts.command()
 def ack(
-    number: AlertIdArgument,
-    note: Annotated[str, typer.Argument(help="The action that is taken.")] = "",
+    alert_id: AlertIdArgument,
+    note: Annotated[str, typer.Argument(help="What is being done about it.")] = "",
     *,
-    by: Annotated[str | None, typer.Option("--as", help="The person who takes care of it; default: you.")] = None,
+    by: Annotated[str | None, typer.Option("--as", help="Who is handling the alert. Default: you.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Acknowledge an alert: a person takes care of it."""
+    """Acknowledge an alert, to show that someone is handling it.
+
+    Example: warrener admin alerts ack 7 "replacing the disk"
+    """
     from warrener.client.address import get_default_owner
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        alert = client.ack_alert(number, by=by or get_default_owner(), note=note)
+        alert = client.ack_alert(alert_id, by=by or get_default_owner(), note=note)
     if as_json:
         print_json(alert)
         return
-    print_line(f"Alert {alert.id} is acknowledged by {alert.acked_by}; its end is told all the same.")
+    print_line(f"Alert {alert.id} acknowledged by {alert.acked_by}. A notification is still sent when it resolves.")
 
 
 @alerts.command("test")
 def send_test_alert(*, as_json: JsonOption = False) -> None:
-    """Send a test alert to every address, and show the outcomes."""
+    """Send a test alert to all recipients, and show the results.
+
+    Example: warrener admin alerts test
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
@@ -159,11 +170,11 @@ def send_test_alert(*, as_json: JsonOption = False) -> None:
         alert = _wait_for_delivery(client, client.send_test_alert())
     if not alert.sorted:
         print_stderr(
-            "No alert desk has taken it: a desk is part of the gossip program, if that has a database"
-            " (WARRENER_STORE). The alert waits there."
+            "No alert processor has picked up the test alert, so it remains queued. "
+            "Alerts are processed by the gossip service, which needs a database for this (WARRENER_STORE)."
         )
     elif not alert.letters:
-        print_stderr("Alerts have no address: WARRENER_MAIL_TO is not set for `warrener up` or the program gossip.")
+        print_stderr("Alerts have no recipient. Set WARRENER_MAIL_TO for `warrener up` or the gossip service.")
     if as_json:
         print_json(alert)
     for notification in () if as_json else alert.letters:
@@ -173,7 +184,7 @@ def send_test_alert(*, as_json: JsonOption = False) -> None:
 
 
 def _wait_for_delivery(client: Client, alert: AlertDetailView) -> AlertDetailView:
-    """Look at a test until all of its letters have ended, or no desk takes it."""
+    """Poll a test alert until all its notifications have been sent or have failed, or until a timeout."""
     started_s = time.monotonic()
     while True:
         waited_s = time.monotonic() - started_s

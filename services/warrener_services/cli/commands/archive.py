@@ -1,4 +1,4 @@
-"""`warrener archive`: finished runs that have left the store, read from the archive's files on this host."""
+"""`warrener admin archive`: read and restore the finished runs that were moved to archive files on this host."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -20,68 +21,63 @@ if TYPE_CHECKING:
 _MAX_LISTED_ERRORS = 10
 _RUN_BATCH_SIZE = 500
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener archive list
-  warrener archive show 1kz0c9x2m4n6p8q0 | jq 'select(.table == "tasks")'
-  zcat archive/2026-11-21.*.jsonl.gz    # the same lines, without Warrener
-  warrener archive restore 1kz0c9x2m4n6p8q0    # back into the store, to be shown or retried
-  warrener archive export --workflow plots --since 2026-11-01 > plots.jsonl
-  warrener archive import plots.jsonl    # into the store of another deployment
+  warrener admin archive list
+  warrener admin archive restore 1kz0c9x2m4n6p8q0
+  zcat archive/2026-11-21.*.jsonl.gz    # the files are plain JSON Lines
 
-Schedulers archive finished runs once WARRENER_KEEP_RUNS is set, each on its own host.
+If WARRENER_KEEP_RUNS is set, each scheduler moves old finished runs to an archive on its own host.
 """
 
 ArchiveDirOption = Annotated[
-    Path | None, typer.Option(metavar="FOLDER", help="Where the files are; default: WARRENER_ARCHIVE, as schedulers.")
+    Path | None, typer.Option("--dir", metavar="DIR", help="The archive directory. Default: WARRENER_ARCHIVE.")
 ]
 
 
 def _parse_datetime(text: str) -> datetime:
-    """Read a day or a moment; one without a time zone is in UTC. Raises ValueError."""
+    """Parse a date or timestamp, in UTC unless it has an offset. Raise `ValueError` if it is invalid."""
     from warrener.core.field_types import to_utc
 
     try:
         moment = datetime.fromisoformat(text)
         return to_utc(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
     except ValueError:
-        message = f"expected a day or a moment, such as 2026-11-21 or 2026-11-21T06:00Z, got {text[:40]!r}"
+        message = f"expected a date or timestamp, such as 2026-11-21 or 2026-11-21T06:00Z, got {text[:40]!r}"
         raise ValueError(message) from None
 
 
 WorkflowOption = Annotated[str | None, typer.Option(metavar="NAME", help="Only runs of this workflow.")]
 SinceOption = Annotated[
     datetime | None,
-    typer.Option(parser=_parse_datetime, metavar="MOMENT", help="Only runs that finished then or later (UTC)."),
+    typer.Option(parser=_parse_datetime, metavar="TIME", help="Only runs finished at or after this UTC time."),
 ]
 UntilOption = Annotated[
     datetime | None,
-    typer.Option(parser=_parse_datetime, metavar="MOMENT", help="Only runs that finished before (UTC)."),
+    typer.Option(parser=_parse_datetime, metavar="TIME", help="Only runs finished before this UTC time."),
 ]
 ArchivedRunsArgument = Annotated[
-    list[str] | None, typer.Argument(metavar="[RUN]...", help="Whole ids; default: the selected runs.")
+    list[str] | None, typer.Argument(metavar="RUN", help="Full run IDs. Default: all runs that match the filters.")
 ]
 
-archive = typer.Typer(
-    help="Look into the archive of finished runs, and bring them back.",
-    epilog=_EPILOG,
-    no_args_is_help=True,
-    rich_markup_mode="rich",
-)
+archive = create_group("Inspect, export and restore archived runs.", _EPILOG)
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(archive, name="archive", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(archive, name="archive")
 
 
 @archive.command("list")
-def list_archived(*, folder: ArchiveDirOption = None, as_json: JsonOption = False) -> None:
-    """List archived runs, the oldest days first."""
+def list_archived(*, directory: ArchiveDirOption = None, as_json: JsonOption = False) -> None:
+    """List archived runs, oldest first.
+
+    Example: warrener admin archive list
+    """
     from warrener.maintenance.archive import ArchiveReader
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
-    archived = ArchiveReader(_get_archive_dir(folder))
+    archived = ArchiveReader(_get_archive_dir(directory))
     found = dict(archived.iter_runs())
     if as_json:
         print_json(list(found.values()))
@@ -93,30 +89,34 @@ def list_archived(*, folder: ArchiveDirOption = None, as_json: JsonOption = Fals
         ]
         print_table(("RUN", "WORKFLOW", "OWNER", "STATE", "FINISHED"), rows)
     else:
-        print_line(f"No run is archived in {_get_archive_dir(folder)}.")
+        print_line(f"No archived runs in {_get_archive_dir(directory)}.")
     _report_corruption(archived.damages)
 
 
 @archive.command()
 def show(
-    run: Annotated[str, typer.Argument(metavar="RUN", help="The whole id, as `warrener archive list` shows it.")],
+    run: Annotated[str, typer.Argument(metavar="RUN", help="A full run ID, from `warrener admin archive list`.")],
     *,
-    folder: ArchiveDirOption = None,
+    directory: ArchiveDirOption = None,
 ) -> None:
-    """Print the archived rows of a run: a line of JSON for each."""
+    """Print the database rows of an archived run as JSON Lines.
+
+    Example: warrener admin archive show 1kz0c9x2m4n6p8q0
+    """
     import json
 
     from warrener.core.errors import InvalidRequestError
     from warrener.maintenance.archive import ArchiveReader
 
-    archived = ArchiveReader(_get_archive_dir(folder))
+    archived = ArchiveReader(_get_archive_dir(directory))
     rows = archived.read_run(run)
     for row in rows:
         typer.echo(json.dumps(row, ensure_ascii=False))
     _report_corruption(archived.damages)
     if not rows:
         raise InvalidRequestError(
-            f"there is no run {run} in {_get_archive_dir(folder)}; `warrener archive list` shows those that are"
+            f"there is no run {run} in {_get_archive_dir(directory)}; "
+            "`warrener admin archive list` lists the archived runs"
         )
 
 
@@ -127,14 +127,17 @@ def export(
     workflow: WorkflowOption = None,
     since: SinceOption = None,
     until: UntilOption = None,
-    folder: ArchiveDirOption = None,
+    directory: ArchiveDirOption = None,
 ) -> None:
-    """Print all rows of archived runs as lines of JSON, which `import` reads."""
+    """Print archived runs as JSON Lines, for `import`.
+
+    Example: warrener admin archive export --workflow plots > plots.jsonl
+    """
     import json
 
     from warrener.maintenance.archive import ArchiveReader
 
-    archived = ArchiveReader(_get_archive_dir(folder))
+    archived = ArchiveReader(_get_archive_dir(directory))
     for _, rows in _select_runs(archived, runs, workflow, since, until):
         for row in rows:
             typer.echo(json.dumps(row, ensure_ascii=False))
@@ -148,27 +151,35 @@ def restore(
     workflow: WorkflowOption = None,
     since: SinceOption = None,
     until: UntilOption = None,
-    folder: ArchiveDirOption = None,
+    directory: ArchiveDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Bring archived runs back into the store. They stay in the archive, and may come back again."""
+    """Copy archived runs back into the database, to inspect or rerun them.
+
+    The runs also stay in the archive.
+
+    Example: warrener admin archive restore 1kz0c9x2m4n6p8q0
+    """
     from warrener.core.errors import InvalidRequestError
     from warrener.maintenance.archive import ArchiveReader
 
     if not (runs or workflow or since or until):
-        raise InvalidRequestError("say which runs: by their ids, --workflow, --since or --until")
-    archived = ArchiveReader(_get_archive_dir(folder))
+        raise InvalidRequestError("select the runs to restore by ID, or with --workflow, --since or --until")
+    archived = ArchiveReader(_get_archive_dir(directory))
     _restore_runs(_select_runs(archived, runs, workflow, since, until), as_json=as_json)
     _report_corruption(archived.damages)
 
 
 @archive.command("import")
 def import_(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The output of `export`; - for standard input.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A file written by `export`, or - for stdin.")],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Bring exported runs into the store of this deployment."""
+    """Load exported runs into this installation's database.
+
+    Example: warrener admin archive import plots.jsonl
+    """
     import sys
 
     from warrener.core.errors import InvalidRequestError
@@ -180,7 +191,7 @@ def import_(
         with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
             rows = read_export(stream, str(file))
     except OSError as error:
-        raise InvalidRequestError(f"{file} cannot be read as lines of JSON: {error.strerror}") from error
+        raise InvalidRequestError(f"{file} cannot be read as JSON Lines: {error.strerror}") from error
     _restore_runs(group_rows_by_run(rows).items(), as_json=as_json)
 
 
@@ -191,13 +202,13 @@ def _select_runs(
     since: datetime | None,
     until: datetime | None,
 ) -> Iterator[tuple[str, Sequence[Mapping[str, Any]]]]:
-    """Yield the rows of the wanted runs in the archive, some hundred runs at a time."""
+    """Yield each matching run with its rows, reading the archive in batches."""
     from warrener.core.errors import InvalidRequestError
 
     found = dict(archived.iter_runs())
     if missing := [run for run in runs or () if run not in found]:
         raise InvalidRequestError(
-            f"the archive has no run {missing[0]}; `warrener archive list` shows those that are there"
+            f"the archive has no run {missing[0]}; `warrener admin archive list` lists the archived runs"
         )
     begin, end = (f"{bound:%Y-%m-%dT%H:%M:%S}" if bound else None for bound in (since, until))
     selected = [
@@ -210,12 +221,12 @@ def _select_runs(
     ]
     damages = len(archived.damages)
     for first in range(0, len(selected), _RUN_BATCH_SIZE):
-        del archived.damages[damages:]  # each reading finds them again
+        del archived.damages[damages:]  # Each pass reports the same damage again.
         yield from archived.read_runs(set(selected[first : first + _RUN_BATCH_SIZE])).items()
 
 
 def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as_json: bool) -> None:
-    """Write runs into the store, each in a transaction of its own; exit code 1 if any was refused."""
+    """Write runs to the database, one transaction per run. Exit with code 1 if any run is rejected."""
     import asyncio
 
     from warrener.config.settings import Settings
@@ -227,7 +238,7 @@ def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as
 
     async def restore_all() -> tuple[int, int, int]:
         settings, now = Settings.read(), SystemClock().now()
-        restored = existing = refused = 0
+        restored = existing = rejected = 0
         async with open_store(settings.store_url) as store:
             await store.migrate(shards=settings.shards)
             for run, rows in runs:
@@ -235,17 +246,17 @@ def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as
                     new = await store.transact(partial(_restore_run, RunId(run), rows, now))
                     restored, existing = restored + new, existing + (not new)
                 except InvalidRequestError as error:
-                    refused += 1
+                    rejected += 1
                     print_stderr(f"warrener: {error}")
-        return restored, existing, refused
+        return restored, existing, rejected
 
-    restored, existing, refused = asyncio.run(restore_all())
+    restored, existing, rejected = asyncio.run(restore_all())
     if as_json:
-        print_json({"back": restored, "there": existing, "refused": refused})
+        print_json({"restored": restored, "existing": existing, "rejected": rejected})
     else:
-        print_line(f"Back in the store: {restored}. There already: {existing}.")
-    if refused:
-        print_stderr(f"warrener: the store refused some: {refused}")
+        print_line(f"Runs restored: {restored}. Already in the database: {existing}.")
+    if rejected:
+        print_stderr(f"warrener: runs rejected by the database: {rejected}")
         raise typer.Exit(1)
 
 
@@ -256,12 +267,12 @@ def _restore_run(run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime, t
 
 
 def _report_corruption(damages: Sequence[ArchiveDamage]) -> None:
-    """Name the unreadable parts, if there are any, and end with exit code 1."""
+    """If parts of the archive were unreadable, list them and exit with code 1."""
     from warrener_services.cli.formatting.terminal import print_stderr
 
     if not damages:
         return
-    print_stderr(f"warrener: {len(damages)} damaged places of the archive were skipped; everything else was read")
+    print_stderr(f"warrener: skipped {len(damages)} damaged parts of the archive; everything else was read")
     for damage in damages[:_MAX_LISTED_ERRORS]:
         print_stderr(f"  {damage}")
     if len(damages) > _MAX_LISTED_ERRORS:
@@ -270,7 +281,7 @@ def _report_corruption(damages: Sequence[ArchiveDamage]) -> None:
 
 
 def _format_archived_age(value: object) -> str:
-    """Return how long ago a moment of the archive was."""
+    """Format how long ago a timestamp from the archive was."""
     from warrener_services.cli.formatting.terminal import format_age
 
     try:

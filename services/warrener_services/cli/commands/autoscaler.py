@@ -1,4 +1,4 @@
-"""`warrener elastic`: the pools whose workers start and stop by rules."""
+"""`warrener workers autoscaler`: show the autoscaler's pools and validate its configuration."""
 
 from __future__ import annotations
 
@@ -7,36 +7,33 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.api.admin import PoolView
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener elastic                       # what there is, what is wanted, and why
-  warrener elastic check elastic.yaml    # look for mistakes in a file of rules
+  warrener workers autoscaler
+  warrener workers autoscaler check elastic.yaml
   WARRENER_ELASTIC=elastic.yaml warrener serve elastic
 """
 
-autoscaler = typer.Typer(
-    help="Look at the pools of workers that `warrener serve elastic` keeps.",
-    epilog=_EPILOG,
-    invoke_without_command=True,
-    rich_markup_mode="rich",
-)
+autoscaler = create_group("Show the autoscaler's worker pools, and validate its rules.", _EPILOG)
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(autoscaler, name="elastic", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.workers.add_typer(autoscaler, name="autoscaler")
 
 
-@autoscaler.callback()
-def status(context: typer.Context, *, as_json: JsonOption = False) -> None:
-    """List the pools: their workers, the wanted number, and the reason."""
-    if context.invoked_subcommand is not None:
-        return
+@autoscaler.command("status")
+def status(*, as_json: JsonOption = False) -> None:
+    """List the pools, with their current and desired numbers of workers.
+
+    Example: warrener workers autoscaler status
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -45,7 +42,9 @@ def status(context: typer.Context, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(pools)
     elif not pools:
-        print_line("No pool was heard of. `warrener serve elastic` keeps those of the rules in WARRENER_ELASTIC.")
+        print_line(
+            "No autoscaler has reported a pool. To start one, set WARRENER_ELASTIC and run `warrener serve elastic`."
+        )
     else:
         _print_pools(pools)
 
@@ -54,7 +53,7 @@ def _print_pools(pools: list[PoolView]) -> None:
     from warrener_services.cli.formatting.terminal import format_age, print_line, print_table
 
     print_table(
-        ("POOL", "SERVES", "SITE", "HOST", "RUNNING", "LEAVING", "WANTED", "BOUNDS", "HEARD"),
+        ("POOL", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
         [
             (
                 pool.name, " ".join(pool.lanes), pool.site, pool.host, str(pool.running), str(pool.leaving),
@@ -63,23 +62,26 @@ def _print_pools(pools: list[PoolView]) -> None:
             )
             for pool in pools
         ],
-        right=("RUNNING", "LEAVING", "WANTED"),
+        right=("RUNNING", "DRAINING", "DESIRED"),
     )  # fmt: skip
     for pool in pools:
         print_line(f"{pool.name}: {pool.why}.")
         if pool.action and pool.action_at is not None:
-            print_line(f"  last: {pool.action} ({format_age(pool.action_at)})")
+            print_line(f"  last action: {pool.action} ({format_age(pool.action_at)})")
         if pool.trouble:
-            print_line(f"  trouble: {pool.trouble}")
+            print_line(f"  error: {pool.trouble}")
 
 
 @autoscaler.command()
 def check(
-    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The rules; default: WARRENER_ELASTIC.")] = None,
+    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="Default: WARRENER_ELASTIC.")] = None,
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Check a file of rules; names every problem with its line."""
+    """Validate an autoscaler file, and report each problem with its line.
+
+    Example: warrener workers autoscaler check elastic.yaml
+    """
     from warrener.config.settings import Settings
     from warrener.core.errors import InvalidRequestError
     from warrener_services.autoscaler.config import read_autoscaler_config
@@ -87,11 +89,11 @@ def check(
 
     path = file or Settings.read().elastic
     if path is None:
-        raise InvalidRequestError("name a FILE of rules, or set WARRENER_ELASTIC")
+        raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_ELASTIC")
     rules = read_autoscaler_config(path)
     if as_json:
         print_json({"file": str(path), "pools": list(rules.pools)})
         return
     print_line(
-        f"{path} is right: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}."
+        f"{path} is valid: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}."
     )

@@ -1,4 +1,4 @@
-"""`warrener backfill`: runs for logical times of the past; `warrener backfills` steers one."""
+"""`warrener workflows backfills`: create and control runs for past logical times."""
 
 from __future__ import annotations
 
@@ -10,54 +10,58 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
     from warrener.api.schedules import BackfillView
     from warrener.client.sync_client import Client
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --dry-run
-  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --parallel 4
-  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --failed
+  warrener workflows backfills create daily --from 2026-11-01 --to 2026-11-30
+  warrener workflows backfills create daily --from 2026-11-01 --to 2026-11-30 \\
+      --failed --parallel 4
 
-Dates are those of the schedule's zone. The exit code is 1 unless all its runs succeed. Ctrl-C stops watching, and the \
-backfill goes on.
+Dates are in the schedule's time zone. The exit code is 1 unless all runs succeed. Ctrl-C stops watching, but does not \
+cancel the backfill.
 """
 _POLL_INTERVAL_S = 0.5
 
-backfills = typer.Typer(help="Watch, pause, resume or cancel a backfill.", no_args_is_help=True)
+backfills = create_group("Run a scheduled workflow for past dates.", _EPILOG, has_default=False)
 _BackfillArgument = Annotated[
-    str, typer.Argument(metavar="BACKFILL", help="Its id; `warrener schedules show` lists them.")
+    str, typer.Argument(metavar="BACKFILL", help="A backfill ID, from `warrener workflows show`.")
 ]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_EPILOG, rich_help_panel="Schedules")(backfill)
-    app.add_typer(backfills, name="backfills", rich_help_panel="Schedules")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.workflows.add_typer(backfills, name="backfills")
 
 
-def backfill(
+@backfills.command("create", epilog=_EPILOG)
+def create_backfill(
     workflow: WorkflowArgument,
     *,
-    begins: Annotated[str, typer.Option("--from", metavar="MOMENT", help="A date or a moment; included.")],
-    ends: Annotated[str, typer.Option("--to", metavar="MOMENT", help="A moment is not included; a date is.")],
-    parallel: Annotated[int, typer.Option(min=1, max=1_000, help="How many of its runs go on at once.")] = 1,
-    newest_first: Annotated[bool, typer.Option("--newest-first", help="Begin with the latest logical time.")] = False,
-    again: Annotated[bool, typer.Option("--again", help="Also run the logical times that have a run.")] = False,
+    start: Annotated[str, typer.Option("--from", metavar="TIME", help="The first date or time (inclusive).")],
+    end: Annotated[str, typer.Option("--to", metavar="TIME", help="The last date (inclusive) or time (exclusive).")],
+    parallel: Annotated[int, typer.Option(min=1, max=1_000, help="The maximum number of concurrent runs.")] = 1,
+    newest_first: Annotated[bool, typer.Option("--newest-first", help="Start with the latest logical time.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Include logical times that already have a run.")] = False,
     failed: Annotated[bool, typer.Option("--failed", help="Only times whose latest run did not succeed.")] = False,
     task_class: Annotated[
-        str | None, typer.Option("--class", help="The class of every task. Default: batch, without its retries.")
+        str | None,
+        typer.Option("--class", help="The class of all tasks. Default: batch, without that class's retries."),
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before more than 1,000 runs.")] = False,
-    detach: Annotated[bool, typer.Option("--detach", "-d", help="Print its id, and do not watch it.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would run, without starting anything.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation above 1,000 runs.")] = False,
+    detach: Annotated[
+        bool, typer.Option("--detach", "-d", help="Print the backfill's ID instead of watching it.")
+    ] = False,
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Run a deployed workflow for the logical times of the past that have no run."""
+    """Run a deployed workflow for past logical times that have no run yet."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -65,12 +69,12 @@ def backfill(
         create = partial(
             client.create_backfill,
             workflow,
-            begins,
-            ends,
+            start,
+            end,
             project=project,
             parallel=parallel,
             newest_first=newest_first,
-            again=again,
+            again=force,
             failed=failed,
             task_class=task_class,
         )
@@ -88,7 +92,12 @@ def backfill(
 
 @backfills.command()
 def watch(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
-    """Show its progress until it ends; the exit code is 1 unless all its runs succeed."""
+    """Show a backfill's progress until it ends.
+
+    The exit code is 1 unless all its runs succeed.
+
+    Example: warrener workflows backfills watch BACKFILL
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
@@ -97,19 +106,28 @@ def watch(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
 @backfills.command()
 def pause(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
-    """Let it start no runs for now."""
+    """Stop a backfill from starting runs until it is resumed.
+
+    Example: warrener workflows backfills pause BACKFILL
+    """
     _send_action(name, "pause", as_json=as_json)
 
 
 @backfills.command()
 def resume(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
-    """Let it go on."""
+    """Resume a paused backfill.
+
+    Example: warrener workflows backfills resume BACKFILL
+    """
     _send_action(name, "resume", as_json=as_json)
 
 
 @backfills.command()
 def cancel(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
-    """End it; the runs that it has started go on."""
+    """Cancel a backfill. Runs that it has already started continue.
+
+    Example: warrener workflows backfills cancel BACKFILL
+    """
     _send_action(name, "cancel", as_json=as_json)
 
 
@@ -142,7 +160,7 @@ def _print_plan(plan: BackfillView) -> None:
 
 def _format_summary(plan: BackfillView) -> str:
     runs = plan.total - plan.existing
-    reason = "have no failure to repeat" if plan.only_failed else "had a run, which --again repeats"
+    reason = "have no failed run" if plan.only_failed else "already have a run (use --force to repeat them)"
     others = f"; {plan.existing:,} of its logical times {reason}" * bool(plan.existing)
     return f"This backfill would start {runs:,} run{'s' * (runs != 1)} of {plan.workflow}{others}."
 
@@ -152,8 +170,8 @@ def _confirm_large_backfill(plan: BackfillView) -> None:
 
     if plan.total - plan.existing > MAX_UNCONFIRMED_RUNS:
         if sys.stdin is None or not sys.stdin.isatty():
-            raise InvalidRequestError(f"{_format_summary(plan)} Confirm that with --yes.")
-        typer.confirm(f"{_format_summary(plan)} Go on?", abort=True, err=True)
+            raise InvalidRequestError(f"{_format_summary(plan)} Add --yes to confirm.")
+        typer.confirm(f"{_format_summary(plan)} Continue?", abort=True, err=True)
 
 
 def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> None:
@@ -166,18 +184,20 @@ def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> Non
         while view.state in ("running", "paused"):
             if format_backfill_progress(view) != last_message:
                 print_stderr(last_message := format_backfill_progress(view))
-            time.sleep(_POLL_INTERVAL_S * (1 + view.started // 5_000))  # the gateway counts its runs each time
+            time.sleep(_POLL_INTERVAL_S * (1 + view.started // 5_000))  # Each poll counts all runs.
             view = client.get_backfill(view.id)
     except KeyboardInterrupt:
-        print_stderr(f"It goes on; `warrener backfills cancel {view.id}` ends it.")
+        print_stderr(f"The backfill continues. To stop it: warrener workflows backfills cancel {view.id}")
         raise
     print_json(view) if as_json else print_line(format_backfill_progress(view))
     if view.existing and not (as_json or view.only_failed):
         print_stderr(
-            f"Earlier runs count; --failed repeats the failed ones. See `warrener schedules history {view.workflow}`."
+            "Logical times that already have a run were skipped; use --failed to repeat the failed ones. "
+            f"See `warrener workflows schedules history {view.workflow}`."
         )
     if view.failed or view.refused or view.state == "cancelled":
         print_stderr(
-            f"`warrener schedules history {view.workflow} --before {format_timestamp(view.ends_at)}` shows each fire."
+            f"For details: warrener workflows schedules history {view.workflow} --before "
+            f"{format_timestamp(view.ends_at)}"
         )
         raise typer.Exit(1)

@@ -1,4 +1,4 @@
-"""`warrener cache`."""
+"""`warrener data cache`: inspect and invalidate cached task results."""
 
 from __future__ import annotations
 
@@ -7,31 +7,36 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.options import JsonOption, ProjectOption, add_command_group, fetch_all_pages, print_result
+from warrener_services.cli.groups import CommandGroups, add_command_group
+from warrener_services.cli.options import JsonOption, ProjectOption, fetch_all_pages, print_result
 
 _EPILOG = """\
-A task with [bold]cache: true[/bold] is done once for the same work; others wait for it, or get its result.
+A task with [bold]cache: true[/bold] reuses the result of an identical task, or waits for one that is still running.
 
 [bold]Examples[/bold]
-  warrener cache stats
-  warrener cache invalidate --workflow maps --older-than 7d
-  warrener cache invalidate --dataset sst/2026-03-01
+  warrener data cache stats
+  warrener data cache invalidate --dataset sst/2026-03-01
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
     add_command_group(
-        app,
+        groups.data,
         "cache",
-        "Count, list and invalidate cached results.",
+        "Inspect and invalidate cached task results.",
         _EPILOG,
         {"stats": stats, "list": list_keys, "invalidate": invalidate},
     )
 
 
 def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-    """Count the questions to the cache: asked = returned + waited + executed."""
+    """Show cache statistics.
+
+    Each lookup is a hit, waits for an identical task, or executes the task.
+
+    Example: warrener data cache stats
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -41,17 +46,19 @@ def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None
         print_json(totals)
         return
     print_line(
-        f"{totals.asked:,} asked = {totals.returned:,} returned + {totals.waited:,} waited + "
-        f"{totals.executed:,} executed"
+        f"{totals.asked:,} lookups = {totals.returned:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
     )
     print_line(
-        f"Keys: {totals.keys:,}. Failed leaders: {totals.failed:,}. Lost attempts: {totals.lost:,}. Files gone: "
-        f"{totals.gone:,}."
+        f"Keys: {totals.keys:,}. Failed executions: {totals.failed:,}. Lost attempts: {totals.lost:,}. "
+        f"Results with missing files: {totals.gone:,}."
     )
 
 
 def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-    """List the keys, each with the task that has made its result."""
+    """List the cache keys, with the task that produced each result.
+
+    Example: warrener data cache list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import (
         format_age,
@@ -73,24 +80,29 @@ def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> 
             entry.key[:12],
             entry.workflow,
             format_one_line(f"{entry.run}/{entry.task}"),
-            format_age(entry.at) if entry.is_done else "goes on",
+            format_age(entry.at) if entry.is_done else "in progress",
         )
         for entry in found
     ]
-    print_table(("KEY", "WORKFLOW", "TASK", "MADE"), rows)
+    print_table(("KEY", "WORKFLOW", "TASK", "CREATED"), rows)
 
 
 def invalidate(
     *,
-    key: Annotated[str | None, typer.Option(help="A key of `warrener cache list`.")] = None,
-    workflow: Annotated[str | None, typer.Option(help="Results that this workflow has made.")] = None,
-    older_than: Annotated[str | None, typer.Option(metavar="DURATION", help="Such as 7d; 0s means all.")] = None,
-    dataset: Annotated[str | None, typer.Option(help="Results of runs that have taken this partition.")] = None,
-    version: Annotated[int | None, typer.Option(help="Its version; default: the newest.")] = None,
+    key: Annotated[str | None, typer.Option(help="Only this key, from `warrener data cache list`.")] = None,
+    workflow: Annotated[str | None, typer.Option(help="Only results of this workflow.")] = None,
+    older_than: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Minimum age, e.g. 7d; 0s matches all.")
+    ] = None,
+    dataset: Annotated[str | None, typer.Option(help="Only results of runs that consumed this partition.")] = None,
+    version: Annotated[int | None, typer.Option(help="The partition's version. Default: the latest.")] = None,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Drop the results that fit all given options."""
+    """Invalidate the results that match all the given options.
+
+    Example: warrener data cache invalidate --workflow maps --older-than 7d
+    """
     from warrener.client.sync_client import Client
     from warrener.scheduling.retries import parse_duration
 
@@ -102,4 +114,4 @@ def invalidate(
         done = client.invalidate_cache(
             project=project, key=key, workflow=workflow, older_than_s=age_s, dataset=dataset, version=version
         )
-    print_result(done, f"Results dropped: {done.number:,}.", as_json=as_json)
+    print_result(done, f"Results invalidated: {done.number:,}.", as_json=as_json)

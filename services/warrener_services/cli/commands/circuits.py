@@ -1,4 +1,4 @@
-"""`warrener circuits`."""
+"""`warrener admin circuits`: list, open and close circuit breakers."""
 
 from __future__ import annotations
 
@@ -6,33 +6,38 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.options import JsonOption, ReasonOption, add_command_group, print_result
+from warrener_services.cli.groups import CommandGroups, add_command_group
+from warrener_services.cli.options import JsonOption, ReasonOption, print_result
 
 _EPILOG = """\
-A circuit opens after five faults of its target in a row. Its tasks wait, and spend no retry.
+A circuit breaker opens after five consecutive failures of its target. While it is open, the target's tasks wait \
+without using up their retries.
 
 [bold]Examples[/bold]
-  warrener circuits open target:hpc --reason maintenance
-  warrener circuits close target:hpc
+  warrener admin circuits open target:hpc --reason maintenance
+  warrener admin circuits close target:hpc
 """
 _CircuitArgument = Annotated[
     str, typer.Argument(metavar="CIRCUIT", help="target:NAME, framework:NAME (also an app), or host:NAME.")
 ]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
     add_command_group(
-        app,
+        groups.admin,
         "circuits",
-        "Show, open and close the circuits of targets.",
+        "List, open and close circuit breakers.",
         _EPILOG,
         {"list": list_circuits, "open": open_circuit, "close": close},
     )
 
 
 def list_circuits(*, as_json: JsonOption = False) -> None:
-    """List the circuits that are open, or have had faults."""
+    """List the circuits that are open or have recorded failures.
+
+    Example: warrener admin circuits list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import (
         format_age,
@@ -57,20 +62,28 @@ def list_circuits(*, as_json: JsonOption = False) -> None:
         )
         for circuit in found
     ]
-    print_table(("CIRCUIT", "STATE", "FAULTS", "NEXT TRY", "WHY"), rows, right=["FAULTS"])
+    print_table(("CIRCUIT", "STATE", "FAILURES", "NEXT TRY", "REASON"), rows, right=["FAILURES"])
 
 
 def open_circuit(name: _CircuitArgument, *, reason: ReasonOption = "", as_json: JsonOption = False) -> None:
-    """Let the tasks of a target wait until you close it; running ones go on."""
+    """Open a circuit, so that its tasks wait until you close it.
+
+    Running tasks continue.
+
+    Example: warrener admin circuits open target:hpc --reason maintenance
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
         done = client.open_circuit(name, reason=reason)
-    print_result(done, f"{name} is open until `warrener circuits close {name}`.", as_json=as_json)
+    print_result(done, f"{name} is open until `warrener admin circuits close {name}`.", as_json=as_json)
 
 
 def close(name: _CircuitArgument, *, as_json: JsonOption = False) -> None:
-    """Let the tasks of a target go on."""
+    """Close a circuit, so that its tasks can start again.
+
+    Example: warrener admin circuits close target:hpc
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:

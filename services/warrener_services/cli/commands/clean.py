@@ -1,4 +1,4 @@
-"""`warrener clean`: folders of finished runs, and unused environments, leave this host's site."""
+"""`warrener admin clean`: delete the directories of finished runs and unused environments from this host's site."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -18,15 +19,15 @@ if TYPE_CHECKING:
     from warrener.maintenance.site_cleanup import CleanupCandidate, CleanupResult, Removal, RetentionPolicy, SiteCleaner
     from warrener.messages.control import RunCompletion
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener clean --dry-run                # what nothing has needed for 7 days
-  warrener clean --older-than 30d --yes
-  warrener clean --keep-free 50GB         # only as much as that takes, the oldest first
-  warrener clean --most 200GB
+  warrener admin clean --dry-run           # list what was unused for 7 days
+  warrener admin clean --older-than 30d --yes
+  warrener admin clean --keep-free 50GB
+  warrener admin clean --max-size 200GB
 
-What an unfinished run needs always stays. What a failed or cancelled run left may be needed to retry it: for 30 days
-it goes only by --older-than. Workers clean by themselves too, as WARRENER_KEEP_FOLDERS says.
+Files that an unfinished run needs are never deleted. A rerun may need the files of a failed or cancelled run, so for \
+30 days only --older-than deletes them. Workers also clean up automatically; see WARRENER_KEEP_FOLDERS.
 """
 _DEFAULT_AGE = "7d"
 _MAX_LISTED_ITEMS = 40
@@ -34,50 +35,56 @@ _MAX_NAME_CHARS = 44
 _PROGRESS_EVERY_FILES = 5_000
 
 OlderThanOption = Annotated[
-    str | None, typer.Option(metavar="TIME", help=f"Unneeded for so long; {_DEFAULT_AGE} if no other option is given.")
+    str | None,
+    typer.Option(
+        metavar="DURATION", help=f"Delete items unused for this long. Default without other options: {_DEFAULT_AGE}."
+    ),
 ]
 KeepFreeOption = Annotated[
-    str | None, typer.Option(metavar="SIZE", help="The oldest, until so much of the disk is free.")
+    str | None, typer.Option(metavar="SIZE", help="Delete the oldest items until this much disk space is free.")
 ]
 MaxSizeOption = Annotated[
-    str | None, typer.Option(metavar="SIZE", help="The oldest, until everything takes no more than this.")
+    str | None, typer.Option(metavar="SIZE", help="Delete the oldest items until the rest fit in this size.")
 ]
-DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show what would go.")]
-YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
+DryRunOption = Annotated[bool, typer.Option("--dry-run", help="List what would be deleted, without deleting it.")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel="Programs")(clean)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.command(epilog=_EPILOG)(clean)
 
 
 def clean(
     *,
     older_than: OlderThanOption = None,
     keep_free: KeepFreeOption = None,
-    most: MaxSizeOption = None,
+    max_size: MaxSizeOption = None,
     dry_run: DryRunOption = False,
     as_json: JsonOption = False,
     yes: YesOption = False,
 ) -> None:
-    """Remove folders of finished runs, and unused environments, from the site of this host."""
+    """Delete old run directories and unused environments on this host."""
     from warrener.config.settings import Settings
 
-    retention = parse_retention(older_than, keep_free, most)
+    retention = parse_retention(older_than, keep_free, max_size)
     clean_site(Settings.read(), retention, on_target=False, dry_run=dry_run, as_json=as_json, yes=yes)
 
 
 def clean_site(
     settings: Settings, retention: RetentionPolicy, *, on_target: bool, dry_run: bool, as_json: bool, yes: bool
 ) -> None:
-    """Show what would go, ask, and remove it. `of_jobs`: at the place of the jobs, which may be behind SSH."""
+    """List the items to delete, ask for confirmation, and delete them.
+
+    With `on_target`, clean the machine on which the worker runs its jobs, which may be reached over SSH.
+    """
     import sys
 
     from warrener.core.errors import InvalidRequestError
     from warrener.maintenance.site_cleanup import CleanupResult, select_removals
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
-        raise InvalidRequestError("this is no terminal to ask at: give --yes to remove, or --dry-run to look")
+        raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
     is_remote = on_target and bool(settings.jobs_at)
     where = settings.jobs_at if is_remote else str(settings.site_dir)
     with _open_cleaner(settings, is_remote=is_remote) as cleaner:
@@ -86,17 +93,18 @@ def clean_site(
             found = cleaner.scan(retention)
             if cleaner.has_only_unknown_runs:
                 raise InvalidRequestError(
-                    f"the gateway knows none of the runs at {where}, so it may be another deployment's, and nothing"
-                    " is removed: check WARRENER_GATEWAY; if it is the right one, run something at this site first"
+                    f"the gateway knows none of the runs at {where}, so it may belong to another installation; "
+                    "nothing was deleted. Check WARRENER_GATEWAY, and if it is correct, "
+                    "run a workflow at this site first"
                 )
             candidates = select_removals(found, retention, free_bytes)
             if not as_json:
                 _print_candidates(candidates, where, free_bytes)
             if candidates and not (dry_run or yes):
-                typer.confirm("Remove this for good?", abort=True)
+                typer.confirm("Delete these permanently?", abort=True)
             done = CleanupResult() if dry_run else cleaner.remove(candidates)
         except BrokenPipeError:
-            raise  # the reader of the list has seen enough
+            raise  # The reader closed the pipe, which is not a cleanup error.
         except OSError as error:
             raise InvalidRequestError(
                 f"{error.filename or where} cannot be cleaned: {error.strerror or error}"
@@ -141,7 +149,7 @@ def _open_cleaner(settings: Settings, *, is_remote: bool) -> Iterator[SiteCleane
 
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
-    """Read the options; raises Refused."""
+    """Build a retention policy from the options. Raise `InvalidRequestError` if one is invalid."""
     from warrener.core.errors import InvalidRequestError
     from warrener.core.sizes import parse_size
     from warrener.maintenance.site_cleanup import RetentionPolicy
@@ -162,12 +170,12 @@ def parse_retention(older_than: str | None, keep_free: str | None, max_size: str
 def _build_run_end_lookup(
     list_run_completions: Callable[[Sequence[str]], list[RunCompletion]],
 ) -> Callable[[Collection[RunId]], Mapping[RunId, RunCompletion]]:
-    """Ask the gateway which runs are over; without an answer the command ends, and removes no folder."""
+    """Return a function that asks the gateway which runs have finished. If it fails, nothing is deleted."""
     return lambda runs: {end.run: end for end in list_run_completions(list(runs))}
 
 
 def _create_progress_callback() -> Callable[[], None]:
-    """Count files on a terminal, because the cleaning of a large site looks like a hanging command."""
+    """Return a callback that shows a file count on the terminal, so that a long scan does not look like a hang."""
     import sys
     from itertools import count
 
@@ -178,12 +186,12 @@ def _create_progress_callback() -> Callable[[], None]:
     def step() -> None:
         number = next(files)
         if number % _PROGRESS_EVERY_FILES == 0:
-            print(f"\r{number:,} files …", end="\r", file=sys.stderr, flush=True)  # noqa: T201 - the screen
+            print(f"\r{number:,} files …", end="\r", file=sys.stderr, flush=True)  # noqa: T201 - a progress display
 
     return step
 
 
-# ── what is said ────────────────────────────────────────────────────────────────────────────────────────────────
+# Output
 
 
 def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int) -> None:
@@ -191,7 +199,7 @@ def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int
     from warrener_services.cli.formatting.terminal import format_duration, format_one_line, print_line, print_table
 
     if not candidates:
-        print_line(f"Nothing has to go from {where}; {format_size(free_bytes)} are free.")
+        print_line(f"Nothing to delete in {where} ({format_size(free_bytes)} free).")
         return
     rows = [
         (
@@ -202,10 +210,10 @@ def _print_candidates(candidates: Sequence[Removal], where: str, free_bytes: int
         )
         for item in candidates[:_MAX_LISTED_ITEMS]
     ]
-    print_table(("WHAT", "SIZE", "UNNEEDED FOR", "GOES BY"), rows, right=("SIZE",))
+    print_table(("ITEM", "SIZE", "UNUSED FOR", "REASON"), rows, right=("SIZE",))
     if len(candidates) > _MAX_LISTED_ITEMS:
         print_line(f"… and {len(candidates) - _MAX_LISTED_ITEMS:,} more")
-    print_line(f"{_format_totals(candidates)} in {where}; {format_size(free_bytes)} are free now.")
+    print_line(f"{_format_totals(candidates)} in {where}; {format_size(free_bytes)} currently free.")
 
 
 def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
@@ -214,7 +222,7 @@ def _print_summary(candidates: Sequence[Removal], done: CleanupResult) -> None:
     if candidates:
         print_line(f"Removed {_format_totals(done.removed)}.")
     if skipped := len(candidates) - len(done.removed) - len(done.errors):
-        print_stderr(f"warrener: {skipped} stay after all: they are needed again, or went by other hands")
+        print_stderr(f"warrener: skipped {skipped} that are in use again or were already deleted")
     for error in done.errors:
         print_stderr(f"warrener: cannot remove {error}")
 
@@ -224,19 +232,26 @@ def _print_json_result(candidates: Sequence[Removal], done: CleanupResult) -> No
 
     gone = {item.candidate.name for item in done.removed}
     directories = [
-        {**_to_json(item.candidate), "why": item.reason, "removed": item.candidate.name in gone} for item in candidates
+        {**_to_json(item.candidate), "reason": item.reason, "removed": item.candidate.name in gone}
+        for item in candidates
     ]
-    typer.echo(json.dumps({"folders": directories, "trouble": done.errors}, indent=1))
+    typer.echo(json.dumps({"directories": directories, "errors": done.errors}, indent=1))
 
 
 def _to_json(found: CleanupCandidate) -> dict[str, object]:
-    unneeded_s = None if found.idle_s is None else round(found.idle_s, 1)
-    return {"what": found.kind, "name": found.name, "size_bytes": found.size_bytes, "unneeded_s": unneeded_s}
+    idle_s = None if found.idle_s is None else round(found.idle_s, 1)
+    return {"kind": found.kind, "name": found.name, "size_bytes": found.size_bytes, "idle_s": idle_s}
 
 
 def _format_totals(candidates: Sequence[Removal]) -> str:
     from warrener.core.sizes import format_size
 
     size = format_size(sum(item.candidate.size_bytes for item in candidates))
-    kinds = Counter("file" if item.candidate.kind == "input" else "folder" for item in candidates) or {"folder": 0}
-    return " and ".join(f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in kinds.items()) + f" with {size}"
+    kinds = Counter("file" if item.candidate.kind == "input" else "directory" for item in candidates) or {
+        "directory": 0
+    }
+    plurals = {"file": "files", "directory": "directories"}
+    return (
+        " and ".join(f"{count:,} {kind if count == 1 else plurals[kind]}" for kind, count in kinds.items())
+        + f" ({size})"
+    )

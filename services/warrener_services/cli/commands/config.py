@@ -1,7 +1,4 @@
-"""`warrener settings`: the settings of this host's programs, and the presets.
-
-`warrener config`: the settings that can change while programs run.
-"""
+"""`warrener config`: show this host's settings, and override settings in all running services."""
 
 from __future__ import annotations
 
@@ -11,27 +8,47 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
 
 
-_SETTINGS_EPILOG = """\
+_SETTINGS_EPILOG = """
 [bold]Examples[/bold]
-  warrener settings                    # every setting, its value, and who says so
-  warrener settings lease              # what it means, and what more of it costs
-  warrener settings --preset fleet     # what a preset changes, as lines for a file of the environment
+  warrener config show                   # all settings, with their sources
+  warrener config show lease             # explain one setting
+  warrener config show --preset fleet    # print a preset's variables
 """
 
 
+_EPILOG = """
+[bold]Examples[/bold]
+  warrener config                  # the settings on this host
+  warrener config set log debug    # override it in running services
+  warrener config unset log
+
+[bold]Settings are environment variables. The main ones are[/bold]
+  WARRENER_STATE                     the directory for all local state
+  WARRENER_GATEWAY, WARRENER_TOKEN   the gateway's URL and access token
+  WARRENER_BROKER, WARRENER_STORE    RabbitMQ and PostgreSQL, for a cluster
+  WARRENER_GOSSIP, WARRENER_KEYS     Serf and its keys, for a cluster
+
+Most settings are read only at startup. `warrener config show NAME` says whether a setting can be overridden.
+"""
+
+config = create_group("Show settings, and override them in running services.", _EPILOG)
+
+
+@config.command("show", epilog=_SETTINGS_EPILOG)
 def show_settings(
-    name: Annotated[str, typer.Argument(metavar="[NAME]", help="One setting, such as lease.")] = "",
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The setting to explain, e.g. lease.")] = "",
     *,
     preset: Annotated[str, typer.Option(metavar="NAME", help="Show a preset: laptop, lab or fleet.")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Show the settings that programs started here would have."""
+    """Show the settings that a service started on this host would use."""
     from warrener.config.settings import Settings
 
     if preset:
@@ -55,7 +72,7 @@ def _print_preset(name: str, *, as_json: bool) -> None:
     if as_json:
         print_json(changes)
         return
-    print_line(f"# WARRENER_PRESET={name} is short for" if changes else f"# {name} has the defaults")
+    print_line(f"# WARRENER_PRESET={name} is equivalent to" if changes else f"# {name} uses the defaults")
     for setting, value in changes.items():
         print_line(f"WARRENER_{setting.upper()}={value}")
 
@@ -72,12 +89,12 @@ def _print_settings(settings: Settings, *, as_json: bool) -> None:
     for group in SETTING_GROUPS.values():
         print_line((group.__doc__ or "").strip())
         rows = [(name, values[name], sources[name]) for name in list_setting_names(group)]
-        print_table(("SETTING", "VALUE", "FROM"), rows)
+        print_table(("SETTING", "VALUE", "SOURCE"), rows)
         print_line()
     print_line(
-        "`warrener settings NAME` explains one. Each is the variable WARRENER_<NAME> of the programs that you start."
+        "Set a value with the environment variable WARRENER_<NAME>. `warrener config show NAME` explains a setting."
     )
-    print_line("The values of `warrener config list` go before these.")
+    print_line("Overrides (`warrener config list`) take precedence over these values.")
 
 
 def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
@@ -109,15 +126,15 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     print_line(get_descriptions()[name])
     print_line(f"Default: {default or 'not set'}." + "".join(f" {preset}: {text}." for preset, text in presets.items()))
     if name in DYNAMIC_SETTINGS:
-        print_line(f"It can change while programs run: warrener config set {name} VALUE")
+        print_line(f"To change it without a restart: warrener config set {name} VALUE")
         if (configured := _fetch_dynamic_value(name)) is None:
-            print_line("The values of `warrener config list` go before it.")
+            print_line("An override (`warrener config list`) takes precedence over this value.")
         else:
-            print_line(f"Running programs have {configured} instead: that is configured for all of them.")
+            print_line(f"Running services use the override {configured} instead.")
 
 
 def _fetch_dynamic_value(name: str) -> str | None:
-    """Return the value that is configured for all programs; None if there is none, or no gateway tells it."""
+    """Return a setting's override, or `None` if it has none or the gateway is unavailable."""
     from warrener.client.sync_client import Client
     from warrener.config.dynamic import DYNAMIC_SETTINGS
     from warrener.core.errors import WarrenerError
@@ -132,48 +149,32 @@ def _fetch_dynamic_value(name: str) -> str | None:
 
 
 def _get_setting_source(settings: Settings, name: str) -> str:
-    """Name the source of a setting's value."""
+    """Describe where a setting's value comes from."""
     from warrener.config.base import PRESETS
     from warrener.config.secret_files import FILE_SUFFIX
 
     variable = f"WARRENER_{name.upper()}"
     if os.environ.get(variable + FILE_SUFFIX):
-        return f"the file of {variable}{FILE_SUFFIX}"
+        return f"the file in {variable}{FILE_SUFFIX}"
     if variable in os.environ:
         return "the environment"
     return f"preset {settings.preset}" if name in PRESETS[settings.preset] else "default"
 
 
-_EPILOG = """\
-[bold]Examples[/bold]
-  warrener config set log debug     # every program with an agent, within seconds
-  warrener config list
-  warrener config unset log         # as each program's own WARRENER_LOG says
-
-  warrener config set keep_runs 90d
-
-Most settings are read once, when a program starts: [bold]warrener settings NAME[/bold] says which can change.
-"""
-
-config = typer.Typer(
-    help="Change settings of all programs while they run.",
-    epilog=_EPILOG,
-    no_args_is_help=True,
-    rich_markup_mode="rich",
-)
-
-SettingArgument = Annotated[str, typer.Argument(metavar="NAME", help="A setting, such as log.")]
+SettingArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of a setting, e.g. log.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command("settings", epilog=_SETTINGS_EPILOG, rich_help_panel="Programs")(show_settings)
-    app.add_typer(config, name="config", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.root.add_typer(config, name="config")
 
 
 @config.command("list")
 def list_configured(*, as_json: JsonOption = False) -> None:
-    """List the configured settings."""
+    """List the overrides that apply to all services.
+
+    Example: warrener config list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
 
@@ -182,7 +183,7 @@ def list_configured(*, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(found)
     elif not found:
-        print_line("Nothing is configured: every program lives by its own settings.")
+        print_line("No overrides are set. Each service uses its own settings.")
     else:
         print_table(
             ("NAME", "VALUE", "VERSION", "CHANGED"),
@@ -195,7 +196,10 @@ def list_configured(*, as_json: JsonOption = False) -> None:
 def set_value(
     name: SettingArgument, value: Annotated[str, typer.Argument(metavar="VALUE")], *, as_json: JsonOption = False
 ) -> None:
-    """Configure a setting for all programs."""
+    """Override a setting in all services, without a restart.
+
+    Example: warrener config set log debug
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -205,14 +209,17 @@ def set_value(
         print_json(done)
         return
     print_line(
-        f"{done.name} is {done.value}, version {done.version}."
-        " `warrener up` and programs with an agent take it over in seconds."
+        f"{done.name} is {done.value}, version {done.version}. "
+        "`warrener up` and services with a Serf agent apply it within seconds."
     )
 
 
 @config.command("unset")
 def unset(name: SettingArgument, *, as_json: JsonOption = False) -> None:
-    """Let each program's own setting hold again."""
+    """Remove an override, so that each service uses its own value again.
+
+    Example: warrener config unset log
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -221,4 +228,4 @@ def unset(name: SettingArgument, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(done)
         return
-    print_line(f"{done.name} is as each program's own settings say, version {done.version}.")
+    print_line(f"{done.name} is no longer overridden, version {done.version}.")

@@ -1,35 +1,29 @@
-"""`warrener triggers` and `warrener sources`."""
+"""`warrener data triggers` and `warrener events sources`: manage the two types of event consumer."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import (
-    CountOption,
-    JsonOption,
-    ProjectOption,
-    add_command_group,
-    fetch_all_pages,
-    print_result,
-)
+from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.options import CountOption, JsonOption, ProjectOption, fetch_all_pages, print_result
 
 if TYPE_CHECKING:
     from warrener.api.data import ConsumerAction, ConsumerType
 
 _TRIGGERS_EPILOG = r"""
-[bold]A deployed workflow with a trigger[/bold]
+[bold]Declare a trigger in a deployed workflow[/bold]
   on: {datasets: \[sst/*], params: {day: "{{ partition }}"}}
 
 [bold]Examples[/bold]
-  warrener triggers history maps   # each announcement: its run, or why it has none
-  warrener triggers pause maps     # it keeps its offset, and misses nothing
+  warrener data triggers history maps   # which announcements started a run
+  warrener data triggers pause maps     # queue announcements until resumed
 """
 _SOURCES_EPILOG = """
-[bold]sources.yaml[/bold]
+[bold]Define sources in a file, such as sources.yaml[/bold]
   sources:
     granules:
       filter: event.size > 0
@@ -37,45 +31,49 @@ _SOURCES_EPILOG = """
       map: {announce: "sst/{{ event.day }}"}
 
 [bold]Examples[/bold]
-  warrener sources apply sources.yaml
-  warrener sources history granules --outcome dead
-  warrener sources replay granules
+  warrener events sources apply sources.yaml
+  warrener events sources history granules --outcome dead
+  warrener events sources replay granules
 """
-_ConsumerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A source, or the workflow of a trigger.")]
-_OffsetsArgument = Annotated[list[int] | None, typer.Argument(metavar="[OFFSET]...", help="Default: all dead letters.")]
+_ConsumerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A source, or a trigger's workflow.")]
+_OffsetsArgument = Annotated[list[int] | None, typer.Argument(metavar="OFFSET", help="Default: all dead letters.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    add_command_group(
-        app,
-        "triggers",
-        "Show and steer the triggers of deployed workflows.",
-        _TRIGGERS_EPILOG,
-        _ConsumerCommands("trigger").get_commands(),
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    triggers = _ConsumerCommands("trigger", "warrener data triggers").create_group(
+        "Manage the triggers that start runs when new data arrives.", _TRIGGERS_EPILOG
     )
-    commands: dict[str, Callable[..., None]] = {
-        **_ConsumerCommands("source").get_commands(),
-        "apply": apply,
-        "remove": remove,
-    }
-    add_command_group(app, "sources", "Describe, show and steer the sources of events.", _SOURCES_EPILOG, commands)
+    groups.data.add_typer(triggers, name="triggers")
+    sources = _ConsumerCommands("source", "warrener events sources").create_group(
+        "Manage the sources that filter and map incoming events.", _SOURCES_EPILOG
+    )
+    sources.command()(apply)
+    sources.command()(delete)
+    groups.events.add_typer(sources, name="sources")
 
 
 class _ConsumerCommands:
-    """The commands that triggers and sources have in common."""
+    """The commands that triggers and sources share. `command` is the command line of their group."""
 
-    def __init__(self, consumer_type: ConsumerType) -> None:
+    def __init__(self, consumer_type: ConsumerType, command: str) -> None:
         self._consumer_type = consumer_type
+        self._command = command
 
-    def get_commands(self) -> dict[str, Callable[..., None]]:
-        return {
-            "list": self.overview,
-            **{item.__name__: item for item in (self.history, self.pause, self.resume, self.replay, self.discard)},
-        }
+    def create_group(self, help_text: str, epilog: str) -> typer.Typer:
+        """Create the group. The methods' docstrings are templates for the help of its commands."""
+        group = create_group(help_text, epilog)
+        others = (self.history, self.pause, self.resume, self.replay, self.discard)
+        for name, method in {"list": self.overview, **{item.__name__: item for item in others}}.items():
+            text = (method.__doc__ or "").format(type=self._consumer_type, command=self._command)
+            group.command(name, help=text)(method)
+        return group
 
     def overview(self, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-        """List them, with how far they are behind and what they have decided."""
+        """List each {type} with its lag and its event counts.
+
+        Example: {command} list
+        """
         from warrener.client.sync_client import Client
         from warrener_services.cli.formatting.terminal import (
             format_age,
@@ -92,7 +90,7 @@ class _ConsumerCommands:
             )
         if as_json or not found:
             print_json(found) if as_json else print_line(
-                f"There is no {self._consumer_type}; see `warrener {self._consumer_type}s --help`."
+                f"There are no {self._consumer_type}s. See `{self._command} --help`."
             )
             return
         rows = [
@@ -104,19 +102,24 @@ class _ConsumerCommands:
             )
             for item in found
         ]
-        print_table((self._consumer_type.upper(), "BEHIND", "EVENTS", "STATE"), rows, right=["BEHIND"])
+        print_table((self._consumer_type.upper(), "LAG", "EVENTS", "STATE"), rows, right=["LAG"])
 
     def history(
         self,
         name: _ConsumerArgument,
         *,
-        outcome: Annotated[str | None, typer.Option(help="Only these, such as dead, held or taken.")] = None,
-        before: Annotated[int | None, typer.Option(help="Only those before this offset.")] = None,
+        outcome: Annotated[str | None, typer.Option(help="Only this outcome, e.g. dead, held or taken.")] = None,
+        before: Annotated[int | None, typer.Option(help="Only events before this offset.")] = None,
         count: CountOption = 20,
         project: ProjectOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Show what became of the latest events; `-n 1 --json` has a whole body."""
+        """Show the latest events of a {type} and their outcomes.
+
+        Use `-n 1 --json` to see an event's full body.
+
+        Example: {command} history NAME --outcome dead
+        """
         from warrener.client.sync_client import Client
         from warrener_services.cli.formatting.terminal import (
             format_age,
@@ -131,7 +134,7 @@ class _ConsumerCommands:
                 self._consumer_type, name, project=project, outcome=outcome, before=before, limit=count
             )
         if as_json or not found:
-            print_json(found) if as_json else print_line(f"{name} has no such events.")
+            print_json(found) if as_json else print_line(f"{name} has no matching events.")
             return
         rows = [
             (
@@ -143,15 +146,21 @@ class _ConsumerCommands:
             )
             for item in found
         ]
-        print_table(("OFFSET", "CAME", "EVENT", "OUTCOME", "RUN, OR WHY"), rows, right=["OFFSET"])
+        print_table(("OFFSET", "RECEIVED", "EVENT", "OUTCOME", "RUN OR REASON"), rows, right=["OFFSET"])
 
     def pause(self, name: _ConsumerArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-        """Let its events wait; it keeps its offset."""
-        self._send_action(name, "pause", None, project, "{name} is paused; its events wait.", as_json=as_json)
+        """Pause a {type}. Its events are queued until it is resumed.
+
+        Example: {command} pause NAME
+        """
+        self._send_action(name, "pause", None, project, "{name} is paused. New events are queued.", as_json=as_json)
 
     def resume(self, name: _ConsumerArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-        """Go on behind its offset."""
-        self._send_action(name, "resume", None, project, "{name} goes on.", as_json=as_json)
+        """Resume a {type} from where it was paused.
+
+        Example: {command} resume NAME
+        """
+        self._send_action(name, "resume", None, project, "{name} is resumed.", as_json=as_json)
 
     def replay(
         self,
@@ -161,9 +170,12 @@ class _ConsumerCommands:
         project: ProjectOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Take dead letters again, by the present rule."""
+        """Process dead letters again with the {type}'s current definition.
+
+        Example: {command} replay NAME
+        """
         self._send_action(
-            name, "replay", offsets, project, "Dead letters that {name} takes again: {number:,}.", as_json=as_json
+            name, "replay", offsets, project, "Dead letters of {name} replayed: {number:,}.", as_json=as_json
         )
 
     def discard(
@@ -174,40 +186,46 @@ class _ConsumerCommands:
         project: ProjectOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Give dead letters up."""
+        """Discard the dead letters of a {type}.
+
+        Example: {command} discard NAME 17
+        """
         self._send_action(
-            name, "discard", offsets, project, "Dead letters that {name} has dropped: {number:,}.", as_json=as_json
+            name, "discard", offsets, project, "Dead letters of {name} discarded: {number:,}.", as_json=as_json
         )
 
     def _send_action(
         self,
         name: str,
-        what: ConsumerAction,
+        action: ConsumerAction,
         offsets: Sequence[int] | None,
         project: str | None,
-        says: str,
+        message: str,
         *,
         as_json: JsonOption = False,
     ) -> None:
         from warrener.client.sync_client import Client
 
         with Client() as client:
-            if what in ("pause", "resume"):
-                set_paused = client.pause_consumer if what == "pause" else client.resume_consumer
+            if action in ("pause", "resume"):
+                set_paused = client.pause_consumer if action == "pause" else client.resume_consumer
                 done = set_paused(self._consumer_type, name, project=project)
             else:
-                send = client.replay_deliveries if what == "replay" else client.discard_deliveries
+                send = client.replay_deliveries if action == "replay" else client.discard_deliveries
                 done = send(self._consumer_type, name, offsets=offsets or (), project=project)
-        print_result(done, says.format(name=name, number=done.number), as_json=as_json)
+        print_result(done, message.format(name=name, number=done.number), as_json=as_json)
 
 
 def apply(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Sources (YAML).")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A YAML file that defines sources.")],
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Let the sources of a file hold; others stay as they are."""
+    """Create or update the sources in a file. Other sources are unchanged.
+
+    Example: warrener events sources apply sources.yaml
+    """
     from warrener.client.sync_client import Client
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.spec.triggers import parse_sources
@@ -217,14 +235,17 @@ def apply(
         applied = client.apply_sources(load_config_file(file, parse_sources), dry_run=dry_run)
     for warning in applied.warnings:
         print_stderr(f"warning: {warning}")
-    end = "Nothing was changed." if dry_run or not applied.changes else "The sources hold."
+    end = "Nothing was changed." if dry_run or not applied.changes else "The changes were applied."
     print_result(applied, "\n".join([*applied.changes, end]), as_json=as_json)
 
 
-def remove(name: _ConsumerArgument, *, as_json: JsonOption = False) -> None:
-    """Remove a source that has decided on all of its events."""
+def delete(name: _ConsumerArgument, *, as_json: JsonOption = False) -> None:
+    """Delete a source that has processed all its events.
+
+    Example: warrener events sources delete granules
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
         done = client.remove_source(name)
-    print_result(done, f"{name} is removed.", as_json=as_json)
+    print_result(done, f"Deleted source {name}.", as_json=as_json)

@@ -1,4 +1,4 @@
-"""`warrener announce`, `retract` and `datasets`."""
+"""`warrener data`: list, announce, check and retract versions of data sets."""
 
 from __future__ import annotations
 
@@ -8,53 +8,45 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import (
-    DATA_PANEL,
     CountOption,
     JsonOption,
     ProjectOption,
     ReasonOption,
-    add_command_group,
     fetch_all_pages,
 )
 
 if TYPE_CHECKING:
     from warrener.api.data import DatasetDetailView, PartitionView
 
-_EPILOG = """\
-[bold]Examples[/bold]
-  warrener announce sst/2026-03-01 --uri file:/data/sst-0301.nc
-  warrener datasets show sst                     # versions, and what they start
-  warrener datasets show maps/2026-03-01 --upstream
-  warrener datasets check sst/2026-03-01 --passed range
-"""
-PartitionArgument = Annotated[str, typer.Argument(metavar="NAME[/PARTITION]", help="As in sst/2026-03-01.")]
-VersionOption = Annotated[int | None, typer.Option(min=1, help="The version; default: the newest.")]
+
+PartitionArgument = Annotated[str, typer.Argument(metavar="NAME[/PARTITION]", help="For example, sst/2026-03-01.")]
+VersionOption = Annotated[int | None, typer.Option(min=1, help="The version number. Default: the latest.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    for command in (announce, retract):
-        app.command(epilog=_EPILOG, rich_help_panel=DATA_PANEL)(command)
-    add_command_group(
-        app,
-        "datasets",
-        "Show data sets, their versions and their lineage.",
-        _EPILOG,
-        {"list": list_datasets, "show": show, "check": check},
-    )
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.data.command("list")(list_datasets)
+    for command in (show, announce, check, retract):
+        groups.data.command()(command)
 
 
 def announce(
     dataset: PartitionArgument,
     *,
-    digest: Annotated[str, typer.Option(help="A checksum of its content.")] = "",
-    uri: Annotated[str, typer.Option(help="Where it lies.")] = "",
-    key: Annotated[str | None, typer.Option(help="With the same key again, no new version is made.")] = None,
+    digest: Annotated[str, typer.Option(help="A checksum of the data.")] = "",
+    uri: Annotated[str, typer.Option(help="The location of the data.")] = "",
+    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it creates no new version.")] = None,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Announce a new version of a partition: triggers start runs, and tasks that await it go on."""
+    """Announce a new version of a partition.
+
+    This fires the data set's triggers, and wakes the tasks that wait for it.
+
+    Example: warrener data announce sst/2026-03-01 --uri file:/data/sst-0301.nc
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
@@ -69,37 +61,50 @@ def retract(
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take a version back: nothing starts by it any more, and results made from it leave the cache."""
+    """Withdraw a version of a partition.
+
+    The version no longer starts any work, and cached results based on it are invalidated.
+
+    Example: warrener data retract sst/2026-03-01 --reason "bad calibration"
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
         _print_version(client.retract(dataset, version=version, reason=reason, project=project), as_json=as_json)
     if not as_json:
-        typer.echo(f"Versions that were made from it stay: `warrener datasets show {dataset} --downstream`.")
+        typer.echo(f"Derived versions are not retracted. To list them: warrener data show {dataset} --downstream")
 
 
 def check(
     dataset: PartitionArgument,
     *,
-    passed: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that it has passed.")] = None,
-    warned: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="One that only warns the admins.")] = None,
-    failed: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="One that blocks it.")] = None,
+    passed: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that passed.")] = None,
+    warned: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that only warns admins.")] = None,
+    failed: Annotated[
+        list[str] | None, typer.Option(metavar="CHECK", help="A failed check; blocks the version.")
+    ] = None,
     version: VersionOption = None,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Add the results of checks to a version."""
+    """Record the results of quality checks for a version.
+
+    Example: warrener data check sst/2026-03-01 --passed range
+    """
     from warrener.client.sync_client import Client
 
     results = {"passed": passed, "warned": warned, "failed": failed}
     if not (checks := {name: result for result, names in results.items() for name in names or ()}):
-        raise InvalidRequestError("name a check and its result: --passed NAME, --warned NAME or --failed NAME")
+        raise InvalidRequestError("specify at least one check with --passed NAME, --warned NAME or --failed NAME")
     with Client() as client:
         _print_version(client.check_dataset(dataset, checks, version=version, project=project), as_json=as_json)
 
 
 def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-    """List the data sets."""
+    """List the data sets.
+
+    Example: warrener data list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import (
         format_age,
@@ -115,7 +120,7 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
         )
     if as_json or not found:
         print_json(found) if as_json else print_line(
-            "There is no data set. `warrener announce` and `produces:` make one."
+            "There are no data sets. Create one with `warrener data announce`, or with `produces:` in a task."
         )
         return
     rows = [
@@ -133,14 +138,17 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
 def show(
     dataset: PartitionArgument,
     *,
-    upstream: Annotated[bool, typer.Option("--upstream", help="The versions that it was made from.")] = False,
-    downstream: Annotated[bool, typer.Option("--downstream", help="The versions that were made from it.")] = False,
+    upstream: Annotated[bool, typer.Option("--upstream", help="Show the versions that it derives from.")] = False,
+    downstream: Annotated[bool, typer.Option("--downstream", help="Show the versions derived from it.")] = False,
     version: VersionOption = None,
     count: CountOption = 20,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the versions of a data set, who made them, and the workflows that a new one would start."""
+    """Show a data set's versions, producers, consumers and lineage.
+
+    Example: warrener data show maps/2026-03-01 --upstream
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import (
         format_age,
@@ -151,7 +159,7 @@ def show(
     )
 
     if upstream and downstream:
-        raise InvalidRequestError("ask for one of --upstream and --downstream")
+        raise InvalidRequestError("use either --upstream or --downstream, not both")
     lineage = "upstream" if upstream else "downstream" if downstream else None
     with Client() as client:
         view = client.get_dataset(dataset, project=project, version=version, lineage=lineage, limit=count)
@@ -182,13 +190,13 @@ def show(
             )
             for item in view.newest
         ]
-        print_table(("PARTITION", "VERSION", "STATE", "ANNOUNCED", "BY", "TAKEN BY"), rows, right=["VERSION"])
+        print_table(("PARTITION", "VERSION", "STATE", "ANNOUNCED", "BY", "CONSUMED BY"), rows, right=["VERSION"])
     elif view.versions:
-        print_line(f"{dataset} has none.")
+        print_line(f"{dataset} has no versions.")
 
 
 def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator[str]:
-    """Yield a line for each version of a lineage; one that comes again is not unfolded again."""
+    """Yield one line per version in a lineage tree. A version that appears twice is expanded only once."""
     stack, seen = [(0, view.lineage[0])], set[int]()
     while stack:
         depth, item = stack.pop()

@@ -1,4 +1,4 @@
-"""`warrener parked`: messages that no program could handle, and their way back."""
+"""`warrener admin dead-letters`: inspect, replay and delete messages that could not be processed."""
 
 from __future__ import annotations
 
@@ -6,42 +6,40 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener parked list
-  warrener parked show 7        # why, from where, and its body
-  warrener parked replay 7      # publish it again
-  warrener parked drop 7
+  warrener admin dead-letters list
+  warrener admin dead-letters show 7
+  warrener admin dead-letters replay 7
 
-A message is parked when it cannot be read, is not signed, or has failed three times.
+A message becomes a dead letter if it is malformed or unsigned, or if handling it fails three times.
 """
 
 DeadLetterIdArgument = Annotated[
-    int, typer.Argument(metavar="NUMBER", help="As `warrener parked list` shows it.", min=1)
+    int, typer.Argument(metavar="ID", help="An ID from `warrener admin dead-letters list`.", min=1)
 ]
 
-dead_letters = typer.Typer(
-    help="Look after parked messages.",
-    epilog=_EPILOG,
-    no_args_is_help=True,
-    rich_markup_mode="rich",
-)
+dead_letters = create_group("Inspect, replay and delete messages that could not be processed.", _EPILOG)
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(dead_letters, name="parked", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(dead_letters, name="dead-letters")
 
 
 @dead_letters.command("list")
 def list_dead_letters(
     *,
-    limit: Annotated[int, typer.Option(min=1, max=1000)] = 50,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="The maximum number of messages.")] = 50,
     as_json: JsonOption = False,
 ) -> None:
-    """List parked messages, newest first."""
+    """List dead letters, newest first.
+
+    Example: warrener admin dead-letters list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_table
 
@@ -50,31 +48,36 @@ def list_dead_letters(
     if as_json:
         print_json(found)
     elif not found:
-        print_line("Nothing is parked.")
+        print_line("There are no dead letters.")
     else:
         print_table(
-            ("NUMBER", "KIND", "CAME FROM", "PARKED", "WHY"),
+            ("ID", "KIND", "ORIGIN", "WHEN", "REASON"),
             [
                 (str(item.id), item.kind, f"{item.exchange} {item.routing_key}", format_age(item.at), item.reason)
                 for item in found
             ],
-            right=("NUMBER",),
+            right=("ID",),
         )
 
 
 @dead_letters.command()
-def show(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
-    """Show a parked message with its body."""
+def show(message_id: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
+    """Show a dead letter's reason, headers and body.
+
+    Example: warrener admin dead-letters show 7
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_json, print_line
 
     with Client() as client:
-        message = client.get_dead_letter(number)
+        message = client.get_dead_letter(message_id)
     if as_json:
         print_json(message)
         return
-    print_line(f"message  {message.id}, {message.kind}, {message.size_bytes} bytes, parked {format_age(message.at)}")
-    print_line(f"why      {format_one_line(message.reason, 1000)}")
+    print_line(
+        f"message  {message.id}, {message.kind}, {message.size_bytes} bytes, dead-lettered {format_age(message.at)}"
+    )
+    print_line(f"reason   {format_one_line(message.reason, 1000)}")
     print_line(f"from     {message.exchange} {message.routing_key}")
     for name, value in message.headers.items():
         print_line(f"header   {format_one_line(name)}: {format_one_line(value)}")
@@ -83,13 +86,16 @@ def show(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
 
 
 @dead_letters.command()
-def replay(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
-    """Publish a parked message again to where it came from."""
+def replay(message_id: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
+    """Publish a dead letter to its original exchange again.
+
+    Example: warrener admin dead-letters replay 7
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        message = client.replay_dead_letter(number)
+        message = client.replay_dead_letter(message_id)
     if as_json:
         print_json(message)
         return
@@ -97,14 +103,17 @@ def replay(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None
 
 
 @dead_letters.command()
-def drop(number: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
-    """Drop a parked message for good."""
+def delete(message_id: DeadLetterIdArgument, *, as_json: JsonOption = False) -> None:
+    """Delete a dead letter permanently.
+
+    Example: warrener admin dead-letters delete 7
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        message = client.delete_dead_letter(number)
+        message = client.delete_dead_letter(message_id)
     if as_json:
         print_json(message)
         return
-    print_line(f"Message {message.id} was dropped.")
+    print_line(f"Message {message.id} was deleted.")

@@ -1,4 +1,4 @@
-"""`warrener deploy` and `warrener undeploy`."""
+"""`warrener deploy` and `warrener workflows undeploy`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
@@ -29,36 +30,35 @@ _EPILOG = r"""
 [bold]Examples[/bold]
   warrener deploy nightly.yaml --dry-run
   warrener deploy workflows/*.yaml
-  warrener deploy nightly.yaml --folder . --env prod
+  warrener deploy nightly.yaml --dir . --env prod
   warrener deploy git+https://example.org/lab/plots.git@4f2a9c1 nightly.yaml
 
-Behind git+URL@COMMIT, files are those of that commit (default: workflow.yaml), and all its files are the code of jobs.
-
-All files are checked before the first is deployed. Runs keep the version that they began with.
+With git+URL@COMMIT, the workflow files (default: workflow.yaml) are read from that commit, and all files of the \
+commit are uploaded for the jobs. All workflows are validated before any is deployed. Existing runs keep their version.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_EPILOG, rich_help_panel="Schedules")(deploy)
-    app.command(rich_help_panel="Schedules")(undeploy)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.root.command(epilog=_EPILOG)(deploy)
+    groups.workflows.command()(undeploy)
 
 
 def deploy(
-    files: Annotated[list[str], typer.Argument(metavar="FILE...", help="Workflows (YAML); - reads one from stdin.")],
+    files: Annotated[list[str], typer.Argument(metavar="FILE", help="Workflow files (YAML), or - for stdin.")],
     *,
-    owner: Annotated[str | None, typer.Option(help="The owner of their runs; default: as before, else you.")] = None,
+    owner: Annotated[str | None, typer.Option(help="The owner of the runs. Default: unchanged, or you.")] = None,
     project: WorkflowProjectOption = None,
-    folder: CodeDirOption = None,
+    code_dir: CodeDirOption = None,
     env: EnvOption = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Keep workflows under their names, and let their schedules fire; shows first what changes."""
+    """Register workflows and activate their schedules and triggers."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    definitions, package = _read_with_code(files, folder, env)
+    definitions, package = _read_with_code(files, code_dir, env)
     problems, found = list[str](), {}
     with Client() as client:
         for file, definition in definitions.items():
@@ -85,13 +85,18 @@ def deploy(
 
 
 def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
-    """End the schedule and the backfills of a workflow; its runs go on, and its history stays."""
+    """Remove a deployed workflow, and stop its schedule and backfills.
+
+    Active runs continue, and the history is kept.
+
+    Example: warrener workflows undeploy nightly
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         view = client.undeploy(workflow, project=project)
-    print_json(view) if as_json else print_line(f"{workflow} is not deployed any more.")
+    print_json(view) if as_json else print_line(f"{workflow} is no longer deployed.")
 
 
 def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> str:
@@ -113,7 +118,7 @@ def _read_with_code(
     sources: list[Path | str] = [path for path in files if path.startswith(GIT_PREFIX)]
     sources += [] if directory is None else [directory]
     if len(sources) > 1:
-        raise InvalidRequestError("code comes from one place: give one git+URL@COMMIT, or --folder")
+        raise InvalidRequestError("specify only one source of code: either one git+URL@COMMIT, or --dir")
     with prepare_attachments(sources[0] if sources else None, env) as attachments:
         return _read_definitions(
             [path for path in files if not path.startswith(GIT_PREFIX)] or ["workflow.yaml"], attachments
@@ -131,7 +136,7 @@ def _read_definitions(files: Sequence[str], attachments: SubmitAttachments) -> d
             )
             if first.setdefault(definition.name, file) != file:
                 problems.append(
-                    f"{file}: {first[definition.name]} is the workflow {definition.name} too; rename one of them"
+                    f"{file}: {first[definition.name]} also defines the workflow {definition.name}; rename one of them"
                 )
     if problems:
         raise InvalidWorkflowError(problems)

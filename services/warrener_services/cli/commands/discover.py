@@ -1,4 +1,4 @@
-"""`warrener find`: the addresses of a deployment, from gossip."""
+"""`warrener admin discover`: look up an installation's addresses through Serf."""
 
 from __future__ import annotations
 
@@ -6,33 +6,35 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
     from warrener.membership.discovery import InstallationAddresses
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener find meadow:7946      # any member's address; needs orders.pub and gossip.key of WARRENER_KEYS
-  warrener find                  # through the agent of WARRENER_GOSSIP
+  warrener admin discover meadow:7946   # query any cluster member
+  warrener admin discover               # query the agent in WARRENER_GOSSIP
 
-Addresses come without users and passwords. A program started with WARRENER_JOIN=meadow:7946 asks the same.
+WARRENER_KEYS must contain orders.pub and gossip.key. The addresses never include credentials. A service started with \
+WARRENER_JOIN=meadow:7946 does the same lookup.
 """
 _DISCOVERY_TIMEOUT_S = 20.0
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel="Programs")(find)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.command(epilog=_EPILOG)(discover)
 
 
-def find(
-    member: Annotated[str | None, typer.Argument(metavar="HOST:PORT", help="A member of the gossip pool.")] = None,
+def discover(
+    member: Annotated[str | None, typer.Argument(metavar="HOST:PORT", help="Any Serf member of the cluster.")] = None,
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Ask gossip for the addresses of broker, store and gateway."""
+    """Look up the broker, database and gateway addresses through Serf."""
     import asyncio
 
     from warrener.config.settings import Settings
@@ -45,9 +47,8 @@ def find(
         found = asyncio.run(_discover(Settings.read(), member))
     except TimeoutError:
         raise UnavailableError(
-            f"no member has said within {_DISCOVERY_TIMEOUT_S:g} s where the deployment is; "
-            "check that this member is up, and"
-            " that `warrener serve gossip` with orders.key runs in its pool"
+            f"no cluster member answered within {_DISCOVERY_TIMEOUT_S:g} s; check that this member is up, "
+            "and that `warrener serve gossip` is running in its cluster with orders.key"
         ) from None
     if as_json:
         print_json(found.model_dump(mode="json", exclude={"kind"}))
@@ -55,7 +56,7 @@ def find(
     for name, value in (
         ("broker", found.broker), ("store", found.store), ("gateway", found.gateway), ("seeds", ", ".join(found.seeds)),
     ):  # fmt: skip
-        print_line(f"{name:<8} {value or '(not told)'}")
+        print_line(f"{name:<8} {value or '(unknown)'}")
 
 
 async def _discover(settings: Settings, member: str | None) -> InstallationAddresses:
@@ -64,7 +65,7 @@ async def _discover(settings: Settings, member: str | None) -> InstallationAddre
     from contextlib import AsyncExitStack
     from pathlib import Path
 
-    from warrener.membership.discovery import discover_installation as found_in
+    from warrener.membership.discovery import discover_installation
     from warrener.membership.factory import open_membership
     from warrener.membership.serf.agent import run_agent
     from warrener.membership.serf.agent_config import build_query_agent_config
@@ -74,11 +75,11 @@ async def _discover(settings: Settings, member: str | None) -> InstallationAddre
     async with AsyncExitStack() as stack, asyncio.timeout(_DISCOVERY_TIMEOUT_S):
         url = settings.gossip
         if member is not None:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="warrener-find-")))
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="warrener-discover-")))
             agent = await stack.enter_async_context(
                 run_agent(await build_query_agent_config(settings, member, directory))
             )
             url = agent.url
         membership = open_membership(url)
         stack.push_async_callback(membership.close)
-        return await found_in(membership, verifier)
+        return await discover_installation(membership, verifier)

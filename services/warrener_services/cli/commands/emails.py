@@ -1,4 +1,4 @@
-"""`warrener notify`."""
+"""`warrener admin emails`: manage the addresses to which owners' notifications are sent."""
 
 from __future__ import annotations
 
@@ -6,58 +6,32 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 _EPILOG = r"""
-[bold]At the top of a workflow[/bold]
+[bold]Request emails in a workflow[/bold]
   notify: {on: \[ended, failed, late], to: owner}
 
-[bold]Once for each owner[/bold]
-  warrener notify set ada@example.org --owner ada   # an admin; mails a code
-  warrener notify confirm CODE                      # the reader of that mail
+[bold]Register each owner's address once[/bold]
+  warrener admin emails set ada@example.org --owner ada   # emails a code
+  warrener admin emails confirm CODE                      # by the recipient
 """
 
-notify = typer.Typer(help="The addresses at which owners hear of their runs.", epilog=_EPILOG, no_args_is_help=True)
+emails = create_group("Manage the email addresses for run notifications.", _EPILOG)
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(notify, name="notify", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(emails, name="emails")
 
 
-@notify.command("set")
-def set_address(
-    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="As ada@example.org.")],
-    *,
-    owner: Annotated[str | None, typer.Option(help="The owner whose mails go there.")] = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Mail a code to the new address of an owner; an earlier address holds until it is confirmed. For admins."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
-        view = client.set_email_address(address, owner=owner)
-    message = f"A code for `warrener notify confirm` goes to {address}; `warrener notify list` says how the mail went."
-    print_json(view) if as_json else print_line(message)
-
-
-@notify.command()
-def confirm(
-    code: Annotated[str, typer.Argument(metavar="CODE", help="The code in the mail.")], *, as_json: JsonOption = False
-) -> None:
-    """Agree to mails at the address that got this code."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
-        view = client.confirm_email_address(code)
-    print_json(view) if as_json else print_line(f"Mails about the runs of {view.owner} go to {view.address} now.")
-
-
-@notify.command("list")
+@emails.command("list")
 def list_addresses(*, as_json: JsonOption = False) -> None:
-    """List the addresses of owners, and those that wait for their code."""
+    """List the owners' confirmed and pending addresses.
+
+    Example: warrener admin emails list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
@@ -69,19 +43,67 @@ def list_addresses(*, as_json: JsonOption = False) -> None:
         print_json(found)
     elif found:
         rows = [(mailbox.owner, mailbox.address or "", mailbox.wanted or "", mailbox.outcome) for mailbox in found]
-        print_table(("OWNER", "ADDRESS", "TO CONFIRM", "ITS CODE"), rows)
+        print_table(("OWNER", "ADDRESS", "PENDING ADDRESS", "CODE DELIVERY"), rows)
     else:
-        print_line("No owner has an address. An admin sets one: warrener notify set ADDRESS --owner NAME")
+        print_line("No email addresses are registered. To add one: warrener admin emails set ADDRESS --owner NAME")
 
 
-@notify.command()
-def remove(
+@emails.command("set")
+def set_address(
+    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="For example, ada@example.org.")],
+    *,
+    owner: Annotated[str | None, typer.Option(help="The owner whose address this is.")] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Set an owner's address, and email it a confirmation code (admins only).
+
+    The previous address stays in use until the new one is confirmed.
+
+    Example: warrener admin emails set ada@example.org --owner ada
+    """
+    from warrener.client.sync_client import Client
+    from warrener_services.cli.formatting.terminal import print_json, print_line
+
+    with Client() as client:
+        view = client.set_email_address(address, owner=owner)
+    message = (
+        f"Sending a code for `warrener admin emails confirm` to {address}. "
+        "`warrener admin emails list` shows the delivery status."
+    )
+    print_json(view) if as_json else print_line(message)
+
+
+@emails.command()
+def confirm(
+    code: Annotated[str, typer.Argument(metavar="CODE", help="The code from the email.")],
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Confirm an address with the code that was emailed to it.
+
+    Example: warrener admin emails confirm CODE
+    """
+    from warrener.client.sync_client import Client
+    from warrener_services.cli.formatting.terminal import print_json, print_line
+
+    with Client() as client:
+        view = client.confirm_email_address(code)
+    print_json(view) if as_json else print_line(
+        f"Emails about the runs of {view.owner} are now sent to {view.address}."
+    )
+
+
+@emails.command()
+def delete(
     owner: Annotated[str, typer.Argument(metavar="OWNER", help="The owner's name.")], *, as_json: JsonOption = False
 ) -> None:
-    """Forget the addresses of an owner. For admins."""
+    """Delete an owner's addresses (admins only).
+
+    Example: warrener admin emails delete ada
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         view = client.remove_email_address(owner)
-    print_json(view) if as_json else print_line(f"{owner} has no address any more.")
+    print_json(view) if as_json else print_line(f"Deleted the email address of {owner}.")

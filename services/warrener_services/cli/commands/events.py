@@ -1,4 +1,4 @@
-"""`warrener ingest`, `signal`, `defer` and `complete`."""
+"""Commands for external input: `warrener events ingest` and `signal`, and `warrener tasks defer` and `complete`."""
 
 from __future__ import annotations
 
@@ -10,46 +10,51 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.options import DATA_PANEL, JsonOption, ProjectOption, parse_json_argument, print_result
+from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.options import JsonOption, ProjectOption, parse_json_argument, print_result
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener ingest granules '{"id": 7, "day": "2026-03-01"}'
-  warrener ingest granules < events.jsonl
-  warrener signal paid '{"sum": 12}' --key order-7   # for awaits: {event: paid, key: order-7}
-"""
-_DEFER_EPILOG = """\
-[bold]In the job of a task with defer: {timeout: 1d}[/bold]
-  order-sample --token "$(warrener defer)"
+  warrener events ingest granules '{"id": 7, "day": "2026-03-01"}'
+  warrener events ingest granules < events.jsonl
+  warrener events signal paid '{"sum": 12}' --key order-7
 
-[bold]Later, from anywhere[/bold]
-  warrener complete TOKEN --output '{"purity": 0.98}'
+The last example wakes the tasks that have awaits: {event: paid, key: order-7}.
+"""
+_DEFER_EPILOG = """
+[bold]In the job of a task that has defer: {timeout: 1d}[/bold]
+  order-sample --token "$(warrener tasks defer)"
+
+[bold]Later, from any machine[/bold]
+  warrener tasks complete TOKEN --output '{"purity": 0.98}'
   curl --json '{"output": 0.98}' GATEWAY/api/v1/callbacks/TOKEN
 """
 _MAX_BATCH_EVENTS, _MAX_BATCH_CHARS = 500, 100_000
 _MAX_LINE_BYTES = 1024 * 1024
 _CALLBACK_MESSAGES = {
-    "taken": "The answer is taken.",
-    "double": "It was answered before; this answer is ignored.",
-    "late": "The answer comes too late; it is kept with its task.",
+    "taken": "The result was accepted.",
+    "double": "A result was already submitted, so this one was ignored.",
+    "late": "The result arrived too late. It was recorded with the task, but not applied.",
 }
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    for command, epilog in ((ingest, _EPILOG), (signal, _EPILOG), (defer, _DEFER_EPILOG), (complete, _DEFER_EPILOG)):
-        app.command(epilog=epilog, rich_help_panel=DATA_PANEL)(command)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.events.command(epilog=_EPILOG)(signal)
+    groups.events.command(epilog=_EPILOG)(ingest)
+    groups.tasks.command(epilog=_DEFER_EPILOG)(defer)
+    groups.tasks.command(epilog=_DEFER_EPILOG)(complete)
 
 
 def ingest(
-    source: Annotated[str, typer.Argument(metavar="SOURCE", help="A source; `warrener sources` lists them.")],
+    source: Annotated[str, typer.Argument(metavar="SOURCE", help="A name from `warrener events sources`.")],
     events: Annotated[
-        list[str] | None, typer.Argument(metavar="[JSON]...", help="Default: each line of stdin, as of `jq -c`.")
+        list[str] | None, typer.Argument(metavar="JSON", help="The events. Default: one per line of stdin.")
     ] = None,
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Store events for a source, which filters and maps them."""
+    """Send events to a source, which filters and maps them."""
     from warrener.client.sync_client import Client
 
     stored = 0
@@ -60,7 +65,8 @@ def ingest(
     finally:
         print_result(
             {"stored": stored},
-            f"Events stored: {stored:,}." + f" `warrener sources history {source}` shows their fate." * bool(stored),
+            f"Events stored: {stored:,}."
+            + f" To see their outcomes: warrener events sources history {source}" * bool(stored),
             as_json=as_json,
         )
 
@@ -87,45 +93,53 @@ def _split_into_batches(lines: Iterator[str]) -> Iterator[list[str]]:
 
 
 def signal(
-    name: Annotated[str, typer.Argument(metavar="EVENT", help="The name that tasks await.")],
-    event: Annotated[str, typer.Argument(metavar="[JSON]", help="Its content.")] = "{}",
+    name: Annotated[str, typer.Argument(metavar="EVENT", help="The event name that tasks wait for.")],
+    event: Annotated[str, typer.Argument(metavar="JSON", help="The event's payload.")] = "{}",
     *,
-    key: Annotated[str | None, typer.Option(help="The key that tasks await.")] = None,
+    key: Annotated[str | None, typer.Option(help="The correlation key that tasks wait for.")] = None,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Give an event to the tasks that await it, now or within their look-back."""
+    """Send an event to the tasks that wait for it.
+
+    Tasks that start waiting later also receive the event if it is within their lookback period.
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
         stored = client.signal(name, parse_json_argument(event, "the event"), key=key, project=project)
-    print_result(stored, f"The event {name} is stored, with the offset {stored.offsets[0]}.", as_json=as_json)
+    print_result(stored, f"Stored the event {name} at offset {stored.offsets[0]}.", as_json=as_json)
 
 
 def defer() -> None:
-    """Within a job: leave the end of its task to an answer from outside, and print the token for that."""
+    """Defer the current task from inside its job, and print a callback token.
+
+    The task stays open until an external system completes it with the token.
+    """
     import os
 
     token, output = os.environ.get("WARRENER_DEFER_TOKEN"), os.environ.get("WARRENER_OUTPUT")
     if not token or not output:
-        raise InvalidRequestError("this works within the job of a task that says defer: true, or defer: {timeout: 1d}")
+        raise InvalidRequestError(
+            "this command works only inside the job of a task that has defer: true or defer: {timeout: 1d}"
+        )
     Path(output).write_text('{"deferred": true}', encoding="ascii")
     typer.echo(token)
 
 
 def complete(
-    token: Annotated[str, typer.Argument(metavar="TOKEN", help="As `warrener defer` has printed it.")],
+    token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token from `warrener tasks defer`.")],
     *,
     output: Annotated[str, typer.Option(metavar="JSON", help="The output of the task.")] = "null",
-    error: Annotated[str | None, typer.Option(help="Let the try fail, with this message.")] = None,
+    error: Annotated[str | None, typer.Option(help="Fail the attempt with this message.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """End a deferred task."""
+    """Complete a deferred task with its callback token."""
     from warrener.client.sync_client import Client
 
     if "/" in token:
         raise InvalidRequestError(
-            "this names a task, and no token; the task's program has got that from `warrener defer`"
+            "expected a token, not a task name; the task's job gets the token from `warrener tasks defer`"
         )
     with Client() as client:
         response = client.complete(token, parse_json_argument(output, "--output"), error=error)

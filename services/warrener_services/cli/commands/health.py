@@ -1,4 +1,4 @@
-"""`warrener health`: the state of this host's programs, for people and for supervisors that restart them."""
+"""`warrener admin health`: report the health of this host's services, for users and process supervisors."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -17,39 +18,40 @@ if TYPE_CHECKING:
 
 _TIMEOUT_S = 5.0
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener health                            # every program below WARRENER_STATE, or that of WARRENER_HEALTH
-  warrener health unix:/run/warrener/scheduler.sock
-  warrener health http://127.0.0.1:9411 --live
+  warrener admin health
+  warrener admin health unix:/run/warrener/scheduler.sock
+  warrener admin health http://127.0.0.1:9411 --live
 
-The exit code is 0 when all are well, 1 when one is not, or does not answer.
+By default, this checks the endpoint in WARRENER_HEALTH, or else all services that use this WARRENER_STATE directory. \
+The exit code is 1 if a service is unhealthy or does not respond.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel="Programs")(health)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.command(epilog=_EPILOG)(health)
 
 
 def health(
-    where: Annotated[
-        str | None, typer.Argument(metavar="[WHERE]", help="Where a program tells: unix:/path or http://host:port.")
+    address: Annotated[
+        str | None, typer.Argument(metavar="ENDPOINT", help="A health endpoint: unix:/path or http://host:port.")
     ] = None,
     *,
-    live: Annotated[bool, typer.Option("--live", help="Ask only whether it answers.")] = False,
+    live: Annotated[bool, typer.Option("--live", help="Check only that the service responds.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the state of this host's programs; exit with 1 if one is unwell."""
+    """Show the health of the services on this host."""
     from warrener_services.cli.formatting.terminal import print_json
 
-    results = [(endpoint, _fetch_health(endpoint, live=live)) for endpoint in _list_endpoints(where)]
+    results = [(endpoint, _fetch_health(endpoint, live=live)) for endpoint in _list_endpoints(address)]
     if not results:
         from warrener.config.settings import Settings
         from warrener.core.errors import UnavailableError
 
         raise UnavailableError(
-            f"no program tells of its health below {Settings.read().health_dir}; start one, or say where it listens"
+            f"no health socket found in {Settings.read().health_dir}; start a service, or specify its endpoint"
         )
     if as_json:
         print_json([_to_json(endpoint, found) for endpoint, found in results])
@@ -59,24 +61,24 @@ def health(
         raise typer.Exit(1)
 
 
-def _list_endpoints(where: str | None) -> list[str]:
-    """Return the addresses to ask: the given ones, that of the settings, or every usual socket."""
+def _list_endpoints(address: str | None) -> list[str]:
+    """Return the given endpoint, or the one in the settings, or else all sockets in the health directory."""
     from warrener.config.settings import Settings
     from warrener.core.errors import InvalidRequestError
 
     settings = Settings.read()
-    configured = where or settings.health
+    configured = address or settings.health
     if configured == "off":
-        raise InvalidRequestError("WARRENER_HEALTH is off: programs do not tell of their health")
+        raise InvalidRequestError("health endpoints are disabled, because WARRENER_HEALTH is off")
     if configured:
         if not configured.startswith(("unix:", "http://", "https://")):
-            raise InvalidRequestError(f"{configured!r} is no place to ask; give unix:/path or http://host:port")
+            raise InvalidRequestError(f"{configured!r} is not a health endpoint; use unix:/path or http://host:port")
         return [configured]
     return [f"unix:{path}" for path in sorted(settings.health_dir.absolute().glob("*.sock"))]
 
 
 def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
-    """Return the answer of the program, or the reason why there is none (with `live`: empty if it answers)."""
+    """Return a service's report, or an error message. With `live`, an empty string means that it responded."""
     import httpx
     from pydantic import ValidationError
 
@@ -92,17 +94,17 @@ def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
             return ""
         return HealthReport.model_validate_json(response.content)
     except (httpx.ConnectError, FileNotFoundError):
-        return "no program listens there: it was stopped or killed"
+        return "nothing is listening: the service was stopped or killed"
     except httpx.TimeoutException:
-        return f"no answer within {_TIMEOUT_S:g} s"
+        return f"no response within {_TIMEOUT_S:g} s"
     except (httpx.HTTPError, OSError) as error:
-        return f"it cannot be asked: {error}"
+        return f"the request failed: {error}"
     except ValidationError:
-        return "another program than Warrener's answers there"
+        return "the response is not from a Warrener service"
 
 
 def _to_json(endpoint: str, found: HealthReport | str) -> HealthReport | dict[str, object]:
-    return {"where": endpoint, "well": not found, "trouble": found} if isinstance(found, str) else found
+    return {"endpoint": endpoint, "healthy": not found, "error": found} if isinstance(found, str) else found
 
 
 def _is_healthy(found: HealthReport | str) -> bool:
@@ -119,7 +121,7 @@ def _print_health(results: Sequence[tuple[str, HealthReport | str]]) -> None:
             rows.append((name, "", render_state("silent" if found else "up"), "", "", found))
         else:
             rows.append(_format_health_row(found))
-    print_table(("NAME", "PROGRAM", "STATE", "UP", "PROBE", "WHAT IS WRONG"), rows, right=("UP", "PROBE"))
+    print_table(("NAME", "SERVICE", "STATE", "UP", "PROBE", "ERRORS"), rows, right=("UP", "PROBE"))
 
 
 def _format_health_row(report: HealthReport) -> tuple[str | Text, ...]:
@@ -128,7 +130,7 @@ def _format_health_row(report: HealthReport) -> tuple[str | Text, ...]:
     errors = "; ".join(
         f"{name}: {dependency.trouble}" for name, dependency in report.parts.items() if dependency.trouble
     )
-    state = render_state("well" if report.well else "unwell")
+    state = render_state("healthy" if report.well else "unhealthy")
     probe = "" if report.probe_age_s is None else format_duration(report.probe_age_s)
     up = format_duration((now() - report.up_since).total_seconds())
     return report.name, report.program, state, up, probe, errors

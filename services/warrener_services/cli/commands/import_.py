@@ -1,4 +1,4 @@
-"""`warrener import`: a workflow or an execution of another system becomes a workflow."""
+"""`warrener workflows import`: convert a workflow or a recorded execution from another system."""
 
 from __future__ import annotations
 
@@ -10,47 +10,48 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.core.json_utils import Json
     from warrener.workflow.planning.definition import WorkflowDefinition
 
-_EPILOG = """\
-[bold]Workflows of HTCondor's DAGMan[/bold]
-  warrener import diamond.dag --check                       # what becomes of each line
-  warrener import diamond.dag --output diamond.yaml
-  warrener import diamond.dag --rescue diamond.dag.rescue001 --submit --watch
-  warrener import diamond.dag --rescue-of 01h8xk2m > diamond.dag.rescue002   # for DAGMan
+_EPILOG = """
+[bold]HTCondor DAGMan[/bold]
+  warrener workflows import flow.dag --check
+  warrener workflows import flow.dag --output flow.yaml
+  warrener workflows import flow.dag --rescue flow.dag.rescue001 --submit
+  warrener workflows import flow.dag --rescue-of RUN > flow.dag.rescue002
 
-The files that a DAG names are read below its own folder, or below that of --folder. Its jobs work there, too: workers
-must see the folder. With --check the exit code is 1 if something is lost.
+Files that the DAG refers to must be inside its directory, or inside --dir. The jobs also run there, so workers need \
+access to it. With --check, the exit code is 1 if a line is unsupported.
 
-[bold]Workflows of Oozie[/bold], with the job.properties beside them
-  warrener import workflow.xml --check
-  warrener import apps/daily/workflow.xml --folder apps --output daily.yaml   # it runs others below apps
-  warrener import coordinator.xml --config coordinator.properties -D start=2027-01-01T00:00Z --output hourly.yaml
-  warrener import apps/all/bundle.xml --folder apps --output all   # a folder: a file for each coordinator
+[bold]Oozie[/bold] (job.properties is read from the same directory)
+  warrener workflows import workflow.xml --check
+  warrener workflows import apps/daily/workflow.xml --dir apps -o daily.yaml
+  warrener workflows import coordinator.xml -D start=2027-01-01T00:00Z
+  warrener workflows import apps/all/bundle.xml --dir apps -o all
 
-[bold]Executions in WfFormat 1.5[/bold], the JSON of wfcommons.org
-  warrener import montage.json --time-scale 0.01 --output montage.yaml
-  warrener import montage.json --time-scale 0.01 --submit --watch
-  warrener import montage.json --real | warrener submit - --watch
+A bundle is written to a directory, with one file per coordinator.
 
-Each task says with expect how long it lasts. It waits in a slot of the app replay, which takes next to nothing:
+[bold]Recorded executions in WfFormat 1.5[/bold] (wfcommons.org)
+  warrener workflows import montage.json --time-scale 0.01 --submit --watch
+  warrener workflows import montage.json --real | warrener submit - --watch
+
+Each task sleeps for its recorded duration. With --real, it does so as a job in its own process. Otherwise it is a \
+cheap function call, which needs a worker for the replay app:
   warrener up --app warrener.replay --slots 32
-  python -m warrener.replay               # a worker of it in a fleet
-
-With --real each is a job, and sleeps as a process of its own.
+  python -m warrener.replay               # in a cluster
 """
 _PropertiesOption = Annotated[
     list[str] | None,
-    typer.Option("--property", "-D", metavar="NAME=VALUE", help="Set an Oozie property; it wins over those in files."),
+    typer.Option("--property", "-D", metavar="NAME=VALUE", help="Set an Oozie property, overriding property files."),
 ]
 
 
 class ImportFormat(StrEnum):
-    """The systems whose files are read."""
+    """The formats that can be imported."""
 
     DAGMAN = "dagman"
     OOZIE = "oozie"
@@ -58,7 +59,7 @@ class ImportFormat(StrEnum):
 
 
 class ImportReport(Protocol):
-    """A workflow that was made of a file."""
+    """The result of an import."""
 
     @property
     def definition(self) -> dict[str, Json]: ...
@@ -67,52 +68,51 @@ class ImportReport(Protocol):
         """Return comments for the top of the written workflow."""
 
     def print_summary(self, output: Path | None) -> None:
-        """Say what was written, and what it needs."""
+        """Print what was written, and what is needed to run it."""
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("import", epilog=_EPILOG, rich_help_panel="Runs")(import_)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.workflows.command("import", epilog=_EPILOG)(import_)
 
 
 def import_(
-    file: Annotated[
-        str, typer.Argument(metavar="FILE", help="A DAG, a file of Oozie, or an execution; - reads one from stdin.")
-    ],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A DAGMan, Oozie or WfFormat file, or - for stdin.")],
     *,
     source: Annotated[
         ImportFormat | None,
-        typer.Option("--from", help="Whose file it is; default: dagman for names with .dag, oozie for .xml."),
+        typer.Option("--from", help="The format. Default: dagman for .dag, oozie for .xml, else wfformat."),
     ] = None,
-    check: Annotated[bool, typer.Option("--check", help="Only say what becomes of each line.")] = False,
-    folder: Annotated[
-        Path | None, typer.Option(metavar="FOLDER", help="Where the files are that it names; default: its own.")
+    check: Annotated[bool, typer.Option("--check", help="Only report how each line would be converted.")] = False,
+    directory: Annotated[
+        Path | None,
+        typer.Option("--dir", metavar="DIR", help="The root of all referenced files. Default: the directory of FILE."),
     ] = None,
     properties: _PropertiesOption = None,
     config: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Read the Oozie properties from this file, not job.properties.")
     ] = None,
     rescue: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="A rescue file of the DAG: what is done is not repeated.")
+        Path | None, typer.Option(metavar="FILE", help="A DAGMan rescue file; its completed nodes are skipped.")
     ] = None,
     rescue_of: Annotated[
-        str | None, typer.Option(metavar="RUN", help="Write a rescue file for DAGMan, of a run of this DAG.")
+        str | None, typer.Option(metavar="RUN", help="Write a DAGMan rescue file for this run of the DAG.")
     ] = None,
     time_scale: Annotated[
-        float, typer.Option(metavar="FACTOR", help="The factor of all run times: 0.01 makes a minute 0.6 s.")
+        float, typer.Option(metavar="FACTOR", help="Multiply all task durations by this factor.")
     ] = 1.0,
-    real: Annotated[bool, typer.Option("--real", help="Let tasks sleep as processes, not wait in a worker.")] = False,
-    name: Annotated[str | None, typer.Option(help="The workflow's name; default: that of the file.")] = None,
+    real: Annotated[bool, typer.Option("--real", help="Replay each task as a job in its own process.")] = False,
+    name: Annotated[str | None, typer.Option(help="The workflow's name. Default: taken from the file.")] = None,
     output: Annotated[
         Path | None,
-        typer.Option("--output", "-o", metavar="FILE", help="Where to write the workflow; default: stdout."),
+        typer.Option("--output", "-o", metavar="FILE", help="The file to write. Default: stdout."),
     ] = None,
-    submit: Annotated[bool, typer.Option("--submit", help="Submit it instead of writing it.")] = False,
-    key: Annotated[str | None, typer.Option(help="With --submit: the same key always gives the same run.")] = None,
+    submit: Annotated[bool, typer.Option("--submit", help="Submit the workflow instead of writing it.")] = False,
+    key: Annotated[str | None, typer.Option(help="With --submit: the run's idempotency key.")] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="With --submit: watch the run until it ends.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a workflow of a DAG of DAGMan, a workflow of Oozie, or an execution in WfFormat."""
+    """Convert a DAGMan, Oozie or WfFormat file into a workflow."""
     from warrener_services.cli.importing import (
         DagImportReport,
         build_dagman_rescue_file,
@@ -125,16 +125,16 @@ def import_(
     _check_destination(submission, output, submit=submit, check=check)
     _check_source(
         source, has_properties=bool(properties or config), has_replay_options=real or time_scale != 1,
-        has_dag_options=bool(rescue or rescue_of), has_file_options=check or folder,
+        has_dag_options=bool(rescue or rescue_of), has_file_options=check or directory,
     )  # fmt: skip
     if source is ImportFormat.WFFORMAT:
         result: ImportReport = import_execution_file(file, time_scale, real=real, name=name)
     else:
         is_oozie = source is ImportFormat.OOZIE
         foreign = (
-            import_oozie_file(file, folder, name, properties or [], config)
+            import_oozie_file(file, directory, name, properties or [], config)
             if is_oozie
-            else import_dag_file(file, folder, rescue, name)
+            else import_dag_file(file, directory, rescue, name)
         )
         if check:
             _validate_result(foreign, file)
@@ -159,13 +159,13 @@ def _detect_format(file: str) -> ImportFormat:
 
 
 def _check_destination(submission: SubmitOptions, output: Path | None, *, submit: bool, check: bool) -> None:
-    """Refuse options that disagree on where the workflow goes."""
+    """Reject conflicting options for the destination of the workflow."""
     key, watch, as_json = submission
     _check_options(
-        ("--watch and --key go with --submit", not submit and (watch or key is not None)),
-        ("--json goes with --check and --submit; a workflow is written as YAML", as_json and not (check or submit)),
+        ("--watch and --key require --submit", not submit and (watch or key is not None)),
+        ("--json requires --check or --submit; workflows are written as YAML", as_json and not (check or submit)),
         (
-            "--submit and --output: choose one; a written workflow can be submitted with `warrener submit`",
+            "--submit and --output cannot be combined; write the workflow first, then use `warrener submit`",
             submit and output is not None,
         ),
     )
@@ -179,32 +179,34 @@ def _check_source(
     has_dag_options: bool,
     has_file_options: object,
 ) -> None:
-    """Refuse options that do not go with the file of a system."""
+    """Reject options that do not apply to the file's format."""
     is_execution = source is ImportFormat.WFFORMAT
-    message = "--check, --folder, --rescue and --rescue-of are for DAGs, and the first two for workflows of Oozie"
+    message = (
+        "--check and --dir apply only to DAGMan and Oozie files, and --rescue and --rescue-of only to DAGMan files"
+    )
     _check_options(
-        ("--property and --config are for files of Oozie", has_properties and source is not ImportFormat.OOZIE),
+        ("--property and --config apply only to Oozie files", has_properties and source is not ImportFormat.OOZIE),
         (
-            "--time-scale and --real are for executions: a workflow has no run times",
+            "--time-scale and --real apply only to WfFormat executions",
             has_replay_options and not is_execution,
         ),
         (
-            f"{message}; write --from dagman or --from oozie if this is one",
+            f"{message}; set the format with --from dagman or --from oozie",
             is_execution and bool(has_dag_options or has_file_options),
         ),
-        ("--rescue and --rescue-of are for DAGs", source is ImportFormat.OOZIE and has_dag_options),
+        ("--rescue and --rescue-of apply only to DAGMan files", source is ImportFormat.OOZIE and has_dag_options),
     )
 
 
 def _check_options(*conflicts: tuple[str, bool]) -> None:
-    """Raise Refused with the first sentence that is true."""
+    """Raise `InvalidRequestError` with the message of the first conflict that applies."""
     for message, is_conflict in conflicts:
         if is_conflict:
             raise InvalidRequestError(message)
 
 
 class SubmitOptions(NamedTuple):
-    """How a workflow is submitted."""
+    """The options that apply with `--submit`."""
 
     key: str | None
     watch: bool
@@ -212,7 +214,7 @@ class SubmitOptions(NamedTuple):
 
 
 def _validate_result(result: ImportReport, file: str) -> WorkflowDefinition:
-    """Check the result of an import as a submission would be checked; raises InvalidWorkflow."""
+    """Validate an imported workflow like a submission. Raise `InvalidWorkflowError` if it is invalid."""
     from warrener.core.validation import format_path
     from warrener.workflow.planning.definition import WorkflowDefinition
 
@@ -222,7 +224,7 @@ def _validate_result(result: ImportReport, file: str) -> WorkflowDefinition:
 
 
 def _submit_or_write(result: ImportReport, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
-    """Submit or write a workflow, once it is right."""
+    """Validate the imported workflow, then submit it or write it."""
     from warrener.workflow.builder import dump_yaml
     from warrener_services.cli.commands.submit import submit_definition
 
@@ -243,7 +245,7 @@ def _write_bundle(result: ImportReport, definitions: tuple[dict[str, Json], ...]
         try:
             directory.mkdir(exist_ok=True)
         except OSError as error:
-            raise InvalidRequestError(f"--output {directory}: a bundle needs a folder: {error.strerror}") from error
+            raise InvalidRequestError(f"--output {directory}: a bundle needs a directory: {error.strerror}") from error
         for definition in definitions:
             _write_output(
                 result.format_header_comments() + dump_yaml(definition), directory / f"{definition['workflow']}.yaml"

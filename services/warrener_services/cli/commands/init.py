@@ -1,4 +1,4 @@
-"""`warrener init`: files of a first workflow, to run and to change."""
+"""`warrener workflows init`: create a starter workflow from a template."""
 
 from __future__ import annotations
 
@@ -8,46 +8,47 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 TEMPLATES = {
-    "pipeline": "steps that follow one another, some side by side, and a clean-up",
-    "sweep": "the same work with many parameters: a run for each row of a table",
-    "files": "the same work for each of many files",
-    "calls": "functions of your own Python program",
+    "pipeline": "sequential and parallel steps, with a final cleanup",
+    "sweep": "a parameter sweep, with one run per row of a table",
+    "files": "the same task for each file in a list",
+    "calls": "tasks that call your own Python functions",
 }
-"""The templates, each a folder of `templates`."""
+"""The description of each template. Its files are in a subdirectory of `templates`."""
 _TEMPLATES_DIR = Path(__file__).parents[1] / "templates"
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener init              # lists the templates
-  warrener init pipeline     # writes pipeline.yaml here
-  warrener init calls shop   # writes into the folder shop
+  warrener workflows init              # list the templates
+  warrener workflows init pipeline     # write pipeline.yaml to this directory
+  warrener workflows init calls shop   # write to the directory shop
 
-Files that are there already are never changed.
+Existing files are never overwritten.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel="Runs")(init)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.workflows.command(epilog=_EPILOG)(init)
 
 
 def init(
-    template: Annotated[str | None, typer.Argument(metavar="[TEMPLATE]", help="Which one; without it, a list.")] = None,
-    folder: Annotated[Path, typer.Argument(metavar="[FOLDER]", help="Where the files go; default: here.")] = Path(),
+    template: Annotated[str | None, typer.Argument(metavar="TEMPLATE", help="Omit it to list them.")] = None,
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory to write to.")] = Path(),
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Write the files of a first workflow."""
+    """Create a starter workflow from a template."""
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
     if template is None:
         if as_json:
-            print_json([{"template": name, "shows": shows} for name, shows in TEMPLATES.items()])
+            print_json([{"template": name, "description": description} for name, description in TEMPLATES.items()])
             return
-        print_table(("TEMPLATE", "WHAT IT SHOWS"), list(TEMPLATES.items()))
-        print_line("\nWrite one: warrener init pipeline")
+        print_table(("TEMPLATE", "DESCRIPTION"), list(TEMPLATES.items()))
+        print_line("\nTo use one: warrener workflows init pipeline")
         return
     if template not in TEMPLATES:
         from warrener.core.validation import suggest_name
@@ -55,17 +56,17 @@ def init(
         raise InvalidRequestError(
             f"there is no template {template!r}{suggest_name(template, TEMPLATES)}; use {', '.join(TEMPLATES)}"
         )
-    written = write_template(template, folder)
+    written = write_template(template, directory)
     if as_json:
         print_json({"written": [str(path) for path in written]})
         return
     for path in written:
-        print_line(f"{path} is written.")
-    print_line(f"\nIts first lines say how to run it: {folder / template}.yaml")
+        print_line(f"Created {path}")
+    print_line(f"\nTo run it, follow the comment at the top of {directory / template}.yaml")
 
 
 def write_template(template: str, directory: Path) -> list[Path]:
-    """Write the files of a template into a folder, and return them; raises Refused if one of them is there."""
+    """Copy a template's files to a directory and return their paths. Raise `InvalidRequestError` if one exists."""
     source = _TEMPLATES_DIR / template
     texts = {
         directory / path.relative_to(source): path.read_text(encoding="utf-8")
@@ -73,7 +74,7 @@ def write_template(template: str, directory: Path) -> list[Path]:
         if path.is_file() and "__pycache__" not in path.parts
     }
     if existing := next((path for path in texts if path.exists() or path.is_symlink()), None):
-        raise InvalidRequestError(f"{existing} is there already, and nothing was written; name another folder")
+        raise InvalidRequestError(f"{existing} already exists, so nothing was written; choose another directory")
     for path, text in texts.items():
         try:
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""`warrener limits`: how much work may go on at a time under one name."""
+"""`warrener admin limits`: manage named concurrency and rate limits."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
 
 if TYPE_CHECKING:
@@ -16,39 +17,34 @@ if TYPE_CHECKING:
 
     from warrener.api.admin import LimitTaskView
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener limits                        # all of them: how much is taken, and how many tasks wait
-  warrener limits set licence 5          # of all tasks with this limit five go on at a time
-  warrener limits set "writer:*" 1       # one for writer:a, one for writer:b, …
-  warrener limits show licence           # who has it since when, and who is next
-  warrener limits set api --rate 100/1m  # so many start in a minute
-  warrener limits hold tape --for 2h     # take one for yourself
+  warrener admin limits set licence 5          # at most 5 tasks at a time
+  warrener admin limits set "writer:*" 1       # 1 for each matching name
+  warrener admin limits set api --rate 100/1m  # at most 100 starts per minute
+  warrener admin limits show licence           # running and waiting tasks
+  warrener admin limits hold tape --for 2h     # reserve one unit for yourself
 """
 _PENDING_HOLD_S = 10.0
-"""A hold that is not granted yet lasts only so long, so that it ends with the command."""
+"""The lifetime of a hold that is not granted yet. It is short, so that the hold expires if the command is killed."""
 _POLL_INTERVAL_S, _QUIET_POLLS = 0.5, 4
 
-limits = typer.Typer(
-    help="Limit how much work goes on at a time under one name, over all runs.",
-    epilog=_EPILOG,
-    invoke_without_command=True,
-    rich_markup_mode="rich",
-)
+limits = create_group("Manage concurrency and rate limits that all runs share.", _EPILOG)
 
-LimitArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name that tasks have in their limits.")]
+LimitArgument = Annotated[str, typer.Argument(metavar="NAME", help="The limit's name, as used by tasks.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(limits, name="limits", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(limits, name="limits")
 
 
-@limits.callback()
-def list_limits(context: typer.Context, *, as_json: JsonOption = False) -> None:
-    """Limit how much work goes on at a time under one name, over all runs."""
-    if context.invoked_subcommand is not None:
-        return
+@limits.command("list")
+def list_limits(*, as_json: JsonOption = False) -> None:
+    """List the limits, with their usage and the number of waiting tasks.
+
+    Example: warrener admin limits list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_table
 
@@ -57,10 +53,10 @@ def list_limits(context: typer.Context, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(found)
     elif not found:
-        print_line("There are no limits. `warrener limits set licence 5` sets one.")
+        print_line("There are no limits. To create one: warrener admin limits set licence 5")
     else:
         print_table(
-            ("NAME", "MOST", "RATE", "TAKEN", "WAITING", "BY", "REASON"),
+            ("NAME", "MAX", "RATE", "IN USE", "WAITING", "BY", "REASON"),
             [
                 (
                     item.name,
@@ -73,7 +69,7 @@ def list_limits(context: typer.Context, *, as_json: JsonOption = False) -> None:
                 )
                 for item in found
             ],
-            right=("MOST", "RATE", "TAKEN", "WAITING"),
+            right=("MAX", "RATE", "IN USE", "WAITING"),
         )
         if any(item.name.startswith("quota:") for item in found):
             print_line(UNVERIFIED_OWNER_NOTE)
@@ -82,46 +78,54 @@ def list_limits(context: typer.Context, *, as_json: JsonOption = False) -> None:
 @limits.command("set")
 def set_limit(
     name: LimitArgument,
-    most: Annotated[int | None, typer.Argument(metavar="[MOST]", min=0, help="How much may go on at a time.")] = None,
+    maximum: Annotated[int | None, typer.Argument(metavar="MAX", min=0, help="The maximum concurrent usage.")] = None,
     *,
-    rate: Annotated[str | None, typer.Option(help="How many tasks may start in some time, as 100/1m.")] = None,
-    burst: Annotated[int | None, typer.Option(min=1, help="How many at once; default: those of a second.")] = None,
-    reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
+    rate: Annotated[str | None, typer.Option(help="The maximum rate of task starts, e.g. 100/1m.")] = None,
+    burst: Annotated[int | None, typer.Option(min=1, help="The burst size. Default: one second of the rate.")] = None,
+    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Set a limit; a lower one ends nothing that goes on."""
+    """Create or change a limit. Lowering it does not stop running tasks.
+
+    Example: warrener admin limits set licence 5
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        done = client.set_limit(name, most, rate=rate, burst=burst, reason=reason)
+        done = client.set_limit(name, maximum, rate=rate, burst=burst, reason=reason)
     if as_json:
         print_json(done)
         return
-    if most is not None:
-        print_line(f"At most {most} of {name} go on at a time; {done.used} do now.")
-    if most and done.too_heavy:
-        print_line(f"That is too little for {done.too_heavy:,} of the ready tasks: they wait until it is raised.")
+    if maximum is not None:
+        print_line(f"The maximum of {name} is {maximum}, with {done.used} in use.")
+    if maximum and done.too_heavy:
+        print_line(f"Ready tasks that need more than this: {done.too_heavy:,}. They wait until the limit is raised.")
     if rate is not None:
-        print_line(f"Tasks with {name} start at a rate of {done.rate}, and {done.burst} at once.")
+        print_line(f"Tasks with {name} start at a rate of {done.rate}, in bursts of up to {done.burst}.")
 
 
 @limits.command("hold")
 def hold_limit(
     name: LimitArgument,
     *,
-    length: Annotated[str, typer.Option("--for", metavar="DURATION", help="For how long, as 2h.")],
-    weight: Annotated[int, typer.Option(min=1, help="How much of it.")] = 1,
-    reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
+    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to hold it, e.g. 2h.")],
+    weight: Annotated[int, typer.Option(min=1, help="The number of units to hold.")] = 1,
+    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Take a part of a limit for a time; returns once tasks have made room, and prints the id of the hold."""
+    """Reserve part of a limit for work outside Warrener.
+
+    The command waits until enough of the limit is free, then prints the hold's ID.
+
+    Example: warrener admin limits hold tape --for 2h
+    """
     from warrener.client.sync_client import Client
     from warrener.scheduling.retries import parse_duration
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     try:
-        seconds = parse_duration(length).total_seconds()
+        seconds = parse_duration(duration).total_seconds()
     except ValueError as error:
         raise InvalidRequestError(f"--for: {error}") from None
     with Client() as client:
@@ -133,32 +137,41 @@ def hold_limit(
             ):
                 break
             if poll_count == _QUIET_POLLS:
-                print_stderr(f"waiting for tasks to end; `warrener limits show {name}` names them")
+                print_stderr(f"waiting for tasks to finish; `warrener admin limits show {name}` lists them")
             time.sleep(_POLL_INTERVAL_S)
             held = client.hold_limit(name, _PENDING_HOLD_S, weight=weight, reason=reason, hold=held.id)
     print_json(held) if as_json else print_line(held.id)
-    print_stderr(f"You hold {weight} of {name} for {length}; `warrener limits release {name} {held.id}` ends that.")
+    print_stderr(
+        f"You hold {weight} of {name} for {duration}. To release it early: "
+        f"warrener admin limits release {name} {held.id}"
+    )
 
 
 @limits.command("release")
 def release_limit(
     name: LimitArgument,
-    hold: Annotated[str, typer.Argument(metavar="HOLD", help="Its id, as `warrener limits show` has it.")],
+    hold: Annotated[str, typer.Argument(metavar="HOLD", help="A hold ID, from `warrener admin limits show`.")],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """End a hold before its time."""
+    """Release a hold before it expires.
+
+    Example: warrener admin limits release tape HOLD
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
         done = client.release_limit(name, hold)
-    print_json(done) if as_json else print_line(f"Tasks may have {done.weight} more of {name} again.")
+    print_json(done) if as_json else print_line(f"Released {done.weight} of {name}.")
 
 
 @limits.command("show")
 def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
-    """Show which tasks have a limit, and which are next."""
+    """Show which tasks are using a limit, and which are next.
+
+    Example: warrener admin limits show licence
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -167,19 +180,24 @@ def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(found)
         return
-    print_line(f"{found.name}: {found.used} of {_format_maximum(found.most)} taken, {found.waiting} waiting")
+    print_line(f"{found.name}: {found.used} of {_format_maximum(found.most)} in use, {found.waiting} waiting")
     for item in found.holds:
         has = (
-            f"holds {item.weight} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}" if item.granted else "waits for it"
+            f"holds {item.weight} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}"
+            if item.granted
+            else "is waiting for it"
         )
         print_line(f"{item.by} {has} (hold {item.id})" + (f": {item.reason}" if item.reason else ""))
-    _print_tasks("TAKEN BY", found.held_by)
+    _print_tasks("USED BY", found.held_by)
     _print_tasks("NEXT", found.next)
 
 
-@limits.command("remove")
-def remove_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
-    """Remove a limit; tasks that name it wait until there is one again."""
+@limits.command("delete")
+def delete_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
+    """Delete a limit. Tasks that use it wait until it is created again.
+
+    Example: warrener admin limits delete licence
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -188,8 +206,8 @@ def remove_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(done)
     else:
-        waiting = f" {done.waiting} tasks wait for it." if done.waiting else ""
-        print_line(f"There is no limit {name} any more.{waiting}")
+        waiting = f" Tasks waiting for it: {done.waiting}." if done.waiting else ""
+        print_line(f"Deleted the limit {name}.{waiting}")
 
 
 def _format_maximum(maximum: int | None) -> str:

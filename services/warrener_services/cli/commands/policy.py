@@ -1,4 +1,4 @@
-"""`warrener scheduling`: the classes, rules, shares and quotas of the deployment."""
+"""`warrener admin policy`: manage the installation's task classes, rules, fair shares and quotas."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
 
 if TYPE_CHECKING:
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from warrener.workflow.scheduling_policy import SchedulingPolicy, TaskClassSpec
 
 _EPILOG = r"""
-[bold]A scheduling file[/bold]
+[bold]A policy file, policy.yaml[/bold]
   classes:
     urgent: {reserve: {job: 2}, allow: \[ops]}
   rules:
@@ -23,30 +24,26 @@ _EPILOG = r"""
   shares: {by: owner, weights: {ada: 3}}
 
 [bold]Examples[/bold]
-  warrener scheduling                      # classes, shares, and what is paused
-  warrener scheduling apply scheduling.yaml
-  warrener scheduling show > scheduling.yaml
+  warrener admin policy
+  warrener admin policy apply policy.yaml
+  warrener admin policy show > policy.yaml
 """
 _MAX_LISTED_SHARES = 30
 
-scheduling = typer.Typer(
-    help="Say who goes first: classes, rules, fair shares, quotas.",
-    epilog=_EPILOG,
-    invoke_without_command=True,
-    rich_markup_mode="rich",
-)
+policy_group = create_group("Manage the scheduling policy: classes, fair shares and quotas.", _EPILOG)
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(scheduling, name="scheduling", rich_help_panel="Programs")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(policy_group, name="policy")
 
 
-@scheduling.callback()
-def overview(context: typer.Context, *, as_json: JsonOption = False) -> None:
-    """Say who goes first: classes, rules, fair shares, quotas."""
-    if context.invoked_subcommand is not None:
-        return
+@policy_group.command("status")
+def overview(*, as_json: JsonOption = False) -> None:
+    """Summarize the classes, rules, share usage and active pauses.
+
+    Example: warrener admin policy status
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json
 
@@ -55,14 +52,17 @@ def overview(context: typer.Context, *, as_json: JsonOption = False) -> None:
     print_json(found) if as_json else _print_policy(found)
 
 
-@scheduling.command("apply")
+@policy_group.command("apply")
 def apply(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The scheduling file (YAML).")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The policy file (YAML).")],
     *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Let a scheduling file hold, in place of the present one; names every problem with its line."""
+    """Validate a policy file and replace the current policy with it.
+
+    Example: warrener admin policy apply policy.yaml --dry-run
+    """
     from warrener.client.sync_client import Client
     from warrener.workflow.loader import load_config_file
     from warrener.workflow.scheduling_policy import parse_scheduling_policy
@@ -78,9 +78,12 @@ def apply(
         )
 
 
-@scheduling.command("show")
+@policy_group.command("show")
 def show(*, as_json: JsonOption = False) -> None:
-    """Print the scheduling file that holds now."""
+    """Print the current policy file.
+
+    Example: warrener admin policy show > policy.yaml
+    """
     import yaml
 
     from warrener.client.sync_client import Client
@@ -97,7 +100,7 @@ def _print_policy(found: SchedulingPolicyView) -> None:
     from warrener_services.cli.formatting.terminal import format_age, print_line, print_stderr, print_table
 
     policy = parse_scheduling_policy(found.file)
-    headings = ("CLASS", "PRIORITY", "AT MOST", "GRACE", "RETRIES", "RESERVED", "ALLOWED")
+    headings = ("CLASS", "PRIORITY", "MAX PRIORITY", "START TIMEOUT", "RETRIES", "RESERVED", "ALLOWED")
     print_table(
         headings,
         [
@@ -113,11 +116,11 @@ def _print_policy(found: SchedulingPolicyView) -> None:
             (item.lane, item.key, f"{item.slot_s:,.0f}", f"{item.used:.0%}", f"{item.due:.0%}") for item in found.shares
         ]
         print_line()
-        print_table(("LANE", policy.shares.by.upper(), *numbers), rows[:_MAX_LISTED_SHARES], right=numbers)
+        print_table(("QUEUE", policy.shares.by.upper(), *numbers), rows[:_MAX_LISTED_SHARES], right=numbers)
     for task_queue in found.broken_reserves:
         print_line(
-            f"The strict reserve of {task_queue} is broken: "
-            "tasks of other classes fill some of its slots until they end."
+            f"The strict reservation on {task_queue} is not met yet: "
+            "tasks of other classes occupy some of its slots until they finish."
         )
     for item in found.paused:
         print_line(
@@ -127,7 +130,7 @@ def _print_policy(found: SchedulingPolicyView) -> None:
     print_stderr(
         f"version {found.version}, by {found.by} {format_age(found.at)}"
         if found.version
-        else "No file was applied yet."
+        else "No policy file has been applied yet."
     )
     if policy.trusts_owners:
         print_stderr(UNVERIFIED_OWNER_NOTE)
@@ -140,7 +143,7 @@ def _format_policy_lines(policy: SchedulingPolicy) -> Iterator[str]:
     for owner, quota in policy.quotas.items():
         yield f"quota of {owner}: {_format_fields(dict(quota))}"
     if policy.shares is not None:
-        yield f"shares by {policy.shares.by}: {_format_fields(policy.shares.weights) or 'all alike'}"
+        yield f"shares by {policy.shares.by}: {_format_fields(policy.shares.weights) or 'equal weights'}"
 
 
 def _format_fields(fields: Mapping[str, object]) -> str:

@@ -1,4 +1,4 @@
-"""`warrener provenance`."""
+"""`warrener runs provenance`: export a run's provenance."""
 
 from __future__ import annotations
 
@@ -11,41 +11,45 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.options import DATA_PANEL
+from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.options import RunArgument
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener provenance 01h8xk2m --output crate    # a folder: a Provenance Run Crate
-  warrener provenance 01h8xk2m --format prov-json > run.json
+  warrener runs provenance 01h8xk2m --output crate    # a Provenance Run Crate
+  warrener runs provenance 01h8xk2m --format prov-json > run.json
 """
 
 
 class ProvenanceFormat(StrEnum):
-    """The formats of provenance."""
+    """The export formats."""
 
     RO_CRATE = "ro-crate"
     PROV_JSON = "prov-json"
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel=DATA_PANEL)(provenance)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.runs.command(epilog=_EPILOG)(provenance)
 
 
 def provenance(
-    run: Annotated[str, typer.Argument(metavar="RUN", help="The id of a run, or its beginning.")],
+    run: RunArgument,
     *,
-    form: Annotated[ProvenanceFormat, typer.Option("--format", help="The format.")] = ProvenanceFormat.RO_CRATE,
+    output_format: Annotated[
+        ProvenanceFormat, typer.Option("--format", help="The format.")
+    ] = ProvenanceFormat.RO_CRATE,
     output: Annotated[
-        Path | None, typer.Option("--output", "-o", help="The folder of a crate, or a file; default: stdout.")
+        Path | None,
+        typer.Option("--output", "-o", help="A directory for a crate, or a file for PROV-JSON. Default: stdout."),
     ] = None,
 ) -> None:
-    """Export what a run did, where, and with which data."""
+    """Export a record of what a run did, where, and with which data."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_stderr
 
     with Client() as client:
-        document = client.get_provenance(run, form.value)
+        document = client.get_provenance(run, output_format.value)
     if output is None:
         sys.stdout.write(json.dumps(document, indent=2) + "\n")
     else:
@@ -56,7 +60,7 @@ def provenance(
 
 
 def write_document(document: dict[str, Any], output: Path) -> None:
-    """Write a crate into a folder, or PROV-JSON into a file; raises Refused."""
+    """Write a crate to a directory, or PROV-JSON to a file. Raise `InvalidRequestError` on failure."""
     try:
         if "@graph" in document:
             output.mkdir(exist_ok=True)

@@ -1,4 +1,4 @@
-"""`warrener relay`."""
+"""`warrener admin relay`: deliver submissions from a transactional outbox table."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import OverloadedError, UnavailableError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -14,22 +15,22 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL_S, _RETRY_DELAY_S = 0.5, 2.0
 _EPILOG = """
-[bold]In your program[/bold]
+[bold]In your application[/bold]
   with connection:
       connection.execute("INSERT INTO orders VALUES (17)")
       warrener.Submissions().submit(connection, "ship.yaml", key="order-17")
 
-[bold]Beside it[/bold]
-  warrener relay sqlite:///shop.db --init
-  warrener relay sqlite:///shop.db
+[bold]Run the relay next to it[/bold]
+  warrener admin relay sqlite:///shop.db --init
+  warrener admin relay sqlite:///shop.db
 
-Both need submit.key in WARRENER_KEYS. A refused row stays in the table warrener_submissions, with its problem.
+Both need submit.key in WARRENER_KEYS. A rejected row stays in the table warrener_submissions, with the error.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command(epilog=_EPILOG, rich_help_panel="Programs")(relay)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.command(epilog=_EPILOG)(relay)
 
 
 def relay(
@@ -37,12 +38,19 @@ def relay(
         str, typer.Argument(metavar="DATABASE", help="sqlite:///FILE, or postgresql://USER@HOST/NAME with PGPASSWORD.")
     ],
     *,
-    init: Annotated[bool, typer.Option("--init", help="Only make the table.")] = False,
-    once: Annotated[bool, typer.Option("--once", help="End after the rows of now; with 1 if one is refused.")] = False,
-    again: Annotated[bool, typer.Option("--again", help="Also try the rows that were refused before.")] = False,
+    init: Annotated[bool, typer.Option("--init", help="Create the outbox table and exit.")] = False,
+    once: Annotated[
+        bool, typer.Option("--once", help="Deliver the pending rows and exit, with 1 if any is rejected.")
+    ] = False,
+    retry_failed: Annotated[
+        bool, typer.Option("--retry-failed", help="Also retry rows that were rejected earlier.")
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Deliver the submissions that your program has committed in its own database, each as one run."""
+    """Submit runs from an outbox table in your application's database.
+
+    Each committed submission results in exactly one run.
+    """
     import asyncio
 
     from warrener.relay.delivery import SubmissionTable
@@ -52,9 +60,9 @@ def relay(
         async with SubmissionTable(database) as table:
             if init:
                 await table.create()
-                print_stderr("The table warrener_submissions is there.")
+                print_stderr("The table warrener_submissions is ready.")
                 return 0
-            if again:
+            if retry_failed:
                 await table.retry_failed()
             return await _run_relay_loop(table, once=once, as_json=as_json)
 
@@ -70,25 +78,25 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
     from warrener.relay.delivery import deliver_pending
     from warrener_services.cli.formatting.terminal import print_stderr
 
-    key, refused, last_error = read_submit_key(Settings.read().keys_dir), False, ""
+    key, rejected, last_error = read_submit_key(Settings.read().keys_dir), False, ""
     async with AsyncClient(overload_timeout_s=0) as client:
         while True:
             try:
                 async for relayed in deliver_pending(table, client, key):
-                    refused |= bool(relayed.problem)
+                    rejected |= bool(relayed.problem)
                     _print_relayed(relayed, json_wanted=as_json)
                 last_error, delay_s = "", _POLL_INTERVAL_S
             except UnavailableError as error:
                 if once:
                     raise
                 if last_error != str(error):
-                    print_stderr(f"The relay waits: {error}")
+                    print_stderr(f"Delivery failed and will be retried: {error}")
                 last_error, delay_s = (
                     str(error),
                     error.retry_after_s if isinstance(error, OverloadedError) else _RETRY_DELAY_S,
                 )
             if once:
-                return int(refused)
+                return int(rejected)
             await asyncio.sleep(delay_s)
 
 
@@ -98,6 +106,6 @@ def _print_relayed(relayed: RelayResult, *, json_wanted: bool) -> None:
     if json_wanted:
         print_line(format_json({"row": relayed.row_id, "runs": relayed.runs, "problem": relayed.problem}))
     elif relayed.problem:
-        print_stderr(f"Row {relayed.row_id} is set aside until --again: {relayed.problem}")
+        print_stderr(f"Row {relayed.row_id} was rejected (use --retry-failed to try it again): {relayed.problem}")
     else:
         print_line("\n".join(f"{run} {key}" for key, run in relayed.runs.items()))

@@ -1,10 +1,9 @@
-"""`warrener rerun`, `skip`, `approve`, `pause`, `resume`.
-
-`warrener change`, `add`: a run that goes on gets other parameters, other fields of a task, or more tasks.
-"""
+"""Commands that change an existing run: `warrener rerun`, and parts of `warrener runs` and `warrener tasks list`."""
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Callable
 from enum import StrEnum
 from pathlib import Path
@@ -13,12 +12,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.commands.runs import restart_runs
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
     JsonOption,
     RunArgument,
     RunOrTaskArgument,
+    RunsArgument,
     TaskArgument,
     require_run_and_task,
     split_run_and_task,
@@ -27,93 +29,123 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from warrener.api.runs import RunCommandResponse
     from warrener.client.sync_client import Client
-if TYPE_CHECKING:
-    from warrener.client.sync_client import Client
 
 
-_PANEL = "Runs"
-RunReasonOption = Annotated[str, typer.Option(help="Why; it is kept with the run.")]
+RunReasonOption = Annotated[str, typer.Option(help="A reason to record in the run's audit log.")]
 _PAUSE_SCOPES = ("workflow", "class", "kind", "owner", "project", "limit", "site", "target", "host", "worker")
 RunOrScopeArgument = Annotated[
     str,
-    typer.Argument(metavar="RUN", help=f"The id of a run; or WHAT=NAME, as class=batch: {', '.join(_PAUSE_SCOPES)}."),
+    typer.Argument(
+        metavar="RUN",
+        help="A run ID, a unique prefix of one, or `last`. Or SCOPE=NAME, "
+        f"where SCOPE is one of {', '.join(_PAUSE_SCOPES)}.",
+    ),
 ]
 
-_RERUN_EPILOG = """\
+_RERUN_EPILOG = """
 [bold]Examples[/bold]
-  warrener rerun 01h8xk2m                        # what failed, and everything that follows it
-  warrener rerun 01h8xk2m --from clean           # clean, and everything that follows it
-  warrener rerun 01h8xk2m --only report
-  warrener rerun 01h8xk2m --from clean --cancel  # also if something behind it is at work now
-  warrener rerun 01h8xk2m --fresh-items          # failed maps find their items anew, and run all of them
-  warrener rerun 01h8xk2m --with plots.yaml      # what failed, and what has changed in the file
-"""
-_SKIP_EPILOG = """\
-[bold]Examples[/bold]
-  warrener skip 01h8xk2m/thumbnails                                   # what needs it is skipped, too
-  warrener skip 01h8xk2m/fetch --as succeeded --output '{"rows": 7}'  # the run goes on as if it had worked
-"""
-_PAUSE_EPILOG = """\
-[bold]Example[/bold]
-  warrener pause 01h8xk2m --reason "the disk is full"
+  warrener rerun 01h8xk2m                    # failed and cancelled tasks
+  warrener rerun 01h8xk2m --failed           # also while the run is active
+  warrener rerun 01h8xk2m --from clean       # clean and all tasks downstream
+  warrener rerun 01h8xk2m --only report      # this task only
+  warrener rerun 01h8xk2m --with plots.yaml  # failed and changed tasks
 
-Nothing new begins; what runs goes on. Deadlines go on, too.
+[bold]To continue in a new run, for example in another installation[/bold]
+  warrener rerun 01h8xk2m --rescue-to plots.rescue
+  warrener submit plots.yaml --rescue plots.rescue
+
+The new run skips the completed tasks, unless they or their dependencies have changed. It does not get the files in \
+the old run's directory; if it needs them, use --with instead.
+"""
+_SKIP_EPILOG = """
+[bold]Examples[/bold]
+  warrener tasks skip 01h8xk2m/thumbnails    # also skips its dependents
+  warrener tasks skip 01h8xk2m/fetch --as succeeded --output '{"rows": 7}'
+"""
+_PAUSE_EPILOG = """
+[bold]Examples[/bold]
+  warrener runs pause 01h8xk2m --reason "the disk is full"
+  warrener runs pause class=batch
+
+Running tasks continue, and deadlines still apply.
 """
 
 
 class SkipOutcome(StrEnum):
-    """The ends that a person can give to a task."""
+    """The states that a user can give to a skipped task."""
 
     SKIPPED = "skipped"
     SUCCEEDED = "succeeded"
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_RERUN_EPILOG, rich_help_panel=_PANEL)(rerun)
-    app.command(epilog=_SKIP_EPILOG, rich_help_panel=_PANEL)(skip)
-    app.command(rich_help_panel=_PANEL)(approve)
-    app.command(epilog=_PAUSE_EPILOG, rich_help_panel=_PANEL)(pause)
-    app.command(rich_help_panel=_PANEL)(resume)
-    app.command(epilog=_CHANGE_EPILOG, rich_help_panel=_REVISIONS_PANEL)(change)
-    app.command(epilog=_ADD_EPILOG, rich_help_panel=_REVISIONS_PANEL)(add)
-    app.command(epilog=_RESCUE_EPILOG, rich_help_panel=_REVISIONS_PANEL)(rescue)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.root.command(epilog=_RERUN_EPILOG)(rerun)
+    groups.runs.command(epilog=_PAUSE_EPILOG)(pause)
+    groups.runs.command()(resume)
+    groups.runs.command(epilog=_UPDATE_EPILOG)(update)
+    groups.tasks.command(epilog=_SKIP_EPILOG)(skip)
+    groups.tasks.command()(approve)
+    groups.tasks.command(epilog=_ADD_EPILOG)(add)
 
 
 def rerun(
-    run: RunArgument,
+    runs: RunsArgument,
     *,
     from_: Annotated[
-        list[str] | None, typer.Option("--from", metavar="TASK", help="This task and all that follows; repeatable.")
+        list[str] | None, typer.Option("--from", metavar="TASK", help="Rerun this task and all downstream. Repeatable.")
     ] = None,
-    only: Annotated[list[str] | None, typer.Option(metavar="TASK", help="This task alone; repeatable.")] = None,
+    only: Annotated[list[str] | None, typer.Option(metavar="TASK", help="Rerun only this task. Repeatable.")] = None,
     failed: Annotated[
-        bool, typer.Option("--failed", help="What failed, and all that follows: the same as without an option.")
+        bool, typer.Option("--failed", help="Rerun failed tasks and all downstream, even if the run is still active.")
     ] = False,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel first what is at work behind the tasks.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="First cancel any affected tasks that are active.")] = False,
     fresh_items: Annotated[
-        bool, typer.Option("--fresh-items", help="Maps find their items anew, and run all of them.")
+        bool, typer.Option("--fresh-items", help="Make maps list their items again, and run all of them.")
     ] = False,
-    mended: Annotated[
+    workflow_file: Annotated[
         str | None,
-        typer.Option("--with", metavar="FILE", help="A mended workflow; what has another form in it runs again, too."),
+        typer.Option(
+            "--with", metavar="FILE", help="Switch to this edited workflow, and also rerun the changed tasks."
+        ),
     ] = None,
-    folder: CodeDirOption = None,
+    code_dir: CodeDirOption = None,
     env: EnvOption = None,
+    rescue_to: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Only write a rescue file (- for stdout), to continue in a new run."),
+    ] = None,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Run tasks of a run again, with the workflow as it was submitted, or with a mended one."""
+    """Run failed or selected tasks of a run again.
+
+    Without options, this restarts one or more failed or cancelled runs. Succeeded tasks keep their results.
+
+    The options apply to a single run, which may still be active. The workflow stays the same unless you use --with.
+    """
+    from warrener.client.sync_client import Client
     from warrener.core.errors import InvalidRequestError
     from warrener_services.cli.parsing import read_and_upload
 
     if sum(map(bool, (from_, only, failed))) > 1:
-        raise InvalidRequestError("give one of --failed, --from and --only")
-    if mended is None and (folder or env):
-        raise InvalidRequestError(
-            "--folder and --env go with --with FILE; without them, the run keeps its code and its values"
-        )
-    workflow = None if mended is None else read_and_upload(mended, folder, env).definition
+        raise InvalidRequestError("use only one of --failed, --from and --only")
+    if workflow_file is None and (code_dir or env):
+        raise InvalidRequestError("--dir and --env require --with FILE; otherwise the run keeps its code and values")
+    has_options = any((from_, only, failed, cancel, fresh_items, workflow_file is not None, reason))
+    if not has_options and rescue_to is None:
+        restart_runs(runs, as_json=as_json)
+        return
+    run, *others = runs
+    if others:
+        raise InvalidRequestError("options apply to a single run; to select tasks, use --from TASK or --only TASK")
+    if rescue_to is not None:
+        if has_options:
+            raise InvalidRequestError("--rescue-to only writes a file, and cannot be combined with other options")
+        with Client() as client:
+            write_rescue_file(client, run, rescue_to)
+        return
+    workflow = None if workflow_file is None else read_and_upload(workflow_file, code_dir, env).definition
     send_run_command(
         lambda client: client.rerun(
             run,
@@ -124,7 +156,7 @@ def rerun(
             workflow=workflow,
             reason=reason,
         ),
-        "{} runs the tasks again; see how it goes with `warrener status {} --watch`.",
+        "Rerunning tasks of {}. To follow it: warrener status {} --watch",
         as_json=as_json,
     )
 
@@ -133,30 +165,28 @@ def skip(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
     *,
-    end: Annotated[SkipOutcome, typer.Option("--as", help="Go on as if the task had this end.")] = SkipOutcome.SKIPPED,
-    output: Annotated[str | None, typer.Option(metavar="JSON", help="Its output, with --as succeeded.")] = None,
+    outcome: Annotated[SkipOutcome, typer.Option("--as", help="The state to give the task.")] = SkipOutcome.SKIPPED,
+    output: Annotated[str | None, typer.Option(metavar="JSON", help="The task's output, with --as succeeded.")] = None,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Pass over a task that waits or has failed."""
-    import json
-
+    """Skip a waiting or failed task, or mark it as succeeded."""
     from warrener.core.errors import InvalidRequestError
 
     name, task = require_run_and_task(run, task)
-    succeeded = end is SkipOutcome.SUCCEEDED
+    succeeded = outcome is SkipOutcome.SUCCEEDED
     if output is not None and not succeeded:
-        raise InvalidRequestError("--output: only a task that counts as succeeded has one; add --as succeeded")
+        raise InvalidRequestError("--output requires --as succeeded")
     try:
         value = None if output is None else json.loads(output)
     except (ValueError, RecursionError) as error:
         raise InvalidRequestError(
-            f"--output {output}: this is no JSON ({error}); a text needs quotes: '\"done\"'"
+            f"--output {output}: invalid JSON ({error}); a string needs quotes: '\"done\"'"
         ) from error
     how = "as if the task had succeeded" if succeeded else "without the task"
     send_run_command(
         lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
-        f"{{}} goes on {how}; see how it goes with `warrener status {{}} --watch`.", as_json=as_json,
+        f"{{}} continues {how}. To follow it: warrener status {{}} --watch", as_json=as_json,
     )  # fmt: skip
 
 
@@ -166,43 +196,49 @@ def approve(
     *,
     answer: Annotated[
         list[str] | None,
-        typer.Option("--answer", "-a", metavar="NAME=VALUE", help="A value that it asks for; repeatable."),
+        typer.Option("--answer", "-a", metavar="NAME=VALUE", help="A value that the task asks for. Repeatable."),
     ] = None,
-    reject: Annotated[bool, typer.Option("--reject", help="Reject it: the task fails.")] = False,
+    reject: Annotated[bool, typer.Option("--reject", help="Reject the task, which makes it fail.")] = False,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Approve a task that waits for a person, and answer what it asks."""
+    """Approve or reject a task that is waiting for approval.
+
+    Example: warrener tasks approve 01h8xk2m/review --answer copies=3
+    """
     from warrener_services.cli.parsing import parse_pairs
 
     name, task = require_run_and_task(run, task)
     answers = parse_pairs("--answer", answer or [])
     send_run_command(
         lambda client: client.approve(name, task, answers, rejected=reject, reason=reason),
-        "{} goes on; see how it goes with `warrener status {} --watch`.", as_json=as_json,
+        "{} continues. To follow it: warrener status {} --watch", as_json=as_json,
     )  # fmt: skip
 
 
 def pause(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
-    """Pause a run, a class, an owner or more: nothing new begins, and what runs goes on."""
+    """Stop starting new tasks for a run, or for a class, owner or other scope."""
     if "=" in run:
         _pause_or_resume_scope(run, reason, as_json=as_json)
         return
-    message = "{} begins nothing new; `warrener resume {}` lets it go on."
+    message = "{} is paused. To resume it: warrener runs resume {}"
     send_run_command(lambda client: client.pause(run, reason=reason), message, as_json=as_json)
 
 
 def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
-    """Let a paused run, class, owner or more go on."""
+    """Resume a paused run, class, owner or other scope.
+
+    Example: warrener runs resume 01h8xk2m
+    """
     if "=" in run:
         _pause_or_resume_scope(run, None, as_json=as_json)
         return
-    message = "{} goes on; see how it goes with `warrener status {} --watch`."
+    message = "{} is resumed. To follow it: warrener status {} --watch"
     send_run_command(lambda client: client.resume(run, reason=reason), message, as_json=as_json)
 
 
 def _pause_or_resume_scope(selector: str, reason: str | None, *, as_json: bool) -> None:
-    """Pause all that `class=batch` names; without a reason, resume it."""
+    """Pause the scope that a selector such as `class=batch` names, or resume it if `reason` is `None`."""
     from warrener.client.sync_client import Client
     from warrener.core.errors import InvalidRequestError
     from warrener_services.cli.formatting.terminal import print_json, print_line
@@ -210,16 +246,16 @@ def _pause_or_resume_scope(selector: str, reason: str | None, *, as_json: bool) 
     scope, _, name = selector.partition("=")
     if scope not in _PAUSE_SCOPES:
         raise InvalidRequestError(
-            f"{selector[:40]!r} cannot be paused; before the = stands one of {', '.join(_PAUSE_SCOPES)}"
+            f"{selector[:40]!r} cannot be paused; the scope before = must be one of {', '.join(_PAUSE_SCOPES)}"
         )
     with Client() as client:
         done = client.resume_all(scope, name) if reason is None else client.pause_all(scope, name, reason=reason)
-    message = "goes on" if reason is None else f"begins nothing new; `warrener resume {selector}` lets it go on"
+    message = "is resumed" if reason is None else f"is paused until `warrener runs resume {selector}`"
     print_json(done) if as_json else print_line(f"The {scope} {name} {message}.")
 
 
 def send_run_command(send: Callable[[Client], RunCommandResponse], message: str, *, as_json: bool) -> None:
-    """Ask for an intervention, and say how the run goes on, or that the intent is only stored. Raises Conflict."""
+    """Send a run command, and print `message` or, if the command is still pending, the reason for that."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -231,48 +267,38 @@ def send_run_command(send: Callable[[Client], RunCommandResponse], message: str,
         print_line(run.pending or message.format(run.id, run.id))
 
 
-_REVISIONS_PANEL = "Runs"
-_CHANGE_EPILOG = """\
+_UPDATE_EPILOG = """
 [bold]Examples[/bold]
-  warrener change 01h8xk2m --priority 9
-  warrener change 01h8xk2m -p year=2014
-  warrener change 01h8xk2m/plot --field timeout=2h --field 'job={argv: [./plot, --fast]}'
+  warrener runs update 01h8xk2m --priority 9
+  warrener runs update 01h8xk2m -p year=2014
+  warrener runs update 01h8xk2m/plot --field timeout=2h
 
-What has begun stays as it is. To run it again with a mended workflow: [bold]warrener rerun RUN --with FILE[/bold]
+Tasks that have started are not affected. To run them again with changes, use `warrener rerun RUN --with FILE`.
 """
-_ADD_EPILOG = """\
+_ADD_EPILOG = """
 [bold]Example[/bold]
-  warrener add 01h8xk2m more.yaml
+  warrener tasks add 01h8xk2m more.yaml
 
-The file has tasks: and perhaps workflows:, like any workflow. The new tasks may need those that the run has.
+Like a workflow, the file has `tasks` and optionally `workflows`. The new tasks can depend on the run's existing tasks.
 """
 
 
-_RESCUE_EPILOG = """\
-[bold]Example[/bold]
-  warrener rescue 01h8xk2m > plots.rescue
-  warrener submit plots.yaml --rescue plots.rescue
-
-Tasks that have changed in the file since then run again, and so does all that follows them. Files in the folder of the
-run stay there; if the new run needs them, use [bold]warrener rerun RUN --with FILE[/bold].
-"""
-
-
-def change(
+def update(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
     *,
     param: Annotated[
-        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Another value; repeatable.")
+        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
     ] = None,
-    priority: Annotated[int | None, typer.Option(min=0, max=9, help="Another priority.")] = None,
+    priority: Annotated[int | None, typer.Option(min=0, max=9, help="Set the priority.")] = None,
     field: Annotated[
-        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Another field of the task, as YAML; repeatable.")
+        list[str] | None,
+        typer.Option(metavar="NAME=VALUE", help="Set a field of the task to a YAML value. Repeatable."),
     ] = None,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Change what has not begun of a run, or of one task."""
+    """Change a run's parameters or priority, or the fields of one task."""
     from warrener.core.errors import InvalidRequestError
     from warrener_services.cli.parsing import parse_pairs
 
@@ -280,58 +306,49 @@ def change(
     name, task = split_run_and_task(run, task)
     if task is not None:
         if params:
-            raise InvalidRequestError("--param: parameters belong to the whole run; name the run alone")
+            raise InvalidRequestError("--param applies to the whole run; omit the task")
         if priority is not None:
             fields, priority = {**fields, "priority": priority}, None
     elif fields:
-        raise InvalidRequestError("--field: fields belong to a task; write RUN/TASK")
+        raise InvalidRequestError("--field applies to a task; specify RUN/TASK")
     if not (params or fields or priority is not None):
-        raise InvalidRequestError("say what changes: --param, --priority or --field")
+        raise InvalidRequestError("nothing to update; use --param, --priority or --field")
     send_run_command(
         lambda client: client.change(
             name, params=params, priority=priority, task=task, fields=fields, reason=reason
-        ), "{} is changed, for the tasks and items that begin from now on.", as_json=as_json,
+        ), "Updated {}. The change applies to tasks and map items that start from now on.", as_json=as_json,
     )  # fmt: skip
 
 
-def rescue(run: RunArgument) -> None:
-    """Write a rescue file: what a run has done, so that a new run goes on from there."""
-    import sys
-
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
-        sys.stdout.write(_format_rescue_file(client, run))
-
-
 def write_rescue_file(client: Client, run: str, path: Path) -> None:
-    """Write what a run has done into a file, and tell how to go on from there. Raises Refused."""
+    """Write a run's completed tasks to a file, or to stdout for `-`. Raise `InvalidRequestError` on failure."""
     from warrener_services.cli.formatting.terminal import print_stderr
 
+    text = f"{json.dumps(client.get_rescue_file(run), indent=1, ensure_ascii=False)}\n"
+    if str(path) == "-":
+        sys.stdout.write(text)
+        return
     try:
-        path.write_text(_format_rescue_file(client, run), encoding="utf-8")
+        path.write_text(text, encoding="utf-8")
     except OSError as error:
-        message = f"--rescue-to {path} cannot be written: {error.strerror}; `warrener rescue {run}` has the same"
+        message = (
+            f"--rescue-to {path} cannot be written: {error.strerror}; "
+            f"use `warrener rerun {run} --rescue-to FILE` with another path"
+        )
         raise InvalidRequestError(message) from error
-    print_stderr(f"To do the rest in a new run: warrener submit … --rescue {path}")
-
-
-def _format_rescue_file(client: Client, run: str) -> str:
-    import json
-
-    return f"{json.dumps(client.get_rescue_file(run), indent=1, ensure_ascii=False)}\n"
+    print_stderr(f"To run the remaining tasks in a new run: warrener submit … --rescue {path}")
 
 
 def add(
     run: RunArgument,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="A file with tasks; - reads it from stdin.")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file with tasks, or - for stdin.")],
     *,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Add tasks to a run."""
+    """Add tasks to an existing run."""
     from warrener_services.cli.parsing import read_mapping
 
     added = read_mapping(file)
-    message = "{} has them; see how it goes with `warrener status {} --watch`."
+    message = "Added the tasks to {}. To follow it: warrener status {} --watch"
     send_run_command(lambda client: client.add(run, added, reason=reason), message, as_json=as_json)

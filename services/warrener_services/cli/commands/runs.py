@@ -1,4 +1,4 @@
-"""`warrener runs`, `status`, `cancel`, `retry`, `why`."""
+"""`warrener runs list`, `warrener status`, `warrener cancel` and `warrener why`."""
 
 from __future__ import annotations
 
@@ -8,76 +8,69 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption, RunOrTaskArgument, RunsArgument, TaskArgument, split_run_and_task
 
 if TYPE_CHECKING:
     from warrener.api.runs import BulkCommandResult, RunPage, RunView
     from warrener.client.sync_client import Client
 
-_PANEL = "Runs"
 
-_RUNS_EPILOG = """\
+_RUNS_EPILOG = """
 [bold]Examples[/bold]
   warrener runs --state failed --state running
   warrener runs --workflow plots --limit 200 --json
-  warrener runs --tag nightly --param year=2012   # as it was given: defaults are not looked at
-  warrener runs --output pictures=0               # in the output of any of its tasks
+  warrener runs --tag nightly --param year=2012
+  warrener runs --output pictures=0
 
-States are accepted, running, cancelling, succeeded, failed and cancelled.
+The states are accepted, running, cancelling, succeeded, failed and cancelled. --param matches only values that were \
+submitted, not defaults.
 """
-_STATUS_EPILOG = """\
+_STATUS_EPILOG = """
 [bold]Examples[/bold]
-  warrener status 01h8xk2m           # the run and its tasks
-  warrener status 01h8xk2m/plot      # one task: output, attempts, what went wrong
+  warrener status last               # the latest run and its tasks
+  warrener status 01h8xk2m/plot      # one task's attempts, output and errors
   warrener status 01h8xk2m --watch
-
-The first characters of an id will do when no other run begins so.
 """
-_CANCEL_EPILOG = """\
+_CANCEL_EPILOG = """
 [bold]Examples[/bold]
   warrener cancel 01h8xk2m --wait
-  warrener cancel $(warrener runs --state running --workflow plots --json | jq -r '.runs[].id')
+  warrener cancel $(warrener runs --state running --json | jq -r '.runs[].id')
 
-With --wait it returns after the last attempt of the runs. Ctrl-C stops waiting only.
+With --wait, Ctrl-C stops waiting but does not undo the cancellation.
 """
-_RETRY_EPILOG = """\
-[bold]Example[/bold]
-  warrener retry 01h8xk2m
 
-The run keeps the workflow that was submitted. After a change of the file, submit it as a new run.
-"""
-_WHY_EPILOG = """\
+_WHY_EPILOG = """
 [bold]Examples[/bold]
   warrener why 01h8xk2m/plot      # one task
-  warrener why 01h8xk2m           # the run and every task that is not finished
+  warrener why last               # the latest run and its unfinished tasks
 
-It names what is missing, what to start, or when something will happen by itself.
+The explanation says what is missing, which service to start, or when the wait will end.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_RUNS_EPILOG, rich_help_panel=_PANEL)(runs)
-    app.command(epilog=_STATUS_EPILOG, rich_help_panel=_PANEL)(status)
-    app.command(epilog=_CANCEL_EPILOG, rich_help_panel=_PANEL)(cancel)
-    app.command(epilog=_RETRY_EPILOG, rich_help_panel=_PANEL)(retry)
-    app.command(epilog=_WHY_EPILOG, rich_help_panel=_PANEL)(why)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.runs.command("list", epilog=_RUNS_EPILOG)(list_runs)
+    groups.root.command(epilog=_STATUS_EPILOG)(status)
+    groups.root.command(epilog=_CANCEL_EPILOG)(cancel)
+    groups.root.command(epilog=_WHY_EPILOG)(why)
 
 
-def runs(
+def list_runs(
     *,
-    state: Annotated[list[str] | None, typer.Option(help="Only runs in this state; may be repeated.")] = None,
+    state: Annotated[list[str] | None, typer.Option(help="Only runs in this state. Repeatable.")] = None,
     owner: Annotated[str | None, typer.Option(help="Only runs of this owner.")] = None,
     workflow: Annotated[str | None, typer.Option(help="Only runs of this workflow.")] = None,
-    tag: Annotated[list[str] | None, typer.Option(help="Only runs with this tag; may be repeated.")] = None,
+    tag: Annotated[list[str] | None, typer.Option(help="Only runs with this tag. Repeatable.")] = None,
     param: Annotated[
-        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Only runs given this parameter.")
+        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Only runs with this parameter.")
     ] = None,
     output: Annotated[
-        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Only runs with this in the output of a task.")
+        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Only runs in which a task has this output.")
     ] = None,
     before: Annotated[str | None, typer.Option(metavar="RUN", help="Only runs older than this one.")] = None,
-    limit: Annotated[int, typer.Option(min=1, max=1000, help="How many at most.")] = 20,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="The maximum number of runs.")] = 20,
     as_json: JsonOption = False,
 ) -> None:
     """List runs, newest first."""
@@ -100,7 +93,7 @@ def runs(
         return
     if not page.runs:
         chosen = state or owner or workflow or before or tag or param or output
-        print_line("There are no such runs." if chosen else "There are no runs yet.")
+        print_line("There are no matching runs." if chosen else "There are no runs yet.")
         return
     _print_runs(page.runs)
     if page.next:
@@ -108,7 +101,7 @@ def runs(
 
 
 def _print_runs(runs: Sequence[RunView]) -> None:
-    """Show a line for each run; logical times get a column if there are any."""
+    """Print one row per run. The logical time column appears only if a run has one."""
     from warrener.core.timezones import format_timestamp
     from warrener_services.cli.formatting.terminal import (
         build_table,
@@ -118,7 +111,7 @@ def _print_runs(runs: Sequence[RunView]) -> None:
         render_state,
     )
 
-    headings = "RUN", "WORKFLOW", "STATE", "ENDED", "OWNER", "ACCEPTED", "TOOK", "LOGICAL TIME"
+    headings = "RUN", "WORKFLOW", "STATE", "TASKS", "OWNER", "ACCEPTED", "TOOK", "LOGICAL TIME"
     rows = [
         (
             run.id, run.workflow, render_state(run.state), f"{run.task_count - run.unfinished}/{run.task_count}",
@@ -128,13 +121,13 @@ def _print_runs(runs: Sequence[RunView]) -> None:
         for run in runs
     ]  # fmt: skip
     end = None if any(run.logical_time for run in runs) else -1
-    table = build_table(headings[:end], [row[:end] for row in rows], right=("ENDED",))
-    table.columns[0].no_wrap = True  # people copy the id, also from a narrow terminal
+    table = build_table(headings[:end], [row[:end] for row in rows], right=("TASKS",))
+    table.columns[0].no_wrap = True  # Keep the ID easy to copy, even in a narrow terminal.
     print_rendered_table(table)
 
 
 def _fetch_runs(fetch_page: Callable[..., RunPage], before: str | None, limit: int) -> RunPage:
-    """Ask for page after page until there are as many runs as wanted, or no more."""
+    """Fetch pages of runs until `limit` is reached or there are no more."""
     page = fetch_page(before=before, limit=limit)
     found = page.runs
     while page.next and len(found) < limit:
@@ -150,7 +143,7 @@ def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
     for pair in pairs or []:
         name, equals, value = pair.partition("=")
         if not name or not equals or name in found:
-            raise InvalidRequestError(f"{option} {pair!r}: write NAME=VALUE, and each name once")
+            raise InvalidRequestError(f"{option} {pair!r}: expected NAME=VALUE, with each name used once")
         found[name] = value
     return found
 
@@ -172,14 +165,12 @@ def status(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
     *,
-    watch: Annotated[bool, typer.Option("--watch", "-w")] = False,
-    graph: Annotated[bool, typer.Option("--graph", help="Draw which task of the run needs which.")] = False,
-    attempt: Annotated[
-        int | None, typer.Option(min=1, help="Show what this attempt of the task was told to do.")
-    ] = None,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
+    graph: Annotated[bool, typer.Option("--graph", help="Draw the run's dependency graph.")] = False,
+    attempt: Annotated[int | None, typer.Option(min=1, help="Show the task's specification for this attempt.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show a run and its tasks, or one task in full."""
+    """Show a run and its tasks, or the details of one task."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.live_view import watch_run
     from warrener_services.cli.formatting.runs import MAX_LISTED_TASKS, print_graph, print_run, print_task
@@ -210,57 +201,57 @@ def status(
 def cancel(
     runs: RunsArgument,
     *,
-    wait: Annotated[bool, typer.Option("--wait", help="Return when the runs have ended.")] = False,
-    reason: Annotated[str, typer.Option(help="Why; the runs' tasks show it.")] = "",
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the runs have stopped.")] = False,
+    reason: Annotated[str, typer.Option(help="A reason to show on the cancelled tasks.")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Cancel runs: running tasks are stopped, waiting ones are dropped.
+    """Cancel runs and stop their tasks.
 
-    Finally and cleanup tasks still run to their end. Cancel again to stop them too.
+    Cleanup and `finally` tasks still run. Cancel a second time to stop them too.
     """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     with Client() as client:
-        accepted, refused = _send_bulk_command(client, runs, partial(client.cancel_many, reason=reason))
+        accepted, exit_code = _send_bulk_command(client, runs, partial(client.cancel_many, reason=reason))
         run_ids = [item.run for item in accepted]
         try:
             ended = [client.get_run(run).wait() for run in run_ids] if wait else []
         except KeyboardInterrupt:
-            print_stderr("\nThey are being cancelled all the same.")
+            print_stderr("\nStopped waiting. The runs are still being cancelled.")
             raise typer.Exit(130) from None
         if as_json:
             print_json(ended if wait else _fetch_run_views(client, run_ids))
-            raise typer.Exit(refused)
+            raise typer.Exit(exit_code)
     for item in ended:
         print_line(f"{item.id} has ended: {item.state}.")
     for run in () if wait else run_ids:
-        print_line(f"{run} will be cancelled; see how it goes with `warrener status {run} --watch`.")
-    raise typer.Exit(refused)
+        print_line(f"{run} will be cancelled. To follow it: warrener status {run} --watch")
+    raise typer.Exit(exit_code)
 
 
-def retry(runs: RunsArgument, *, as_json: JsonOption = False) -> None:
-    """Retry failed or cancelled runs, with the workflow as it was submitted; succeeded tasks stay."""
+def restart_runs(runs: Sequence[str], *, as_json: bool) -> None:
+    """Restart failed or cancelled runs, and exit with code 2 if any of them is rejected."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     with Client() as client:
-        accepted, refused = _send_bulk_command(client, runs, client.retry_many)
+        accepted, exit_code = _send_bulk_command(client, runs, client.retry_many)
         if as_json:
             print_json(_fetch_run_views(client, [item.run for item in accepted]))
     for item in () if as_json else accepted:
         print_line(
             item.pending
-            or f"{item.run} gets another go, with the workflow as it was submitted; see how it goes with"
-            f" `warrener status {item.run} --watch`."
+            or f"Rerunning the failed and cancelled tasks of {item.run}, with the workflow as it was submitted. "
+            f"To follow it: warrener status {item.run} --watch"
         )
-    raise typer.Exit(refused)
+    raise typer.Exit(exit_code)
 
 
 def _send_bulk_command(
     client: Client, runs: Sequence[str], send: Callable[[Sequence[str]], Sequence[BulkCommandResult]]
 ) -> tuple[list[BulkCommandResult], int]:
-    """Send the intents for all runs together; print refusals, and return the other answers and the exit code."""
+    """Send a command for several runs and print the rejections. Return the accepted results and the exit code."""
     from warrener.api.runs import MAX_BULK_RUNS
     from warrener.core.errors import InvalidRequestError
     from warrener.core.ids import is_run_id
@@ -289,7 +280,7 @@ def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:
 
 
 def why(run: RunOrTaskArgument, task: TaskArgument = None, *, as_json: JsonOption = False) -> None:
-    """Explain in one sentence why a task waits, and what would release it."""
+    """Explain why a run or task is waiting."""
     from warrener.api.tasks import TaskExplanationView
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line

@@ -1,7 +1,4 @@
-"""`warrener schedules`: deployed workflows, and their fires.
-
-`warrener schedules preview`: the fires of a schedule, without a server.
-"""
+"""`warrener workflows schedules`, and the commands that list, show and trigger deployed workflows."""
 
 from __future__ import annotations
 
@@ -13,6 +10,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.commands.submit import ParamOption
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
@@ -21,33 +19,43 @@ if TYPE_CHECKING:
     from warrener.scheduling.timetables.schedule import Schedule
 
 
-PREVIEW_EPILOG = """\
+PREVIEW_EPILOG = """
 [bold]Examples[/bold]
-  warrener schedules preview --cron "30 2 * * *" --zone Europe/Berlin
-  warrener schedules preview --cron "0 10 1-7 * MON" --days both --json
-  warrener schedules preview nightly.yaml --from 2027-03-27 --to 2027-03-29
+  warrener workflows schedules preview --cron "30 2 * * *" --zone Asia/Tokyo
+  warrener workflows schedules preview --cron "0 10 1-7 * MON" --days both
+  warrener workflows schedules preview nightly.yaml --from 2027-03-27 -n 3
 
-The exit code is 2 when the schedule is refused.
+The exit code is 2 if the schedule is invalid.
 """
 _DEFAULT_PREVIEW_COUNT, _MAX_PREVIEW_COUNT = 10, 1_000_000
 
 
 def preview(
-    file: Annotated[str | None, typer.Argument(metavar="[FILE]", help="A workflow with a schedule.")] = None,
+    file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow with a schedule.")] = None,
     *,
-    cron: Annotated[list[str] | None, typer.Option(help="A cron line, in quotes; may be repeated.")] = None,
-    every: Annotated[str | None, typer.Option(metavar="DURATION", help="Even steps of real time, as 45m.")] = None,
-    anchor: Annotated[str | None, typer.Option(metavar="MOMENT", help="One fire of --every; default: --from.")] = None,
-    zone: Annotated[str | None, typer.Option(help="A zone such as Europe/Berlin; default: UTC.")] = None,
-    days: Annotated[str | None, typer.Option(metavar="either|both", help="The day fields that must match.")] = None,
-    begins: Annotated[str | None, typer.Option("--from", metavar="MOMENT", help="Included; default: now.")] = None,
-    ends: Annotated[str | None, typer.Option("--to", metavar="MOMENT", help="Not included; a date is.")] = None,
+    cron: Annotated[list[str] | None, typer.Option(help="A quoted cron expression. Repeatable.")] = None,
+    every: Annotated[str | None, typer.Option(metavar="DURATION", help="A fixed interval, e.g. 45m.")] = None,
+    anchor: Annotated[str | None, typer.Option(metavar="TIME", help="Align --every to this. Default: --from.")] = None,
+    zone: Annotated[str | None, typer.Option(help="A time zone, e.g. Europe/Berlin. Default: UTC.")] = None,
+    days: Annotated[
+        str | None,
+        typer.Option(metavar="either|both", help="Whether the day of month and the weekday must both match."),
+    ] = None,
+    start: Annotated[
+        str | None, typer.Option("--from", metavar="TIME", help="The start (inclusive). Default: now.")
+    ] = None,
+    end: Annotated[
+        str | None, typer.Option("--to", metavar="TIME", help="The last date (inclusive) or time (exclusive).")
+    ] = None,
     count: Annotated[
-        int | None, typer.Option("--count", "-n", min=1, max=_MAX_PREVIEW_COUNT, help="How many; without --to: 10.")
+        int | None,
+        typer.Option(
+            "--count", "-n", min=1, max=_MAX_PREVIEW_COUNT, help="How many times to show. Default without --to: 10."
+        ),
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show when a schedule would fire; needs no server."""
+    """Show when a schedule would fire. This needs no server."""
     from warrener.core.timezones import format_timestamp
     from warrener_services.cli.formatting.schedules import format_local_time
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
@@ -55,22 +63,22 @@ def preview(
     options = {"cron": cron or None, "every": every, "anchor": anchor, "zone": zone, "days": days}
     given = {name: value for name, value in options.items() if value is not None}
     if given if file else not given.keys() & {"cron", "every"}:
-        raise InvalidRequestError("give either the FILE of a workflow, or a schedule by --cron or --every")
-    schedule = _read_schedule_file(file) if file else _parse_schedule_options({**given, "from": begins})
+        raise InvalidRequestError("specify either a workflow FILE, or a schedule with --cron or --every")
+    schedule = _read_schedule_file(file) if file else _parse_schedule_options({**given, "from": start})
     times = _list_preview_times(
-        schedule, begins, ends, count or (_DEFAULT_PREVIEW_COUNT if ends is None else _MAX_PREVIEW_COUNT + 1)
+        schedule, start, end, count or (_DEFAULT_PREVIEW_COUNT if end is None else _MAX_PREVIEW_COUNT + 1)
     )
     for warning in schedule.warnings:
         print_stderr(f"warning: {warning}")
     if as_json:
-        print_json({"fires": [format_timestamp(logical_time) for logical_time in times]})
+        print_json({"occurrences": [format_timestamp(logical_time) for logical_time in times]})
     else:
         print_line(
             "\n".join(
                 f"{format_timestamp(logical_time)}  {format_local_time(logical_time, schedule.zone.key)}"
                 for logical_time in times
             )
-            or "It has no fire in this time."
+            or "The schedule does not fire in this period."
         )
 
 
@@ -80,7 +88,7 @@ def _read_schedule_file(file: str) -> Schedule:
 
     if (rule := serialize_schedule(read_definition(file).definition)) is None:
         raise InvalidRequestError(
-            f'{file} has no schedule; write one beside its tasks, as schedule: {{cron: "30 2 * * *"}}'
+            f'{file} has no schedule; add one at the top level, such as schedule: {{cron: "30 2 * * *"}}'
         )
     return load_schedule(rule)
 
@@ -95,62 +103,57 @@ def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
     return schedule
 
 
-def _list_preview_times(schedule: Schedule, begins: str | None, ends: str | None, maximum: int) -> list[datetime]:
+def _list_preview_times(schedule: Schedule, start: str | None, end: str | None, maximum: int) -> list[datetime]:
     from warrener.core.field_types import MAX_DATETIME
     from warrener.core.timezones import parse_datetime
     from warrener.scheduling.timetables.schedule import EPSILON
     from warrener_services.cli.formatting.terminal import now
 
     try:
-        begins_at = now() if begins is None else parse_datetime(begins, schedule.zone)
-        ends_at = MAX_DATETIME if ends is None else parse_datetime(ends, schedule.zone, is_end=True)
+        begins_at = now() if start is None else parse_datetime(start, schedule.zone)
+        ends_at = MAX_DATETIME if end is None else parse_datetime(end, schedule.zone, is_end=True)
     except ValueError as error:
         raise InvalidRequestError(str(error)) from None
     if ends_at < begins_at:
-        raise InvalidRequestError("--to lies before --from, which is now unless it is given")
+        raise InvalidRequestError("--to is earlier than --from, which defaults to now")
     times = [*islice(takewhile(ends_at.__gt__, schedule.timetable.iter_times(begins_at - EPSILON)), maximum)]
     if len(times) > _MAX_PREVIEW_COUNT:
-        raise InvalidRequestError(f"there are more than {_MAX_PREVIEW_COUNT:,} fires; give an earlier --to, or --count")
+        raise InvalidRequestError(
+            f"there are more than {_MAX_PREVIEW_COUNT:,} occurrences; use an earlier --to, or --count"
+        )
     return times
 
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener schedules preview --cron "30 2 * * *" --zone Europe/Berlin
-  warrener deploy nightly.yaml
-  warrener schedules                   # all of them, each with its next fire
-  warrener schedules history nightly   # each fire: its run, or why it has none
+  warrener workflows schedules preview --cron "30 2 * * *" --zone Asia/Tokyo
+  warrener workflows schedules history nightly
+  warrener workflows schedules pause nightly
+
+To activate a workflow's schedule, use `warrener deploy`.
 """
 
-schedules = typer.Typer(
-    help="Show, pause and trigger deployed workflows.",
-    epilog=_EPILOG,
-    invoke_without_command=True,
-    rich_markup_mode="rich",
-)
-schedules.command(epilog=PREVIEW_EPILOG)(preview)
+schedules = create_group("Preview, inspect, pause and resume schedules.", _EPILOG)
 
-_LabelOption = Annotated[bool, typer.Option("--label", help="The name is a label: take all schedules that have it.")]
-_CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many.")]
+_LabelOption = Annotated[bool, typer.Option("--label", help="Treat WORKFLOW as a label, and select all that have it.")]
+_CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many occurrences to show.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(schedules, name="schedules", rich_help_panel="Schedules")
-
-
-@schedules.callback()
-def overview(context: typer.Context, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
-    """Show, pause and trigger deployed workflows."""
-    if context.invoked_subcommand is None:
-        list_schedules(project=project, as_json=as_json)
-    elif project or as_json:
-        raise typer.BadParameter(f"write the options behind `{context.invoked_subcommand}`")
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.workflows.command("list")(list_schedules)
+    groups.workflows.command()(show)
+    groups.workflows.command()(trigger)
+    schedules.command(epilog=PREVIEW_EPILOG)(preview)
+    groups.workflows.add_typer(schedules, name="schedules")
 
 
 @schedules.command("list")
 def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
-    """List the deployed workflows, each with its next fire."""
+    """List the deployed workflows and their next scheduled times.
+
+    Example: warrener workflows list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import print_schedules
     from warrener_services.cli.formatting.terminal import print_json, print_line
@@ -165,9 +168,11 @@ def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption
         print_schedules(found) if found else print_line("No workflow is deployed. `warrener deploy FILE` deploys one.")
 
 
-@schedules.command()
 def show(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
-    """Show a deployed workflow: its schedule, runs, backfills and versions."""
+    """Show a deployed workflow's schedule, runs, backfills and versions.
+
+    Example: warrener workflows show nightly
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import print_schedule
     from warrener_services.cli.formatting.terminal import print_json
@@ -185,7 +190,10 @@ def next_occurrences(
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the next fires, with their jitter."""
+    """Show a schedule's upcoming occurrences, including jitter.
+
+    Example: warrener workflows schedules next nightly -n 10
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import describe_next_occurrence, print_upcoming
     from warrener_services.cli.formatting.terminal import print_json, print_line
@@ -205,11 +213,14 @@ def history(
     workflow: WorkflowArgument,
     *,
     count: _CountOption = 30,
-    before: Annotated[str | None, typer.Option(metavar="MOMENT", help="Only earlier logical times.")] = None,
+    before: Annotated[str | None, typer.Option(metavar="TIME", help="Only earlier logical times.")] = None,
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the latest fires: each with its run, or why it has none."""
+    """Show past occurrences, with each one's run or why it has none.
+
+    Example: warrener workflows schedules history nightly
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import print_history
     from warrener_services.cli.formatting.terminal import print_json
@@ -227,11 +238,14 @@ def pause(
     workflow: WorkflowArgument,
     *,
     label: _LabelOption = False,
-    reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
+    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Let a schedule start no runs; its runs and backfills go on."""
+    """Stop a schedule from starting runs. Active runs and backfills continue.
+
+    Example: warrener workflows schedules pause nightly
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -241,7 +255,7 @@ def pause(
     with Client() as client:
         view = client.pause_schedule(workflow, project=project, reason=reason)
     print_json(view) if as_json else print_line(
-        f"{workflow} starts no runs until `warrener schedules resume {workflow}`."
+        f"{workflow} starts no runs until `warrener workflows schedules resume {workflow}`."
     )
 
 
@@ -253,7 +267,12 @@ def resume(
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """End a pause; `misfire` decides on the fires that it has missed."""
+    """Resume a paused schedule.
+
+    The schedule's `misfire` setting determines what happens to missed occurrences.
+
+    Example: warrener workflows schedules resume nightly
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
     from warrener_services.cli.formatting.terminal import print_json, print_line
@@ -266,17 +285,21 @@ def resume(
     print_json(view) if as_json else print_line(f"{workflow} is not paused. {describe_next_occurrence(view)}")
 
 
-@schedules.command()
 def trigger(
     workflow: WorkflowArgument,
     *,
     param: ParamOption = None,
-    key: Annotated[str | None, typer.Option(help="The same key always gives the same run.")] = None,
+    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it returns the same run.")] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Start a run now, even during a pause. It waits if the schedule's overlap has no room."""
+    """Start a run of a deployed workflow now, even if it is paused.
+
+    The run waits if the schedule's `overlap` setting allows no more concurrent runs.
+
+    Example: warrener workflows trigger nightly --watch
+    """
     from warrener.client.sync_client import Client
     from warrener.core.json_utils import dump_json
     from warrener.workflow.planning.definition import WorkflowDefinition

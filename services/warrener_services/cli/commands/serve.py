@@ -1,4 +1,4 @@
-"""`warrener up`, `warrener serve`, `warrener keys`: the programs themselves."""
+"""Commands that start services or prepare for them: `warrener up`, `warrener serve` and `warrener admin keys`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
-
-_PANEL = "Programs"
 
 
 class Service(StrEnum):
@@ -31,15 +30,15 @@ class Service(StrEnum):
     EXTERNAL = "frameworks"
 
 
-_UP_EPILOG = """\
+_UP_EPILOG = """
 [bold]Examples[/bold]
   warrener up
-  warrener up --app images --slots 4     # with the functions of images.py
-  warrener up --state /tmp/try-it        # leaves no trace elsewhere
+  warrener up --app images --slots 4     # with the functions in images.py
+  warrener up --state /tmp/try-it        # keep all state in this directory
 
-A module for --app has a worker: worker = warrener.Worker("images"), and functions marked @worker.function.
+A module for --app defines worker = warrener.Worker("images"), and decorates its functions with @worker.function.
 """
-_SERVE_EPILOG = """\
+_SERVE_EPILOG = """
 [bold]Examples[/bold]
   export WARRENER_BROKER=amqp://user:password@host/vhost
   export WARRENER_STORE=postgresql://user@host/warrener
@@ -49,62 +48,62 @@ _SERVE_EPILOG = """\
   WARRENER_ELASTIC=elastic.yaml warrener serve elastic
   WARRENER_FRAMEWORKS=frameworks.yaml warrener serve frameworks
 
-`worker` serves several kinds in one process, whose slots move to where the backlog is; `job:2-8` bounds what jobs have.
-`elastic` starts and stops workers by rules. `frameworks` hands jobs to other systems.
+`worker` runs several kinds of task in one process, and moves slots to the kind with a backlog. For example, `job:2-8` \
+gives jobs between 2 and 8 slots.
 
-Start as many of each as you like, in any order. SIGTERM or Ctrl-C stops one as planned; a second one at once.
+Start any number of each service, in any order. SIGTERM or Ctrl-C stops a service gracefully, and a second signal \
+stops it immediately.
 """
-_KEYS_EPILOG = """\
+_KEYS_EPILOG = """
 [bold]Example[/bold]
-  warrener keys /etc/warrener/keys
+  warrener admin keys /etc/warrener/keys
 
-Keys that are there stay; WARRENER_KEYS says where the folder is.
-
-Schedulers need all of it, worker hosts only orders.pub (and gossip.key, with an agent of their own), clients that
-submit by message only submit.key.
+Existing keys are kept. Set WARRENER_KEYS to this directory. Schedulers need all the keys. Worker hosts need only \
+orders.pub, plus gossip.key if they run a Serf agent. Clients that submit through the broker need only submit.key.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_UP_EPILOG, rich_help_panel=_PANEL)(up)
-    app.command(epilog=_SERVE_EPILOG, rich_help_panel=_PANEL)(serve)
-    app.command(epilog=_KEYS_EPILOG, rich_help_panel=_PANEL)(keys)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.root.command(epilog=_UP_EPILOG)(up)
+    groups.root.command(epilog=_SERVE_EPILOG)(serve)
+    groups.admin.command(epilog=_KEYS_EPILOG)(keys)
 
 
 def up(
     *,
     app: Annotated[
         list[str] | None,
-        typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve the functions of this module's workers."),
+        typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve the Python functions of this module."),
     ] = None,
-    slots: Annotated[int | None, typer.Option(min=1, help="How many tasks of each kind run at a time.")] = None,
+    slots: Annotated[int | None, typer.Option(min=1, help="The number of concurrent tasks of each kind.")] = None,
     state: Annotated[
-        Path | None, typer.Option(file_okay=False, help="The folder of everything; default: WARRENER_STATE.")
+        Path | None, typer.Option(file_okay=False, help="The state directory. Default: WARRENER_STATE.")
     ] = None,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show what the programs log.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show the services' logs.")] = False,
 ) -> None:
-    """Run everything on this machine, in one process; no server is needed."""
+    """Start all services on this machine, in one process."""
     from warrener_services.cli.launch.up import run_all_in_one
 
     raise typer.Exit(run_all_in_one(app or [], slots=slots, state=state, verbose=verbose))
 
 
 def serve(
-    service: Annotated[Service, typer.Argument(help="Which program to run.")],
+    service: Annotated[Service, typer.Argument(help="The service to run.")],
     *,
     kinds: Annotated[
-        str | None, typer.Option(metavar="KINDS", help="Of `worker`: the kinds that it serves; default: env,stage,job.")
+        str | None, typer.Option(metavar="KINDS", help="For `worker`: the task kinds. Default: env,stage,job.")
     ] = None,
     app: Annotated[
         list[str] | None,
-        typer.Option("--app", metavar="MODULE[:WORKER]", help="Of `worker`: serve the functions of this module too."),
+        typer.Option("--app", metavar="MODULE[:WORKER]", help="For `worker`: also serve this module's functions."),
     ] = None,
-    settle: Annotated[
-        str | None, typer.Option(metavar="TIME", help="Of `worker`: how far apart shifts of slots are; default: 3s.")
+    rebalance_interval: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="For `worker`: the minimum time between slot moves. Default: 3s."),
     ] = None,
 ) -> None:
-    """Run one program of a fleet, over RabbitMQ and a database."""
+    """Run one service of a cluster (needs RabbitMQ and a database)."""
     from importlib import import_module
 
     from warrener.config.settings import Settings
@@ -114,14 +113,16 @@ def serve(
     settings = Settings.read()
     if settings.broker.startswith("memory:") and service is not Service.AGENT and not settings.join:
         raise InvalidSettingsError(
-            "WARRENER_BROKER is not set, and programs of a fleet meet at a broker: set it to"
-            " amqp://user:password@host/vhost; `warrener up` runs everything in one process without one"
+            "WARRENER_BROKER is not set, but separate services need a broker: "
+            "set it to amqp://user:password@host/vhost, or use `warrener up` to run everything in one process"
         )
     name = f"warrener serve {service}"
     if service is Service.WORKER:
-        raise typer.Exit(_serve_multi_kind_worker(kinds, app or [], settle, settings, name))
-    if kinds is not None or app or settle is not None:
-        raise InvalidSettingsError(f"--kinds, --app and --settle are for `warrener serve worker`, not for {service}")
+        raise typer.Exit(_serve_multi_kind_worker(kinds, app or [], rebalance_interval, settings, name))
+    if kinds is not None or app or rebalance_interval is not None:
+        raise InvalidSettingsError(
+            f"--kinds, --app and --rebalance-interval apply only to `warrener serve worker`, not to {service}"
+        )
     module = import_module(f"warrener_services.{service.name.lower()}.__main__")
     if service is Service.AGENT:
         settings = module.prepare_settings(settings)
@@ -129,7 +130,7 @@ def serve(
 
 
 def _serve_multi_kind_worker(
-    kinds: str | None, app: list[str], settle: str | None, settings: Settings, name: str
+    kinds: str | None, app: list[str], rebalance_interval: str | None, settings: Settings, name: str
 ) -> int:
     from warrener.core.errors import InvalidSettingsError
     from warrener.runtime.service import run_service
@@ -138,40 +139,40 @@ def _serve_multi_kind_worker(
     from warrener_services.cli.launch.multi_kind_worker import DEFAULT_KINDS, create_multi_kind_worker
 
     try:
-        interval = REBALANCE_COOLDOWN if settle is None else parse_duration(settle)
+        interval = REBALANCE_COOLDOWN if rebalance_interval is None else parse_duration(rebalance_interval)
     except ValueError as error:
-        raise InvalidSettingsError(f"--settle: {error}") from error
+        raise InvalidSettingsError(f"--rebalance-interval: {error}") from error
     run = create_multi_kind_worker(kinds or DEFAULT_KINDS, app, interval, settings)
     return run_service(lambda _: run(), name=name, settings=settings)
 
 
 def keys(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="The folder to make them in.", file_okay=False)],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory for the keys.", file_okay=False)],
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Make the keys of a new deployment."""
+    """Generate the keys for a new installation."""
     from warrener.core.errors import InvalidRequestError
     from warrener.messages.signing import create_keys
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     try:
-        create_keys(folder)
+        create_keys(directory)
     except OSError as error:
-        raise InvalidRequestError(f"cannot make keys in {folder}: {error.strerror}") from error
+        raise InvalidRequestError(f"cannot create keys in {directory}: {error.strerror}") from error
     if as_json:
-        print_json({"folder": str(folder), "files": dict(_KEY_FILES)})
+        print_json({"directory": str(directory), "files": dict(_KEY_FILES)})
         return
-    print_line(f"The keys of this deployment are in {folder}:")
+    print_line(f"The installation's keys are in {directory}:")
     for name, purpose in _KEY_FILES:
         print_line(f"  {name:<11} {purpose}")
-    print_line("Keep all but orders.pub secret; none of them can be made again.")
+    print_line("Keep every file except orders.pub secret, and back them up: lost keys cannot be recovered.")
 
 
 _KEY_FILES = (
-    ("submit.key", "signs submissions: schedulers, and clients that submit by message"),
-    ("claims.key", "proves who holds an attempt: schedulers"),
-    ("orders.key", "signs orders: schedulers"),
-    ("orders.pub", "checks orders: every worker host"),
-    ("gossip.key", "encrypts gossip: every host with an agent of `warrener serve agent` or WARRENER_AGENT"),
+    ("submit.key", "signs submissions; for schedulers, and clients that submit through the broker"),
+    ("claims.key", "signs claim tokens; for schedulers"),
+    ("orders.key", "signs dispatches; for schedulers"),
+    ("orders.pub", "verifies dispatches; for every worker host"),
+    ("gossip.key", "encrypts gossip; for every host that runs `warrener serve agent` or sets WARRENER_AGENT"),
 )

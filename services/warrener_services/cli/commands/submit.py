@@ -1,9 +1,4 @@
-"""`warrener submit`.
-
-`warrener plan`.
-
-`warrener validate`: a check with every problem at once. A gateway that answers also knows targets and limits.
-"""
+"""`warrener submit`, `warrener validate` and `warrener workflows plan`."""
 
 from __future__ import annotations
 
@@ -15,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption
 
 if TYPE_CHECKING:
@@ -33,75 +29,81 @@ _EPILOG = r"""
 
 [bold]Examples[/bold]
   warrener submit plots.yaml -p day=2026-11-21 --watch
-  warrener submit plots.yaml --params july.yaml --key plots-july
-  warrener submit plots.yaml --params july.yaml --key plots-july  # same run
+  warrener submit plots.yaml --params july.yaml --key july  # safe to repeat
   warrener submit plots.yaml --tag nightly --note "with the new masks"
-  warrener submit plots.yaml --param-file days.csv --tag july   # a run for each row
-  warrener submit plots.yaml --folder . --env prod   # with your scripts
+  warrener submit plots.yaml --param-file days.csv          # one run per row
+  warrener submit plots.yaml --dir . --env prod             # with your code
   cat plots.yaml | warrener submit -
 
-With --watch the exit code is 0 when the run succeeded, and 1 when it did not. Ctrl-C stops watching, not the run.
+With --watch, the exit code is 0 if the run succeeds and 1 otherwise. Ctrl-C stops watching but does not cancel the run.
 """
 
 ParamOption = Annotated[
-    list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="A parameter; may be repeated.")
+    list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
 ]
 ParamsFileOption = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML file of parameters.")]
-OwnerOption = Annotated[str | None, typer.Option(help="The owner of the run; default: your user's name.")]
-RunProjectOption = Annotated[str | None, typer.Option(help="The project of the run, for shares and dedicated workers.")]
-ClassOption = Annotated[str | None, typer.Option("--class", help="The class of every task, such as urgent or batch.")]
+OwnerOption = Annotated[str | None, typer.Option(help="The owner of the run. Default: your user name.")]
+RunProjectOption = Annotated[str | None, typer.Option(help="The run's project, for fair shares and dedicated workers.")]
+ClassOption = Annotated[str | None, typer.Option("--class", help="The class of all tasks, e.g. urgent or batch.")]
 _SweepFileOption = Annotated[
     Path | None,
-    typer.Option(metavar="ROWS", dir_okay=False, help="A run for each row of a .csv or .jsonl file of parameters."),
+    typer.Option(metavar="ROWS", dir_okay=False, help="Submit one run per row of this .csv or .jsonl file."),
 ]
 _RescueToOption = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", dir_okay=False, help="With --watch: what a run has done that does not succeed."),
+    typer.Option(metavar="FILE", dir_okay=False, help="With --watch: write a rescue file if the run does not succeed."),
 ]
 _ExpiresOption = Annotated[
-    str | None, typer.Option(metavar="WHEN", help="Cancel it if no task has started by a moment, or within a duration.")
+    str | None,
+    typer.Option(metavar="WHEN", help="Cancel the run if no task has started by this time, or within this duration."),
 ]
 _LogicalTimeOption = Annotated[
-    str | None, typer.Option(metavar="MOMENT", help="`run.logical_time` of its templates, as 2026-12-23T06:00Z.")
+    str | None, typer.Option(metavar="TIME", help="The value of `run.logical_time`, e.g. 2026-12-23T06:00Z.")
 ]
-PriorityOption = Annotated[int | None, typer.Option(min=0, max=9, help="9 goes first; overrides that of every task.")]
+PriorityOption = Annotated[int | None, typer.Option(min=0, max=9, help="The priority of all tasks; 9 is the highest.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_EPILOG, rich_help_panel="Runs")(submit)
-    app.command(epilog=_VALIDATE_EPILOG, rich_help_panel="Runs")(validate)
-    app.command(epilog=_PLAN_EPILOG, rich_help_panel="Runs")(plan)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.root.command(epilog=_EPILOG)(submit)
+    groups.root.command(epilog=_VALIDATE_EPILOG)(validate)
+    groups.workflows.command(epilog=_PLAN_EPILOG)(plan)
 
 
 def submit(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="The workflow (YAML); - reads it from stdin.")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A workflow file (YAML), or - for stdin.")],
     *,
     param: ParamOption = None,
     params: ParamsFileOption = None,
     param_file: _SweepFileOption = None,
-    folder: CodeDirOption = None,
+    code_dir: CodeDirOption = None,
     env: EnvOption = None,
-    key: Annotated[str | None, typer.Option(help="The same owner and key always give the same run.")] = None,
+    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it returns the same run.")] = None,
     owner: OwnerOption = None,
     priority: PriorityOption = None,
     task_class: ClassOption = None,
     project: RunProjectOption = None,
-    strict: Annotated[bool, typer.Option("--strict", help="Refuse it if no known worker could do a task.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Fail if no known worker can run one of the tasks.")] = False,
     logical_time: _LogicalTimeOption = None,
-    at: Annotated[str | None, typer.Option(metavar="MOMENT", help="Begin then, as 2026-12-23T06:00Z.")] = None,
-    delay: Annotated[str | None, typer.Option("--in", metavar="DURATION", help="Begin after this time, as 2h.")] = None,
+    at: Annotated[str | None, typer.Option(metavar="TIME", help="Start at this time, e.g. 2026-12-23T06:00Z.")] = None,
+    delay: Annotated[
+        str | None, typer.Option("--in", metavar="DURATION", help="Start after this delay, e.g. 2h.")
+    ] = None,
     expires: _ExpiresOption = None,
-    tag: Annotated[list[str] | None, typer.Option(help="A word to find the run again by; may be repeated.")] = None,
-    note: Annotated[str, typer.Option(help="A remark, which `warrener status` shows.")] = "",
+    tag: Annotated[list[str] | None, typer.Option(help="A tag for finding the run later. Repeatable.")] = None,
+    note: Annotated[str, typer.Option(help="A note to show in `warrener status`.")] = "",
     rescue: Annotated[
-        str | None, typer.Option(metavar="FILE", help="What `warrener rescue` wrote of an earlier run: it is done.")
+        str | None,
+        typer.Option(metavar="FILE", help="Skip the completed tasks in this file from `warrener rerun --rescue-to`."),
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
     rescue_to: _RescueToOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Submit a workflow; returns when the run is committed."""
+    """Submit a workflow file as a new run.
+
+    The command prints the run's ID as soon as the run is stored in the database.
+    """
     from warrener_services.cli.parsing import (
         parse_datetime,
         parse_start_options,
@@ -111,7 +113,7 @@ def submit(
     )
 
     moment = None if logical_time is None else parse_datetime(logical_time)
-    definition = read_and_upload(file, folder, env)
+    definition = read_and_upload(file, code_dir, env)
     values = read_params(definition, param or [], params)
     options: dict[str, Any] = {
         "key": key,
@@ -129,12 +131,16 @@ def submit(
     if rescue is not None:
         options["rescue"] = read_mapping(rescue, f"--rescue {rescue}", is_json=True)
     if rescue_to is not None and not watch:
-        raise InvalidRequestError("--rescue-to goes with --watch; of any run, `warrener rescue` writes the same file")
+        raise InvalidRequestError(
+            "--rescue-to requires --watch; for an existing run, use `warrener rerun RUN --rescue-to FILE`"
+        )
     if param_file is None:
         submit_definition(definition, values, watch=watch, rescue_to=rescue_to, as_json=as_json, owner=owner, **options)
         return
     if watch:
-        raise InvalidRequestError("--watch shows one run, and --param-file starts many: `warrener runs` lists them")
+        raise InvalidRequestError(
+            "--watch cannot be combined with --param-file, which starts many runs; use `warrener runs` to list them"
+        )
     from warrener.client.address import get_default_owner
     from warrener.client.requests import build_run_request
     from warrener_services.cli.sweep import ParameterSweep
@@ -153,11 +159,10 @@ def submit_definition(
     as_json: bool = False,
     **options: Any,
 ) -> None:
-    """Submit a run, and print its id; with `watch`, show it to its end, which the exit code tells.
+    """Submit a run and print its ID, or with `watch`, follow it and exit with a code that reflects its result.
 
-    `rescue_to`: where to write what it has done if it does not succeed.
-
-    `more`: as `Client.submit` takes it.
+    If a watched run does not succeed, a rescue file is written to `rescue_to`. The remaining `options` are passed to
+    `Client.submit`.
     """
     from warrener.client.sync_client import Client
     from warrener_services.cli.commands.run_control import write_rescue_file
@@ -169,7 +174,7 @@ def submit_definition(
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
         if definition.definition.get("schedule"):
-            print_stderr("This is a single run. `warrener deploy` lets the schedule of the workflow fire.")
+            print_stderr("Submitted a single run. To activate the workflow's schedule, use `warrener deploy`.")
         if watch:
             code = watch_run(client, run.id, as_json=as_json)
             if code == EXIT_RUN_FAILED and rescue_to is not None:
@@ -181,21 +186,21 @@ def submit_definition(
             known = run.note or "this key was submitted before: it is the same run"
             print_line(f"{run.id}" if run.new else f"{run.id} ({known})")
             if sys.stdout.isatty():
-                print_stderr(f"See how it goes: warrener status {run.id} --watch")
+                print_stderr(f"To follow it: warrener status {run.id} --watch")
 
 
-_PLAN_EPILOG = """\
+_PLAN_EPILOG = """
 [bold]Examples[/bold]
-  warrener plan train.yaml
-  warrener plan train.yaml -p epochs=40 --class batch
+  warrener workflows plan train.yaml
+  warrener workflows plan train.yaml -p epochs=40 --class batch
 
-START and END count from now, as if nothing else ran; they come from `expect`, or from earlier runs.
-They are unknown for a task that is paused, or lacks a worker or a limit.
+START and END are relative to now, and assume that nothing else is running. They are estimated from the tasks' \
+expected durations or from earlier runs, and are unknown for a task that is paused or has no worker or limit available.
 """
 
 
 def plan(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="The workflow (YAML); - reads it from stdin.")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A workflow file (YAML), or - for stdin.")],
     *,
     param: ParamOption = None,
     params: ParamsFileOption = None,
@@ -206,7 +211,7 @@ def plan(
     env: EnvOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show where and when the tasks of a workflow would run; nothing is submitted."""
+    """Estimate where and when a workflow's tasks would run, without submitting."""
     from warrener.client.endpoints.code_packages import SubmitAttachments
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json
@@ -249,23 +254,26 @@ def _format_plan_row(task: PlannedTaskView) -> tuple[str, ...]:
     return task.name, task.task_class, str(task.priority), str(task.attempts), *times, task.limits, best
 
 
-_VALIDATE_EPILOG = """\
+_VALIDATE_EPILOG = """
 [bold]Examples[/bold]
   warrener validate plots.yaml
-  warrener validate --schema > workflow.schema.json      # for an editor
+  warrener validate --schema > workflow.schema.json      # for your editor
 
-The exit code is 2 when something is wrong.
+The exit code is 2 if the workflow is invalid.
 """
 
 
 def validate(
-    file: Annotated[str | None, typer.Argument(metavar="FILE", help="The workflow (YAML); - reads stdin.")] = None,
+    file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow file, or - for stdin.")] = None,
     *,
     schema: Annotated[bool, typer.Option("--schema", help="Print the JSON schema of workflows.")] = False,
     env: EnvOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Check a workflow without submitting it; names every problem with its line."""
+    """Check a workflow file for errors without submitting it.
+
+    Every problem is reported with its line. If the gateway is reachable, targets and limits are checked too.
+    """
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     if schema:
@@ -276,7 +284,7 @@ def validate(
         print_line(json.dumps(build_json_schema(), indent=2))
         return
     if file is None:
-        raise typer.BadParameter("give the FILE of a workflow, or --schema")
+        raise typer.BadParameter("specify a workflow FILE, or --schema")
     import gc
 
     from warrener.client.endpoints.code_packages import SubmitAttachments
@@ -285,7 +293,7 @@ def validate(
     from warrener_services.cli.parsing import read_definition
     from warrener_services.cli.remote_validation import find_unknown_references
 
-    gc.disable()  # this process ends soon, and collecting garbage among 100,000 tasks takes long
+    gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     try:
         definition = read_definition(
             file,
@@ -305,6 +313,6 @@ def validate(
     if as_json:
         print_json({"problems": [], "workflow": definition.name, "tasks": tasks, "required": required})
         return
-    print_line(f"{file} is right: workflow {definition.name}, {len(tasks)} task{'' if len(tasks) == 1 else 's'}.")
+    print_line(f"{file} is valid: workflow {definition.name}, {len(tasks)} task{'' if len(tasks) == 1 else 's'}.")
     if required:
-        print_line(f"It needs parameters: {' '.join(f'-p {name}=…' for name in required)}")
+        print_line(f"Required parameters: {' '.join(f'-p {name}=…' for name in required)}")

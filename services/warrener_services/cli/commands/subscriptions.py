@@ -1,4 +1,4 @@
-"""`warrener subscriptions`."""
+"""`warrener events subscriptions`: store state changes for polling clients, webhooks and AMQP consumers."""
 
 from __future__ import annotations
 
@@ -7,32 +7,37 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.options import JsonOption, ProjectOption, add_command_group, print_result
+from warrener_services.cli.groups import CommandGroups, add_command_group
+from warrener_services.cli.options import JsonOption, ProjectOption, print_result
 
 _EPILOG = """\
-A subscription keeps its events for a day, in one order. Without one, none is stored.
+A subscription stores matching events in order for one day. Events that match no subscription are not stored.
 
 [bold]Examples[/bold]
-  warrener subscriptions add portal --about runs --about data
-  warrener subscriptions events portal --after 1207 --follow
-  warrener subscriptions add ops --state failed --webhook https://example.org/hook --secret secret://ops
+  warrener events subscriptions set portal --topic runs --topic data
+  warrener events subscriptions read portal --after 1207 --follow
 """
-_SubscriptionArgument = Annotated[str, typer.Argument(metavar="NAME", help="The subscription.")]
+_SubscriptionArgument = Annotated[str, typer.Argument(metavar="NAME", help="The subscription's name.")]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
     commands: dict[str, Callable[..., None]] = {
         "list": list_subscriptions,
-        "add": add,
-        "remove": remove,
-        "events": events,
+        "set": set_subscription,
+        "delete": delete,
+        "read": read_events,
     }
-    add_command_group(app, "subscriptions", "Keep events for watchers, and push them.", _EPILOG, commands)
+    add_command_group(
+        groups.events, "subscriptions", "Subscribe to state changes of runs, tasks and data sets.", _EPILOG, commands
+    )
 
 
 def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-    """List the subscriptions."""
+    """List the subscriptions.
+
+    Example: warrener events subscriptions list
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_one_line, print_json, print_line, print_table
 
@@ -40,7 +45,7 @@ def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = F
         found = client.list_subscriptions(project=project)
     if as_json or not found:
         print_json(found) if as_json else print_line(
-            "There is no subscription. `warrener subscriptions add NAME` makes one."
+            "There are no subscriptions. To create one: warrener events subscriptions set NAME"
         )
         return
     rows = [
@@ -52,27 +57,30 @@ def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = F
         )
         for subscription in found
     ]
-    print_table(("SUBSCRIPTION", "EVENTS", "PUSHED TO", "TROUBLE"), rows)
+    print_table(("SUBSCRIPTION", "EVENTS", "PUSHED TO", "ERROR"), rows)
 
 
-def add(
+def set_subscription(
     name: _SubscriptionArgument,
     *,
-    about: Annotated[list[str] | None, typer.Option(help="runs, tasks or data; default: all.")] = None,
+    topic: Annotated[list[str] | None, typer.Option(help="runs, tasks or data. Repeatable. Default: all.")] = None,
     workflow: Annotated[list[str] | None, typer.Option(help="Only runs and tasks of this workflow.")] = None,
     owner: Annotated[list[str] | None, typer.Option(help="Only runs and tasks of this owner.")] = None,
     state: Annotated[list[str] | None, typer.Option(help="Only this state, such as failed.")] = None,
     dataset: Annotated[list[str] | None, typer.Option(help="Only versions of this data set.")] = None,
-    webhook: Annotated[str | None, typer.Option(metavar="URL", help="Post the events there.")] = None,
-    secret: Annotated[str | None, typer.Option(help="secret://NAME of the gateway, which signs them.")] = None,
+    webhook: Annotated[str | None, typer.Option(metavar="URL", help="POST the events to this URL.")] = None,
+    secret: Annotated[str | None, typer.Option(help="The gateway's secret://NAME for signing webhooks.")] = None,
     amqp: Annotated[bool, typer.Option("--amqp", help="Publish them to the queue watch.PROJECT.NAME.")] = False,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Keep events from now on. For a subscription that is there, these options take the place of its own."""
+    """Create a subscription, or replace the options of an existing one.
+
+    Example: warrener events subscriptions set ops --state failed --webhook URL
+    """
     from warrener.client.sync_client import Client
 
-    lists = {"about": about, "workflows": workflow, "owners": owner, "states": state, "datasets": dataset}
+    lists = {"about": topic, "workflows": workflow, "owners": owner, "states": state, "datasets": dataset}
     with Client() as client:
         done = client.subscribe(
             name,
@@ -83,27 +91,35 @@ def add(
             **{field: values or [] for field, values in lists.items()},
         )
     print_result(
-        done, f"{name} keeps its events; `warrener subscriptions events {name} --follow` shows them.", as_json=as_json
+        done,
+        f"Saved subscription {name}. To read its events: warrener events subscriptions read {name} --follow",
+        as_json=as_json,
     )
 
 
-def remove(name: _SubscriptionArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-    """End a subscription."""
+def delete(name: _SubscriptionArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
+    """Delete a subscription.
+
+    Example: warrener events subscriptions delete portal
+    """
     from warrener.client.sync_client import Client
 
     with Client() as client:
         done = client.unsubscribe(name, project=project)
-    print_result(done, f"{name} is removed.", as_json=as_json)
+    print_result(done, f"Deleted subscription {name}.", as_json=as_json)
 
 
-def events(
+def read_events(
     name: _SubscriptionArgument,
     *,
-    after: Annotated[int | None, typer.Option(help="The offset of the last event that you have.")] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for more.")] = False,
+    after: Annotated[int | None, typer.Option(help="Only events after this offset.")] = None,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep waiting for new events.")] = False,
     project: ProjectOption = None,
 ) -> None:
-    """Print events in their order, each as a line of JSON."""
+    """Print a subscription's events in order, as JSON Lines.
+
+    Example: warrener events subscriptions read portal --follow
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import format_json as json_line
     from warrener_services.cli.formatting.terminal import print_line

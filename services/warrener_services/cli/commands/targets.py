@@ -1,4 +1,4 @@
-"""`warrener targets`: the targets of the deployment and their programs, as admins describe them."""
+"""`warrener admin targets`: define, check and pause the targets on which jobs run."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from warrener_services.cli.commands.clean import (
     clean_site,
     parse_retention,
 )
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -26,62 +27,40 @@ if TYPE_CHECKING:
     from warrener.core.json_utils import Json
     from warrener.workflow.targets_config import TargetsConfig
 
-_EPILOG = """\
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener targets list
-  warrener targets show hpc
-  warrener targets apply targets.yaml --dry-run     # what would change
-  warrener targets apply targets.yaml
-  warrener targets pause hpc --reason "new disks"
+  warrener admin targets apply targets.yaml
+  warrener admin targets show hpc
+  warrener admin targets pause hpc --reason "new disks"
 
-On the host of a worker, and with its settings:
-  warrener targets trust                            # compare the key of its SSH host, and pin it
-  warrener targets check --job                      # try the target, up to a real job
-  warrener targets clean --dry-run
+[bold]On a worker's host, with the worker's settings[/bold]
+  warrener admin targets trust
+  warrener admin targets check --job
+  warrener admin targets clean --dry-run
 
-Workflows name what the file describes: [bold]job: {program: gromacs, target: hpc}[/bold].
+Workflows refer to the entries of the targets file: [bold]job: {program: gromacs, target: hpc}[/bold].
 """
 
-targets = typer.Typer(
-    help="Describe the places where jobs run, and their programs.",
-    epilog=_EPILOG,
-    no_args_is_help=True,
-    rich_markup_mode="rich",
-)
+targets = create_group("Manage the machines and clusters that run jobs.", _EPILOG)
 
 
-TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs that name none.")]
+TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs without a target.")]
 OwnTargetArgument = Annotated[
-    str | None, typer.Argument(metavar="[NAME]", help="The target of this worker's settings; may be left out.")
+    str | None, typer.Argument(metavar="NAME", help="Default: the target in this worker's settings.")
 ]
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.add_typer(targets, name="targets", rich_help_panel="Programs")
-
-
-@targets.command("apply")
-def apply(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The targets file (YAML).")],
-    *,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
-    as_json: JsonOption = False,
-) -> None:
-    """Let a targets file hold, in place of the present one; names every problem with its line."""
-    from warrener.client.sync_client import Client
-    from warrener.workflow.loader import load_config_file
-    from warrener.workflow.targets_config import parse_targets_config
-    from warrener_services.cli.admin_files import apply_admin_file
-
-    desired = load_config_file(file, parse_targets_config)
-    with Client() as client:
-        apply_admin_file(desired, client.get_targets(), None if dry_run else client.apply_targets, as_json=as_json)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.admin.add_typer(targets, name="targets")
 
 
 @targets.command("list")
 def list_targets(*, as_json: JsonOption = False) -> None:
-    """List the targets, with what a job may have there."""
+    """List the targets, with their maximum resources and options.
+
+    Example: warrener admin targets list
+    """
     from warrener.client.sync_client import Client
     from warrener.workflow.targets_config import parse_targets_config
     from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_stderr, print_table
@@ -93,7 +72,9 @@ def list_targets(*, as_json: JsonOption = False) -> None:
         print_json(found)
         return
     if not targets_config:
-        print_line("No targets are described, so jobs may name any. `warrener targets apply` describes them.")
+        print_line(
+            "No targets are defined, so jobs may use any target name. Define them with `warrener admin targets apply`."
+        )
     else:
         rows = [
             (
@@ -104,12 +85,33 @@ def list_targets(*, as_json: JsonOption = False) -> None:
             )
             for name in _list_target_names(targets_config)
         ]
-        print_table(("TARGET", "AT MOST", "OPTIONS", "PROGRAMS"), rows)
+        print_table(("TARGET", "MAX", "OPTIONS", "APPLICATIONS"), rows)
         print_stderr(f"version {found.version}, by {found.by} {format_age(found.at)}")
     for name in (name for name, target in targets_config.targets.items() if target.accounts):
-        print_line(f"{name} has an account for each owner; `warrener targets show {name}` lists them")
+        print_line(f"{name} has an account for each owner; `warrener admin targets show {name}` lists them")
     for name, reason in found.paused.items():
         print_line(f"{name} is paused {reason}")
+
+
+@targets.command("apply")
+def apply(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The targets file (YAML).")],
+    *,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Validate a targets file and replace the current one with it.
+
+    Example: warrener admin targets apply targets.yaml --dry-run
+    """
+    from warrener.client.sync_client import Client
+    from warrener.workflow.loader import load_config_file
+    from warrener.workflow.targets_config import parse_targets_config
+    from warrener_services.cli.admin_files import apply_admin_file
+
+    desired = load_config_file(file, parse_targets_config)
+    with Client() as client:
+        apply_admin_file(desired, client.get_targets(), None if dry_run else client.apply_targets, as_json=as_json)
 
 
 @targets.command("show")
@@ -118,7 +120,10 @@ def show(
     *,
     as_json: JsonOption = False,
 ) -> None:
-    """Show what the file says of a target, and of its programs."""
+    """Show the definition of a target and its applications.
+
+    Example: warrener admin targets show hpc
+    """
     import yaml
 
     from warrener.client.sync_client import Client
@@ -131,7 +136,7 @@ def show(
         file = client.get_targets().file
     names = _list_target_names(parse_targets_config(file))
     if name not in names:
-        raise NotFoundError(f"no target {format_name(name)!r} is described{suggest_name(name, names)}")
+        raise NotFoundError(f"there is no target {format_name(name)!r}{suggest_name(name, names)}")
     applications = {
         application: places[name] for application, places in file.get("programs", {}).items() if name in places
     }
@@ -146,10 +151,13 @@ def show(
 def pause(
     name: TargetArgument,
     *,
-    reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
+    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Let no more jobs go to a target; running ones go on to their end."""
+    """Stop sending jobs to a target. Running jobs continue.
+
+    Example: warrener admin targets pause hpc --reason "new disks"
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -158,12 +166,15 @@ def pause(
     if as_json:
         print_json(done)
     else:
-        print_line(f"Target {name} gets no more jobs. `warrener targets resume {name}` ends that.")
+        print_line(f"Target {name} is paused. To resume it: warrener admin targets resume {name}")
 
 
 @targets.command("resume")
 def resume(name: TargetArgument, *, as_json: JsonOption = False) -> None:
-    """Let jobs go to a paused target again."""
+    """Resume sending jobs to a paused target.
+
+    Example: warrener admin targets resume hpc
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -172,17 +183,22 @@ def resume(name: TargetArgument, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(done)
     else:
-        print_line(f"Target {name} gets jobs again.")
+        print_line(f"Target {name} is resumed.")
 
 
 @targets.command("trust")
 def trust(
-    name: Annotated[str, typer.Argument(metavar="[NAME]", help="Its target, another site, or any HOST[:PORT].")] = "",
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The worker's target, a site, or HOST[:PORT].")] = "",
     *,
-    fingerprint: Annotated[str, typer.Option(metavar="SHA256:…", help="Pin it if it is this one; do not ask.")] = "",
+    fingerprint: Annotated[
+        str, typer.Option(metavar="SHA256:…", help="Pin the key without asking if it has this fingerprint.")
+    ] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Show the key of an SSH host, and pin it for this worker once you have compared it."""
+    """Show an SSH host's key, and pin it for this worker once you confirm it.
+
+    Example: warrener admin targets trust login.example.org
+    """
     from warrener_services.cli.host_keys import verify_and_pin_host_key
 
     verify_and_pin_host_key(_load_target_settings(None), name, fingerprint, as_json=as_json)
@@ -192,23 +208,28 @@ def trust(
 def check(
     name: OwnTargetArgument = None,
     *,
-    job: Annotated[bool, typer.Option("--job", help="Run a short job there, too.")] = False,
-    wait: Annotated[str, typer.Option(metavar="TIME", help="How long that job may wait in a queue.")] = "10m",
+    job: Annotated[bool, typer.Option("--job", help="Also run a short test job.")] = False,
+    wait: Annotated[str, typer.Option(metavar="DURATION", help="How long the test job may stay queued.")] = "10m",
     as_json: JsonOption = False,
 ) -> None:
-    """Try a target with its worker's settings: login, folder, batch system, options, programs and other sites."""
+    """Test a target with its worker's settings.
+
+    This checks the login, directory, batch system, options, applications and access to other sites.
+
+    Example: warrener admin targets check --job
+    """
     from warrener.core.errors import InvalidRequestError
     from warrener.scheduling.retries import parse_duration
     from warrener_services.cli.doctor.runner import report_findings
-    from warrener_services.cli.doctor.targets import checks as looks
+    from warrener_services.cli.doctor.targets import checks
 
     try:
         within_s = parse_duration(wait).total_seconds()
     except ValueError as error:
         raise InvalidRequestError(f"--wait: {error}") from None
-    for number in (signal.SIGHUP, signal.SIGTERM):  # like Ctrl-C, so that the job is taken back
+    for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    found = looks.check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
+    found = checks.check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
 
@@ -218,18 +239,21 @@ def clean(
     *,
     older_than: OlderThanOption = None,
     keep_free: KeepFreeOption = None,
-    most: MaxSizeOption = None,
+    max_size: MaxSizeOption = None,
     dry_run: DryRunOption = False,
     as_json: JsonOption = False,
     yes: YesOption = False,
 ) -> None:
-    """Remove folders of finished runs, and cached files, from a target, with its worker's settings."""
-    retention = parse_retention(older_than, keep_free, most)
+    """Delete old run directories and cached files on this worker's target.
+
+    Example: warrener admin targets clean --older-than 30d --dry-run
+    """
+    retention = parse_retention(older_than, keep_free, max_size)
     clean_site(_load_target_settings(name), retention, on_target=True, dry_run=dry_run, as_json=as_json, yes=yes)
 
 
 def _load_target_settings(name: str | None) -> Settings:
-    """Return the settings of a target's worker; raises Refused if those at hand lead to another target."""
+    """Return the local settings. Raise `InvalidRequestError` if they are not for the named target."""
     from warrener.config.settings import Settings
     from warrener.core.errors import InvalidRequestError
     from warrener.core.task_queues import LOCAL_TARGET
@@ -240,14 +264,14 @@ def _load_target_settings(name: str | None) -> Settings:
     settings = Settings.read()
     if name not in (None, own := settings.target or LOCAL_TARGET):
         raise InvalidRequestError(
-            f"these settings lead to the target {own}, and only a worker of {format_name(name or '')} knows the way"
-            " there: run this on its host, with its WARRENER_TARGET, WARRENER_JOBS_AT and WARRENER_BATCH_SYSTEM"
+            f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "
+            "host of that target's worker, with its WARRENER_TARGET, WARRENER_JOBS_AT and WARRENER_BATCH_SYSTEM"
         )
     return settings
 
 
 def _list_target_names(targets_config: TargetsConfig) -> list[str]:
-    """Return the targets, and `here` if a program is there."""
+    """Return the names of the targets, including `here` if an application is defined for it."""
     return list(
         dict.fromkeys(
             [*targets_config.targets, *(name for places in targets_config.programs.values() for name in places)]

@@ -1,7 +1,4 @@
-"""`warrener tasks`, `groups`: a run of any size, page by page and in counts.
-
-`warrener logs`.
-"""
+"""`warrener tasks list`, `warrener tasks summary` and `warrener logs`."""
 
 from __future__ import annotations
 
@@ -9,41 +6,42 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption, RunArgument, TaskArgument, require_run_and_task
 
-_TASKS_EPILOG = """\
+_TASKS_EPILOG = """
 [bold]Examples[/bold]
-  warrener tasks 01h8xk2m --group resize --state failed   # the failed items of a map
-  warrener tasks 01h8xk2m --after 99                      # the next page
+  warrener tasks list 01h8xk2m --group resize --state failed  # failed items
+  warrener tasks list 01h8xk2m --after 99                     # the next page
 """
-_GROUPS_EPILOG = """\
+_SUMMARY_EPILOG = """
 [bold]Example[/bold]
-  warrener groups 01h8xk2m
+  warrener tasks summary 01h8xk2m
 
-A task names its group with `group`. The items of a map are a group with its name, as far as they have begun.
+A task sets its group with the `group` field. The started items of a map form a group with the map's name.
 """
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_TASKS_EPILOG, rich_help_panel="Runs")(tasks)
-    app.command(epilog=_GROUPS_EPILOG, rich_help_panel="Runs")(groups)
-    app.command(epilog=_LOGS_EPILOG, rich_help_panel="Runs")(logs)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.tasks.command("list", epilog=_TASKS_EPILOG)(list_tasks)
+    groups.tasks.command(epilog=_SUMMARY_EPILOG)(summary)
+    groups.root.command(epilog=_LOGS_EPILOG)(logs)
 
 
-def tasks(
+def list_tasks(
     run: RunArgument,
     *,
     group: Annotated[str | None, typer.Option(help="Only tasks of this group, or items of this map.")] = None,
-    state: Annotated[list[str] | None, typer.Option(help="Only tasks in this state; may be repeated.")] = None,
-    after: Annotated[int | None, typer.Option(min=0, help="The number that the page before ends with.")] = None,
+    state: Annotated[list[str] | None, typer.Option(help="Only tasks in this state. Repeatable.")] = None,
+    after: Annotated[int | None, typer.Option(min=0, help="Only tasks after this task number, for paging.")] = None,
     since: Annotated[
-        str | None, typer.Option(metavar="CHANGED", help="Only tasks changed since: `changed` of an earlier --json.")
+        str | None, typer.Option(metavar="CHANGED", help="Only tasks changed since this `changed` value from --json.")
     ] = None,
-    limit: Annotated[int, typer.Option(min=1, max=1000, help="How many at most.")] = 100,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="The maximum number of tasks.")] = 100,
     as_json: JsonOption = False,
 ) -> None:
-    """List the tasks of a run, page by page."""
+    """List the tasks of a run, one page at a time."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.runs import print_tasks
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
@@ -56,12 +54,12 @@ def tasks(
     if page.tasks:
         print_tasks(page.tasks)
     else:
-        print_line(f"There are no such tasks; `warrener groups {run}` counts those of the run.")
+        print_line(f"There are no matching tasks. `warrener tasks summary {run}` counts the tasks by group and state.")
     if page.next is not None:
-        print_stderr(f"There are more: repeat the command with --after {page.next}")
+        print_stderr(f"For the next page, repeat the command with --after {page.next}")
 
 
-def groups(run: RunArgument, *, as_json: JsonOption = False) -> None:
+def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
     """Count the tasks of a run by group and state."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.runs import format_state_counts
@@ -88,31 +86,34 @@ def groups(run: RunArgument, *, as_json: JsonOption = False) -> None:
         print_line(f"… and {page.left_out:,} more groups")
 
 
-_LOGS_EPILOG = """\
+_LOGS_EPILOG = """
 [bold]Examples[/bold]
-  warrener logs 01h8xk2m/plot
+  warrener logs last/plot
   warrener logs 01h8xk2m/plot --follow
   warrener logs 01h8xk2m/plot --attempt 1 --stderr
-  warrener logs 01h8xk2m/plot --whole > plot.log
+  warrener logs 01h8xk2m/plot --full > plot.log
 
-What the task wrote to stdout goes to stdout, what it wrote to stderr to stderr. Control characters are left out.
-Of a long log the first and the newest half MiB are kept; --whole asks the site of the job for the rest.
+The task's stdout and stderr are written to the same streams here, without control characters. Only the first and last \
+512 KiB of a long log are stored in the database; use --full for the rest.
 """
 
 
 def logs(
     run: Annotated[
-        str, typer.Argument(metavar="RUN/TASK", help="A run's id, or the first characters of one, and a task's name.")
+        str,
+        typer.Argument(
+            metavar="RUN/TASK", help="A run ID, a unique prefix of one, or `last`, followed by the task's name."
+        ),
     ],
     task: TaskArgument = None,
     *,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on until the task has ended.")] = False,
-    stdout: Annotated[bool, typer.Option("--stdout", help="Only its stdout.")] = False,
-    stderr: Annotated[bool, typer.Option("--stderr", help="Only its stderr.")] = False,
-    whole: Annotated[
-        bool, typer.Option("--whole", help="All of a long log, from the site of the job, which keeps it for a day.")
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Stream the log until the task ends.")] = False,
+    stdout: Annotated[bool, typer.Option("--stdout", help="Show only stdout.")] = False,
+    stderr: Annotated[bool, typer.Option("--stderr", help="Show only stderr.")] = False,
+    full: Annotated[
+        bool, typer.Option("--full", help="Fetch the complete log from the job's site, which keeps it for a day.")
     ] = False,
-    attempt: Annotated[int | None, typer.Option(min=1, help="Which attempt; default: the latest.")] = None,
+    attempt: Annotated[int | None, typer.Option(min=1, help="The attempt number. Default: the latest.")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Show the log of a task."""
@@ -125,7 +126,7 @@ def logs(
     streams = [name for name, wanted in (("stdout", stdout or both), ("stderr", stderr or both)) if wanted]
     with Client() as client:
         try:
-            if whole:
+            if full:
                 print_full_log(client, run, task, streams=streams, attempt=attempt, as_json=as_json)
                 return
             print_logs(client, run, task, streams=streams, attempt=attempt, follow=follow, as_json=as_json)

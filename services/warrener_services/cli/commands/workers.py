@@ -1,7 +1,4 @@
-"""`warrener workers`: the workers with their attributes, their load, and the state of their hosts by gossip.
-
-`warrener drain` and `undrain`: no more work for a worker or a host, and work again.
-"""
+"""`warrener workers`: list, inspect and drain workers."""
 
 from __future__ import annotations
 
@@ -14,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -26,57 +24,73 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
 
 
-_WORKERS_EPILOG = """\
+_WORKERS_EPILOG = """
 [bold]Examples[/bold]
   warrener workers
-  warrener workers --watch             # until Ctrl-C
-  warrener workers job-meadow          # with cores, memory, software, labels
-  warrener workers --members --json    # hosts, as gossip sees them
+  warrener workers --watch
 
-GOSSIP is what Serf thinks of the host: a hint. STATE is what the worker said itself, and counts.
+STATE is based on the worker's own heartbeats, and is authoritative. GOSSIP is Serf's view of the host, and is only a \
+hint.
 """
 _REFRESH_INTERVAL_S = 1.0
 _EXIT_INTERRUPTED = 130
-_HEADINGS = ("WORKER", "SERVES", "STATE", "SLOTS", "FREE", "LOAD", "SITE", "HOST", "GOSSIP", "HEARD", "")
+_HEADINGS = ("WORKER", "SERVES", "STATE", "SLOTS", "FREE", "LOAD", "SITE", "HOST", "GOSSIP", "LAST SEEN", "")
 _MEMBER_HEADINGS = ("MEMBER", "GOSSIP", "SINCE", "ADDRESS", "WORKERS")
 _RIGHT_ALIGNED = ("SLOTS", "FREE", "LOAD")
 
 
-def register(app: typer.Typer) -> None:
-    """Add the commands."""
-    app.command(epilog=_WORKERS_EPILOG, rich_help_panel="Programs")(workers)
-    app.command(epilog=_DRAIN_EPILOG, rich_help_panel=_PANEL)(drain)
-    app.command(rich_help_panel=_PANEL)(undrain)
+def register(groups: CommandGroups) -> None:
+    """Add this module's commands to the CLI."""
+    groups.workers.command("list", epilog=_WORKERS_EPILOG)(list_workers)
+    groups.workers.command()(show)
+    groups.workers.command("members")(list_members)
+    groups.workers.command(epilog=_DRAIN_EPILOG)(drain)
+    groups.workers.command()(undrain)
 
 
-def workers(
-    name: Annotated[str | None, typer.Argument(help="Show this worker in full.")] = None,
+def list_workers(
     *,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the list until Ctrl-C.")] = False,
     as_json: JsonOption = False,
-    members: Annotated[bool, typer.Option("--members", help="Show the members of the gossip pool instead.")] = False,
-    watch: Annotated[bool, typer.Option("--watch", help="Show it live, until Ctrl-C.")] = False,
 ) -> None:
-    """List the workers, and how busy they are."""
+    """List the workers with their state and load."""
     from warrener.client.sync_client import Client
-    from warrener.core.errors import InvalidRequestError
     from warrener_services.cli.formatting.terminal import print_json
 
-    if sum((name is not None, members, watch)) > 1 or (watch and as_json):
-        raise InvalidRequestError("give one of NAME, --members and --watch; --json goes with the first two, or alone")
+    if watch and as_json:
+        raise InvalidRequestError("--watch and --json cannot be combined")
     with Client() as client:
         if watch:
             raise typer.Exit(_watch_workers(client))
-        if members:
-            _print_members(client.list_members(), as_json=as_json)
-        elif name is not None:
-            _print_worker(_find_worker(client.list_workers(), name), client.list_members(), as_json=as_json)
-        elif as_json:
+        if as_json:
             print_json(client.list_workers())
         else:
             _print_workers(client.list_workers(), client.list_members())
 
 
-# ── all of them ─────────────────────────────────────────────────────────────────────────────────────────────────
+def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
+    """Show a worker's slots, hardware, software and labels.
+
+    Example: warrener workers show job-meadow
+    """
+    from warrener.client.sync_client import Client
+
+    with Client() as client:
+        _print_worker(_find_worker(client.list_workers(), name), client.list_members(), as_json=as_json)
+
+
+def list_members(*, as_json: JsonOption = False) -> None:
+    """List the cluster's hosts as Serf sees them.
+
+    Example: warrener workers members
+    """
+    from warrener.client.sync_client import Client
+
+    with Client() as client:
+        _print_members(client.list_members(), as_json=as_json)
+
+
+# The list of workers
 
 
 def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -> None:
@@ -85,7 +99,10 @@ def _print_workers(found: Sequence[WorkerView], members: Sequence[MemberView]) -
     if found:
         print_table(_HEADINGS, [_format_worker_row(worker) for worker in found], right=_RIGHT_ALIGNED)
     else:
-        print_line("No worker was heard. Start one with `warrener up`, or `warrener serve job_submission` in a fleet.")
+        print_line(
+            "No worker has reported yet. Start one with `warrener up`, "
+            "or with `warrener serve job_submission` in a cluster."
+        )
     if others := _list_problem_members(found, members):
         print_line()
         print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in others])
@@ -98,14 +115,15 @@ def _print_members(members: Sequence[MemberView], *, as_json: bool) -> None:
         print_json(members)
     elif not members:
         print_line(
-            "Gossip knows no members: is `warrener serve gossip` running, with WARRENER_GOSSIP or WARRENER_AGENT?"
+            "No Serf members are known. Check that `warrener serve gossip` is running with WARRENER_GOSSIP or "
+            "WARRENER_AGENT."
         )
     else:
         print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in members])
 
 
 def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
-    """Return the members that the workers' rows leave out: those in trouble, or with unheard workers."""
+    """Return the members that need a row of their own: those that are not alive, or have unregistered workers."""
     registered = {worker.name for worker in found}
     hosts = (member for member in members if not member.asks)
     return [member for member in hosts if member.status != "alive" or set(member.workers) - registered]
@@ -144,11 +162,11 @@ def _format_member_status(worker: WorkerView) -> str | Text:
 def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
     from warrener_services.cli.formatting.terminal import format_age, render_state
 
-    description = "no host: it only asks" if member.asks else " ".join(member.workers)
+    description = "(query-only member)" if member.asks else " ".join(member.workers)
     return member.name, render_state(member.status), format_age(member.since), member.address, description
 
 
-# ── one in full ─────────────────────────────────────────────────────────────────────────────────────────────────
+# The details of one worker
 
 
 def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
@@ -158,7 +176,7 @@ def _find_worker(found: Sequence[WorkerView], name: str) -> WorkerView:
     for worker in found:
         if worker.name == name:
             return worker
-    raise NotFoundError(f"no worker {name} was heard{suggest_name(name, [worker.name for worker in found])}")
+    raise NotFoundError(f"there is no worker {name}{suggest_name(name, [worker.name for worker in found])}")
 
 
 def _print_worker(worker: WorkerView, members: Sequence[MemberView], *, as_json: bool) -> None:
@@ -178,28 +196,26 @@ def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterab
 
     yield "worker", worker.name
     yield "serves", " ".join([worker.kind, *worker.apps])
-    yield "state", f"{worker.state}, heard {format_age(worker.heard_at)}"
+    yield "state", f"{worker.state}, last heartbeat {format_age(worker.heard_at)}"
     yield "note", worker.note
     yield "slots", f"{worker.free} free of {worker.slots}, {worker.attempts} attempts held"
-    yield "withheld", f"{worker.withheld} of its slots, for the load of its host" if worker.withheld else ""
+    yield "withheld", f"{worker.withheld} of its slots, because of the host's load" if worker.withheld else ""
     yield "load", f"{worker.load:.2f} per core"
     yield "speed", f"{worker.speed:g} times the mean of its kind" if worker.speed != 1 else ""
-    yield "only for", " ".join(worker.dedicated)
+    yield "dedicated", " ".join(worker.dedicated)
     yield "host", f"{worker.host} at site {worker.site}"
-    yield "beside", f"{', '.join(worker.beside)}: stands by, to take over its jobs" if worker.beside else ""
+    yield "standby", f"{', '.join(worker.beside)} (ready to take over its jobs)" if worker.beside else ""
     if worker.member is not None:
         address = f" at {member.address}" if member is not None and member.address else ""
         since = (
-            f"{worker.gossip} for {format_elapsed(worker.gossip_since, None)}"
-            if worker.gossip
-            else "not in gossip's sight"
+            f"{worker.gossip} for {format_elapsed(worker.gossip_since, None)}" if worker.gossip else "unknown to Serf"
         )
         yield "member", f"{worker.member}{address}, {since}"
     if (tag := worker.tag) is not None:
         load = "" if tag.load is None else f", load {tag.load:.1f}"
         yield "tag", f"{tag.state}, {tag.free} free of {tag.slots}{load}"
     if (attributes := worker.attributes) is not None:
-        system, _, arch = attributes.platform.partition(" ")  # all by the names that requirements use
+        system, _, arch = attributes.platform.partition(" ")  # Use the names that task requirements use.
         yield from (("os", system.lower()), ("arch", arch), ("cpus", str(attributes.cores)))
         yield "memory", f"{attributes.memory_mib / 1024:.1f} GiB"
         yield from (("gpu.count", str(attributes.gpus)), ("gpu.model", attributes.gpu_model))
@@ -214,7 +230,7 @@ def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterab
         yield "targets", " ".join(attributes.targets)
 
 
-# ── live ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Watching
 
 
 def _watch_workers(client: Client) -> int:
@@ -230,7 +246,7 @@ def _watch_workers(client: Client) -> int:
 
 
 def _watch_as_table(client: Client) -> None:
-    """Draw the table again every second."""
+    """Redraw the table every second."""
     import time
 
     from rich.console import Group
@@ -245,7 +261,7 @@ def _watch_as_table(client: Client) -> None:
             try:
                 found, members = client.list_workers(), client.list_members()
             except GatewayUnavailableError:
-                live.update(Text("the gateway is away; waiting for it", style="yellow"), refresh=True)
+                live.update(Text("the gateway is unavailable; retrying", style="yellow"), refresh=True)
             else:
                 parts = [build_table(_HEADINGS, [_format_worker_row(worker) for worker in found], right=_RIGHT_ALIGNED)]
                 if others := _list_problem_members(found, members):
@@ -255,7 +271,7 @@ def _watch_as_table(client: Client) -> None:
 
 
 def _watch_as_lines(client: Client) -> None:
-    """Write a line for each change of a state: for pipes and logs."""
+    """Print one line per state change, for pipes and log files."""
     import time
 
     from warrener.core.errors import GatewayUnavailableError
@@ -269,7 +285,7 @@ def _watch_as_lines(client: Client) -> None:
             states.update((f"member {item.name}", item.status) for item in client.list_members())
         except GatewayUnavailableError:
             if not is_unavailable:
-                print_stderr("the gateway is away; waiting for it")
+                print_stderr("the gateway is unavailable; retrying")
             is_unavailable = True
         else:
             is_unavailable = False
@@ -277,26 +293,25 @@ def _watch_as_lines(client: Client) -> None:
                 if before.get(subject) != state:
                     print_line(f"{subject} {state}")
             for subject in sorted(before.keys() - states.keys()):
-                print_line(f"{subject} forgotten")
+                print_line(f"{subject} removed")
             before = states
         time.sleep(_REFRESH_INTERVAL_S)
 
 
-_PANEL = "Programs"
 _DRAIN_POLL_S = 0.5
 _IDLE_STATES = ("drained", "gone")
 
-WorkerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A worker's name, as `warrener workers` shows it.")]
-HostOption = Annotated[bool, typer.Option("--host", help="NAME is a host: all its workers, also those to come.")]
+WorkerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A worker's name, from `warrener workers`.")]
+HostOption = Annotated[bool, typer.Option("--host", help="Treat NAME as a host, including its future workers.")]
 
-_DRAIN_EPILOG = """\
+_DRAIN_EPILOG = """
 [bold]Examples[/bold]
-  warrener drain job-submission-3 --reason "new disk"
-  warrener drain --host node7 --wait && ssh node7 reboot
-  warrener drain --host node7 --from 22:00 --until 06:00
+  warrener workers drain job-submission-3 --reason "new disk"
+  warrener workers drain --host node7 --wait && ssh node7 reboot
+  warrener workers drain --host node7 --from 22:00 --until 06:00
 
-It gets no more work, and running attempts go on to their end. The drain outlasts restarts.
-Before --from, nothing begins there that would probably still run then.
+Running attempts are allowed to finish, and the drain persists across restarts. With --from, tasks that would probably \
+still be running at that time are not started there.
 """
 
 
@@ -304,18 +319,20 @@ def drain(
     name: WorkerArgument,
     *,
     host: HostOption = False,
-    reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
-    begin: Annotated[str | None, typer.Option("--from", metavar="TIME", help="The next 22:00, or a moment.")] = None,
-    until: Annotated[str | None, typer.Option(metavar="TIME", help="When it gets work again by itself.")] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Return after the last attempt there.")] = False,
+    reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
+    start: Annotated[
+        str | None, typer.Option("--from", metavar="TIME", help="Start at this time of day (22:00) or timestamp.")
+    ] = None,
+    until: Annotated[str | None, typer.Option(metavar="TIME", help="End the drain at this time.")] = None,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until all running attempts have finished.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Give a worker or a host no more work."""
+    """Stop sending new tasks to a worker or host."""
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     now = datetime.now().astimezone()
-    begins_at = None if begin is None else parse_next_time(begin, now, "--from")
+    begins_at = None if start is None else parse_next_time(start, now, "--from")
     ends_at = None if until is None else parse_next_time(until, begins_at or now, "--until")
     with Client() as client:
         done = client.drain(name, host=host, reason=reason, begins_at=begins_at, ends_at=ends_at)
@@ -324,16 +341,19 @@ def drain(
     if as_json:
         print_json(done)
     elif wait:
-        print_line(f"{_format_drain_subject(name, host=host)} is drained: nothing runs there.")
+        print_line(f"{_format_drain_subject(name, host=host)} is drained: nothing is running there.")
     else:
         print_line(
-            f"{_format_drain_subject(name, host=host)} gets no more work{format_drain_period(done)}; "
-            "running attempts go on to their end."
+            f"{_format_drain_subject(name, host=host)} gets no new tasks{format_drain_period(done)}; "
+            "running attempts are allowed to finish."
         )
 
 
 def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOption = False) -> None:
-    """Let a drained worker or host work again."""
+    """Resume sending tasks to a drained worker or host.
+
+    Example: warrener workers undrain --host node7
+    """
     from warrener.client.sync_client import Client
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
@@ -342,22 +362,27 @@ def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOpti
     if as_json:
         print_json(done)
     else:
-        print_line(f"{_format_drain_subject(name, host=host)} gets work again.")
+        print_line(f"{_format_drain_subject(name, host=host)} accepts tasks again.")
 
 
 def parse_next_time(text: str, after: datetime, option: str) -> datetime:
-    """Read a moment, or a time of day of this host: the first one after another moment. Raises Refused."""
+    """Parse a timestamp, or a local time of day as its next occurrence after `after`.
+
+    Raises `InvalidRequestError` if the text is neither.
+    """
     try:
         if not re.fullmatch(r"[0-9]{1,2}:[0-9:]+", text):
             return datetime.fromisoformat(text).astimezone()
         day = datetime.fromisoformat(f"{after.astimezone():%Y-%m-%d}T{'0' * (text[1] == ':')}{text}")
         return (day if day.astimezone() > after else day + timedelta(days=1)).astimezone()
     except (ValueError, OverflowError):
-        raise InvalidRequestError(f"{option} {text[:40]!r} is no time; write 22:00, or 2026-12-23T22:00Z") from None
+        raise InvalidRequestError(
+            f"{option} {text[:40]!r} is not a valid time; use a form such as 22:00 or 2026-12-23T22:00Z"
+        ) from None
 
 
 def format_drain_period(drain: DrainView) -> str:
-    """Write the times of a drain, as the end of a sentence."""
+    """Format a drain's start and end times as a phrase to append to a sentence."""
     times = (("from", drain.begins_at), ("until", drain.ends_at))
     return "".join(f" {label} {at.astimezone():%Y-%m-%d %H:%M %Z}" for label, at in times if at is not None)
 
@@ -367,7 +392,7 @@ def _format_drain_subject(name: str, *, host: bool) -> str:
 
 
 def _wait_until_drained(client: Client, name: str, *, host: bool) -> None:
-    """Wait until no worker there has an attempt in hand; Ctrl-C leaves the drain in force."""
+    """Wait until the matching workers have no running attempts. Ctrl-C does not end the drain."""
     from warrener_services.cli.formatting.terminal import print_stderr
 
     last_message = ""
@@ -385,5 +410,5 @@ def _wait_until_drained(client: Client, name: str, *, host: bool) -> None:
 
 def _format_busy_worker(worker: WorkerView) -> str:
     if worker.state == "silent":
-        return f"{worker.name} is silent; its attempts are not known"
-    return f"{worker.name} has {worker.attempts or 'something'} in hand"
+        return f"{worker.name} is not sending heartbeats, so its attempts are unknown"
+    return f"{worker.name} has {worker.attempts or 'some'} running"

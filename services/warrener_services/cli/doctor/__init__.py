@@ -1,4 +1,4 @@
-"""The checks of `warrener doctor`.
+"""The checks of `warrener admin doctor`.
 
 The `check_…` functions gather facts, and the `evaluate_…` functions turn those facts into findings without I/O.
 """

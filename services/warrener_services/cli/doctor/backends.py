@@ -144,7 +144,7 @@ def _evaluate_queues(diagnostics: BrokerDiagnostics) -> Iterator[Finding]:
         yield warning(
             "broker queues",
             f"{dead_letters.messages} dead letters have not been collected by a scheduler yet",
-            "start a scheduler; then `warrener parked list` shows them",
+            "start a scheduler; then `warrener admin dead-letters list` shows them",
         )
     for name in _QUEUES:
         queue = diagnostics.queues.get(name)

@@ -1,4 +1,4 @@
-"""The results that the checks of `warrener doctor` produce."""
+"""The results that the checks of `warrener admin doctor` produce."""
 
 from __future__ import annotations
 

@@ -192,7 +192,8 @@ def _evaluate_keys(directory: Path) -> Iterator[Finding]:
     readers = {"schedulers": read_keys, "workers": read_verifier, "clients that submit over AMQP": read_submit_key}
     if not directory.is_dir():
         yield skipped(
-            "keys", f"there is no {directory} yet; `warrener keys {directory}` creates the keys for a new installation"
+            "keys",
+            f"there is no {directory} yet; `warrener admin keys {directory}` creates the keys for a new installation",
         )
         return
     roles, problems = [], []
@@ -207,7 +208,7 @@ def _evaluate_keys(directory: Path) -> Iterator[Finding]:
         else:
             roles.append(role)
     for problem in dict.fromkeys(problems):
-        yield fault("keys", problem, "fix this, then run `warrener doctor` again")
+        yield fault("keys", problem, "fix this, then run `warrener admin doctor` again")
     if roles:
         yield ok("keys", f"{directory} has the keys for {', '.join(roles)}")
     elif not problems:

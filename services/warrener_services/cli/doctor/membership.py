@@ -140,5 +140,5 @@ def _build_discovery_warning(settings: Settings, reason: str) -> Finding:
         _DISCOVERY_SUBJECT,
         f"WARRENER_JOIN discovers the broker, database and gateway through gossip, but {reason}; "
         "components without a configured address were not checked",
-        f"`warrener find {settings.join}` shows their addresses",
+        f"`warrener admin discover {settings.join}` shows their addresses",
     )

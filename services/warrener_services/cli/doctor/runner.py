@@ -1,4 +1,4 @@
-"""Run all checks of `warrener doctor` concurrently, and print their findings in a fixed order.
+"""Run all checks of `warrener admin doctor` concurrently, and print their findings in a fixed order.
 
 Each check has its own daemon thread and event loop. An unresponsive file system can block a thread forever, and that
 must not hold up the other checks or prevent the command from exiting.
@@ -126,7 +126,7 @@ def _build_error_finding(name: str, error: Exception) -> Finding:
         case TimeoutError():
             return fault(name, f"no response within {_CHECK_TIMEOUT_S:g} s", _TIMEOUT_REMEDY)
         case WarrenerError() | OSError():
-            return fault(name, str(error), "fix this, then run `warrener doctor` again")
+            return fault(name, str(error), "fix this, then run `warrener admin doctor` again")
     message = to_single_line(redact_secrets(f"{type(error).__name__}: {error}"), _MAX_MESSAGE_CHARS)
     return fault(
         name,

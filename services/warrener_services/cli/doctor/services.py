@@ -137,7 +137,9 @@ def _evaluate_alert_routes(routes: AlertRouter, *, has_mail_server: bool) -> Ite
     mails = [destination for destination in routes.destinations if destination.startswith("mail:")]
     if has_mail_server and not mails:
         yield warning(
-            _MAIL_SUBJECT, "alerts have no address: WARRENER_MAIL_TO is not set", "set it, then `warrener alerts test`"
+            _MAIL_SUBJECT,
+            "alerts have no address: WARRENER_MAIL_TO is not set",
+            "set it, then `warrener admin alerts test`",
         )
     if mails and not has_mail_server:
         yield fault(
@@ -148,5 +150,5 @@ def _evaluate_alert_routes(routes: AlertRouter, *, has_mail_server: bool) -> Ite
     for name in routes.webhooks:
         yield ok(
             _MAIL_SUBJECT,
-            f"alerts go to the webhook {name}, which was not checked; test it with `warrener alerts test`",
+            f"alerts go to the webhook {name}, which was not checked; test it with `warrener admin alerts test`",
         )

@@ -68,7 +68,10 @@ def watch_run(client: Client, run: str, *, as_json: bool = False) -> int:
         follow = _watch_silently if as_json else _watch_as_table if sys.stdout.isatty() else _watch_as_lines
         last = follow(client, run)
     except KeyboardInterrupt:
-        print_stderr(f"\n{run} goes on. Watch it again: warrener status {run} --watch; stop it: warrener cancel {run}")
+        print_stderr(
+            f"\n{run} is still running. To watch it again: warrener status {run} --watch; to stop it: "
+            f"warrener cancel {run}"
+        )
         return EXIT_INTERRUPTED
     outputs = client.get_outputs(run) if last.state == RunState.SUCCEEDED else {}
     if as_json:
@@ -121,7 +124,7 @@ def _watch_as_lines(client: Client, run: str) -> RunDetailView:
     last: RunDetailView | None = None
     for detail in _poll_run(client, run):
         if detail is None:
-            print_stderr("the gateway is away; waiting for it")
+            print_stderr("the gateway is unavailable; retrying")
             continue
         if detail.state != state and detail.state not in FINAL_RUN_STATES:
             print_line(f"{detail.id} {detail.state}")
@@ -153,10 +156,10 @@ class _LiveRunView:
         if run.tasks:
             lines.append(_render_tasks(run))
         else:
-            lines.append(Text("waiting for a scheduler to take it up", style="dim"))
+            lines.append(Text("waiting for a scheduler to pick it up", style="dim"))
         if self.is_unavailable:
-            lines.append(Text("the gateway is away; waiting for it", style="yellow"))
-        lines.append(Text("Ctrl-C stops watching; the run goes on", style="dim"))
+            lines.append(Text("the gateway is unavailable; retrying", style="yellow"))
+        lines.append(Text("Ctrl-C stops watching; the run continues", style="dim"))
         return Group(*lines)
 
 

@@ -87,9 +87,11 @@ def print_logs(
 def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
     name = format_one_line(task.name)
     if task.items is not None:
-        return f"{name} is a map: each item has its own log. `warrener tasks {task.run} --group {name}` lists them."
+        return (
+            f"{name} is a map: each item has its own log. `warrener tasks list {task.run} --group {name}` lists them."
+        )
     if task.kind == TaskKind.WORKFLOW:
-        return f"{name} runs a workflow: each task of that inner run has its own log."
+        return f"{name} runs a workflow: each task of that child run has its own log."
     return f"{name} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}."
 
 

@@ -68,7 +68,7 @@ _MAX_MESSAGE_CHARS = 100
 _MAX_MESSAGE_LINES = 20
 _MAX_AUDIT_ENTRIES = 5
 _MAX_CHANGE_CHARS = 200
-_OPTION_LABELS = {"succeeded": "as succeeded", "alone": "alone", "fresh_items": "with fresh items"}
+_OPTION_LABELS = {"succeeded": "as succeeded", "alone": "without downstream tasks", "fresh_items": "with fresh items"}
 _CONDITION_LABELS = {ON_EACH: "item by item", ON_FINISHED: "ended"}
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 
@@ -83,18 +83,18 @@ def print_run(run: RunDetailView) -> None:
     if run.note:
         print_line(f"note     {format_one_line(run.note, 1000)}")
     if not run.tasks:
-        print_line("No scheduler has taken it up yet.")
+        print_line("No scheduler has picked up this run yet.")
         return
     print_line()
     print_tasks(run.tasks[:MAX_LISTED_TASKS])
     if more := len(run.tasks[MAX_LISTED_TASKS:]) + run.left_out:
         print_line(
-            f"… and {more:,} more tasks, which `warrener tasks {run.id}` lists; the failed and the running come first"
+            f"… and {more:,} more tasks (failed and running tasks are shown first); see `warrener tasks list {run.id}`"
         )
     if run.interventions:
         print_line()
     if earlier := len(run.interventions[:-_MAX_AUDIT_ENTRIES]):
-        print_line(f"… {earlier:,} earlier, which --json shows, and then:")
+        print_line(f"… {earlier:,} earlier actions (see --json), followed by:")
     for entry in run.interventions[-_MAX_AUDIT_ENTRIES:]:
         print_line(_format_audit_entry(entry))
     for line in suggest_next_commands(run):
@@ -133,7 +133,7 @@ def print_graph(run: RunDetailView, needs: list[DependencyView]) -> None:
             conditions[need.task].append(f"{need.needs} {label}")
     for row in draw_graph(list(tasks), edges):
         if row is TOO_WIDE:
-            print_line(f"… and more, side by side, than can be drawn; warrener status {run.id} lists the tasks")
+            print_line(f"… the rest of the graph is too wide to draw; warrener status {run.id} lists the tasks")
             return
         create_console().print(Text.assemble(row.columns, *_render_graph_label(row, tasks, conditions)))
 
@@ -191,16 +191,16 @@ def print_headline(run: RunDetailView) -> None:
     create_console().print(line)
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""
     if run.paused_at is not None and run.state in FINAL_RUN_STATES:
-        print_line("goes on  soon: its tasks are being opened again")
+        print_line("resuming soon: its tasks are being reopened")
     elif run.goes_on:
-        print_line("goes on  once a scheduler has carried out the stored request")
+        print_line("resuming once a scheduler has processed the request")
     elif run.paused_at is not None:
-        print_line(f"paused   {format_age(run.paused_at)}; warrener resume {run.id} lets it go on")
+        print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener runs resume {run.id}")
     print_line(f"owner    {run.owner}, key {run.key}, accepted {format_age(run.accepted_at)}{ended}")
     if run.site not in (None, "local"):
         print_line(f"site     {run.site}")
     if run.parent is not None:
-        print_line(f"within   {run.parent}, whose task runs this workflow")
+        print_line(f"parent   {run.parent}")
 
 
 def format_state_counts(view: RunDetailView | TaskGroupView) -> str:
@@ -237,16 +237,16 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
         task.state in (TaskState.RUNNING, TaskState.SUCCEEDED) for task in run.tasks
     ):
         return []
-    return ["", f"What it waits for: warrener why {run.id}"]
+    return ["", f"To see what it is waiting for: warrener why {run.id}"]
 
 
 def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
-    """Suggest `retry` or `rerun`, depending on the run's state. Suggest nothing if the run succeeded anyway."""
+    """Suggest a `rerun` command that suits the run's state. Suggest nothing if the run succeeded anyway."""
     if run.state == RunState.SUCCEEDED:
         return []
-    can_retry = run.state in (RunState.FAILED, RunState.CANCELLED)  # `retry` is rejected in other states.
-    command = f"retry {run.id}" if can_retry else f"rerun {run.id} --from {quote(failed.name)}"
-    lines = [f"Another go:      warrener {command}"]
+    can_retry = run.state in (RunState.FAILED, RunState.CANCELLED)  # Other states need an option.
+    command = f"rerun {run.id}" if can_retry else f"rerun {run.id} --from {quote(failed.name)}"
+    lines = [f"Run it again: warrener {command}"]
     if any(task.kind == "stage" and task.state is TaskState.SUCCEEDED for task in run.tasks):
         lines.append("This does not stage files again. If you have changed an input file, submit a new run.")
     return lines
@@ -259,8 +259,8 @@ def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
     """
     for task in failed:
         if task.worker and not task.name.endswith("[]"):
-            return f"What it printed: warrener logs {run.id} {quote(task.name)}"
-    return f"More about it:   warrener status {quote(f'{run.id}/{failed[0].name}')}"
+            return f"Show the log: warrener logs {run.id} {quote(task.name)}"
+    return f"Show details: warrener status {quote(f'{run.id}/{failed[0].name}')}"
 
 
 def print_run_result(run: RunDetailView, outputs: dict[str, Json]) -> None:
@@ -303,13 +303,13 @@ def print_task(task: TaskDetailView) -> None:
         if attempt.used is not None:
             print_line(f"         it used {format_usage(attempt.used)}")
         if attempt.progress is not None:
-            print_line(f"         it came to {format_attempt_progress(attempt.progress, running=False)}")
+            print_line(f"         it reached {format_attempt_progress(attempt.progress, running=False)}")
     for stale_report in task.strays:
         print_line(
             f"a report of attempt {stale_report.attempt} from {stale_report.worker} was not applied: "
             f"{format_one_line(stale_report.reason)}"
         )
-    for name, value in (("told to do", task.section), ("output", task.output)):
+    for name, value in (("spec", task.section), ("output", task.output)):
         if value is not None:
             text = json.dumps(value, ensure_ascii=False, indent=2)
             print_line(name)
@@ -336,7 +336,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
         ("code", str(task.exit_code or "")),
         (
             "output",
-            f"{task.output_length:,} characters of its items: look at single ones" if task.output_length else "",
+            f"{task.output_length:,} characters in total; see the individual items" if task.output_length else "",
         ),
         ("message", format_one_line((task.message or "").partition("\n")[0], 500)),
     ]

@@ -27,9 +27,9 @@ from warrener_services.cli.formatting.terminal import (
 )
 
 _NO_OCCURRENCE_MESSAGES = {
-    "ended": "Its schedule has no more fires.",
-    "unscheduled": "It has no schedule; `warrener schedules trigger {}` starts a run.",
-    "removed": "It is not deployed any more.",
+    "ended": "Its schedule has no more occurrences.",
+    "unscheduled": "It has no schedule; `warrener workflows trigger {}` starts a run.",
+    "removed": "It is no longer deployed.",
     "damaged": "Its schedule cannot be read; deploy it again.",
 }
 
@@ -45,11 +45,14 @@ def describe_next_occurrence(view: ScheduleView) -> str:
     if view.state == "paused":
         return f"It was paused {format_age(view.paused_at)} by {format_one_line(view.paused_for)}"
     if view.held_back_since:
-        return f"Its fires from {format_local_time(view.held_back_since, view.zone)} on are held back by `max_waiting`."
+        return (
+            f"Its occurrences since {format_local_time(view.held_back_since, view.zone)} are held back by "
+            "`max_waiting`."
+        )
     if not view.next:
         return _NO_OCCURRENCE_MESSAGES.get(view.state, _NO_OCCURRENCE_MESSAGES["ended"]).format(view.workflow)
     return (
-        f"Its next fire is {format_local_time(view.next[0].logical_time, view.zone)}, "
+        f"It next fires on {format_local_time(view.next[0].logical_time, view.zone)}, "
         f"in {_format_time_until(view.next[0].due_at)}."
     )
 
@@ -78,13 +81,13 @@ def _format_next_time(view: ScheduleView) -> str:
 
 def print_schedule(view: ScheduleDetailView) -> None:
     """Print the details of a deployed workflow."""
-    print_line(f"{view.workflow}, version {view.version}, of {view.owner}. {describe_next_occurrence(view)}")
+    print_line(f"{view.workflow}, version {view.version}, owned by {view.owner}. {describe_next_occurrence(view)}")
     for name, value in (view.schedule or {}).items():
         print_line(f"  {name}: {format_one_line(value if isinstance(value, str) else dump_json(value))}")
     if view.going:
         print_line(f"Unfinished runs: {', '.join(view.going)}")
     if view.waiting:
-        print_line(f"Fires that wait for a run to end, for a quota, or for the end of a pause: {view.waiting:,}")
+        print_line(f"Occurrences waiting for an earlier run, a quota or the end of a pause: {view.waiting:,}")
     for item in view.backfills:
         print_line(format_backfill_progress(item))
     print_line()
@@ -121,20 +124,20 @@ def print_history(page: OccurrencePage) -> None:
             )
             for item in page.fires
         ]
-        print_table(("LOGICAL TIME", "STATE", "RUN", "WHY"), rows)
+        print_table(("LOGICAL TIME", "STATE", "RUN", "REASON"), rows)
     for item in page.folded:
         print_line(f"{item.day:%Y-%m-%d} (UTC): {item.started:,} started, {item.skipped:,} skipped")
     if not page.fires and not page.folded:
-        print_line("There are no fires.")
+        print_line("There are no occurrences.")
     if page.next is not None:
-        print_stderr(f"Earlier ones: --before {format_timestamp(page.next)}")
+        print_stderr(f"For earlier occurrences, add --before {format_timestamp(page.next)}")
 
 
 def format_backfill_progress(view: BackfillView) -> str:
     """Format the progress of a backfill."""
     done = view.started - view.going + view.existing + view.refused
-    existing_label = "left out" if view.only_failed else "had a run"
-    totals = {"running": view.going, existing_label: view.existing, "failed": view.failed, "refused": view.refused}
+    existing_label = "skipped" if view.only_failed else "already run"
+    totals = {"running": view.going, existing_label: view.existing, "failed": view.failed, "rejected": view.refused}
     counts = "".join(f", {number:,} {label}" for label, number in totals.items() if number)
     return f"Backfill {view.id} is {view.state}: {done:,} of {view.total:,} done{counts}."
 
@@ -167,4 +170,4 @@ def _list_occurrence_notes(occurrence: OccurrenceView) -> Iterator[str]:
 def _warn_if_overdue(views: Sequence[ScheduleView]) -> None:
     for item in [view for view in views if view.overdue_since][:1]:
         due = f"{item.workflow} was due {format_age(item.overdue_since)}"
-        print_stderr(f"warning: {due}, and no scheduler has decided that fire yet; see `warrener doctor`")
+        print_stderr(f"warning: {due}, but no scheduler has processed that occurrence yet; see `warrener admin doctor`")

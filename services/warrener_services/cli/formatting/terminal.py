@@ -47,8 +47,8 @@ STATE_STYLES = {
     "drained": "yellow",
     "quarantined": "red",
     "silent": "red",
-    "well": "green",
-    "unwell": "red",
+    "healthy": "green",
+    "unhealthy": "red",
     "gone": "dim",
     "alive": "green",
     "leaving": "yellow",
@@ -202,8 +202,8 @@ class OverloadReporter:
 
     def __call__(self, error: OverloadedError, pause_s: float) -> None:
         if self._has_reported:
-            print_stderr(f"Still so; waiting {pause_s:.0f} s.")
+            print_stderr(f"Still overloaded; retrying in {pause_s:.0f} s.")
             return
         self._has_reported = True
         print_stderr(f"warrener: {error}")
-        print_stderr(f"Waiting {pause_s:.0f} s, then trying again; Ctrl-C gives up, and nothing was submitted.")
+        print_stderr(f"Retrying in {pause_s:.0f} s. Press Ctrl-C to give up; nothing was submitted.")

@@ -54,7 +54,7 @@ def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
             return row, token == passed["tokens"][-1] and passed[
                 "tries"
             ] == row.tries and row.state not in FINAL_TASK_STATES
-    raise NotFoundError("no task has this callback token; pass the complete token that `warrener defer` printed")
+    raise NotFoundError("no task has this callback token; pass the complete token that `warrener tasks defer` printed")
 
 
 def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackResponse:

@@ -47,12 +47,13 @@ def get_consumer(rows: EventQueries, name: str) -> ConsumerRow:
         return row
     consumer_type = name.partition(":")[0]
     hint = (
-        "`warrener sources apply FILE` creates one"
+        "`warrener events sources apply FILE` creates one"
         if consumer_type == "source"
         else "deploying a workflow with `on:` creates one"
     )
+    command = "events sources" if consumer_type == "source" else "data triggers"
     raise NotFoundError(
-        f"there is no {consumer_type} {get_display_name(name)}; {hint}, and `warrener {consumer_type}s` lists them"
+        f"there is no {consumer_type} {get_display_name(name)}; {hint}, and `warrener {command}` lists them"
     )
 
 

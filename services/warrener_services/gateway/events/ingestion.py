@@ -93,7 +93,7 @@ def _append_events(name: str, events: Sequence[RawEvent], backlog: int, journal:
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         message = (
             f"source {get_display_name(name)} has reached its backlog limit of {backlog:,} unprocessed "
-            "events; nothing was stored. See `warrener sources`"
+            "events; nothing was stored. See `warrener events sources`"
         )
         raise OverloadedError(message, retry_after_s=_RETRY_AFTER_S)
     keys = [_build_event_key(name, item.id) if item.id else "" for item in events]

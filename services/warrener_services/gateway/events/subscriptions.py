@@ -55,7 +55,7 @@ def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
     """Return a subscription's row. Raise `NotFoundError` if it does not exist."""
     if (row := rows.subscriptions.get_one(name)) is None:
         raise NotFoundError(
-            f"there is no subscription {get_display_name(name)}; `warrener subscriptions add` creates one"
+            f"there is no subscription {get_display_name(name)}; `warrener events subscriptions set` creates one"
         )
     return row
 
@@ -251,7 +251,7 @@ def _resolve_alerts(journal: EventJournal, row: SubscriptionRow, message: str) -
 def _build_alert(row: SubscriptionRow, message: str, incident: str = "", *, resolved: bool = False) -> Alert:
     text, suggested_command = (
         f"The subscription {get_display_name(row.name)} {message}.",
-        f"warrener subscriptions list --project {row.project}",
+        f"warrener events subscriptions list --project {row.project}",
     )
     return Alert(
         AlertKind.WATCHER_DOWN,

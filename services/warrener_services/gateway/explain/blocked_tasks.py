@@ -161,7 +161,8 @@ def _explain_pause(run: RunRow, now: datetime) -> str:
     if run.paused_at is None:
         return ""
     return (
-        f"Its run has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`."
+        f"Its run has been paused since {format_since(run.paused_at, now)}; "
+        f"resume it with `warrener runs resume {run.id}`."
     )
 
 
@@ -238,7 +239,8 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
     wait = context.get_wait(task, DEFERRED_WAIT if task.cause == FailureCause.CANCELLED else task.cause)
     if wait is None or not wait.is_open or not wait.says:
         return (
-            "The event processor is about to check what it is waiting for; if this persists, run `warrener doctor`."
+            "The event processor is about to check what it is waiting for; if this persists, "
+            "run `warrener admin doctor`."
             if task.cause in WAIT_TYPES
             else None
         )
@@ -259,7 +261,7 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datet
     if task.kind == TaskKind.WORKFLOW and message.startswith("run "):
         child = message.removeprefix("run ")
         return f"It is waiting for its child run {child}; see `warrener why {child}`."
-    command = f"warrener approve {task.run}/{task.name}"
+    command = f"warrener tasks approve {task.run}/{task.name}"
     if task.kind == TaskKind.APPROVE:
         answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.section))
         return (

@@ -114,7 +114,7 @@ class PlacementExplainer:
         by = f"by {pause.by} since {format_since(pause.at, self.now)}" + (f": {pause.reason}" if pause.reason else "")
         return (
             f"its {pause.what} {pause.name} has been paused {by}; "
-            f"resume it with `warrener resume {pause.what}={pause.name}`"
+            f"resume it with `warrener runs resume {pause.what}={pause.name}`"
         )
 
     def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:

@@ -126,7 +126,7 @@ def explain_run_state(
     if resume_pending:
         return (
             "It will resume when a scheduler has processed the pending command; if this persists, "
-            "run `warrener doctor`."
+            "run `warrener admin doctor`."
         )
     if run.finished_at is not None:
         hint = (
@@ -137,7 +137,8 @@ def explain_run_state(
         return f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}."
     if run.paused_at is not None:
         return (
-            f"It has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`."
+            f"It has been paused since {format_since(run.paused_at, now)}; "
+            f"resume it with `warrener runs resume {run.id}`."
         )
     is_single = open_tasks == 1
     return f"It is waiting for {open_tasks} unfinished task{'' if is_single else 's'}."
@@ -145,7 +146,7 @@ def explain_run_state(
 
 def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
     if run.not_before is not None:
-        behind = "; if this persists, run `warrener doctor`" * (run.not_before < now)
+        behind = "; if this persists, run `warrener admin doctor`" * (run.not_before < now)
         return f"It is scheduled to start at {format_time(run.not_before, now)}{behind}."
     if run.waits_for == "quota":
         return (
@@ -171,7 +172,7 @@ def _get_queue_rank(run: RunRow) -> tuple[int, datetime, str]:
 def _explain_accepted_run(run: RunRow, now: datetime) -> str:
     waited = format_duration(now - run.accepted_at)
     if run.previous_state is not None:
-        return "It is about to restart; if this persists, run `warrener doctor`."
+        return "It is about to restart; if this persists, run `warrener admin doctor`."
     if run.tasks:
         return f"It was accepted {waited} ago, and its {run.tasks:,} tasks are still being written to the database."
     return (
@@ -203,7 +204,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     alive = [worker for worker in eligible if worker.state == "up"]
     paused = next((worker.note for worker in eligible if worker.note.startswith(TARGET_PAUSED_NOTE)), None)
     if paused is not None:
-        resume = f"resume it with `warrener targets resume {get_queue_target(task.lane)}`"
+        resume = f"resume it with `warrener admin targets resume {get_queue_target(task.lane)}`"
         return f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
     if not alive:
         hint = (
@@ -463,15 +464,15 @@ def _explain_finished(task: TaskRow, now: datetime) -> str:
             parts = f" ({format_one_line(task.message)})" if task.message else ""
             return f"It succeeded{at}{parts}; it is not waiting for anything."
         case TaskState.FAILED:
-            return f"It failed{at}{_format_reason(task)}; retry it with `warrener retry {task.run}`."
+            return f"It failed{at}{_format_reason(task)}; retry it with `warrener rerun {task.run}`."
         case TaskState.UPSTREAM_FAILED:
             cause = f", because {task.message}" if task.message else ""
-            return f"It was never started{cause}; retry the run with `warrener retry {task.run}`."
+            return f"It was never started{cause}; retry the run with `warrener rerun {task.run}`."
         case TaskState.EXPIRED:
             reason = task.message or "no worker could start it within its start timeout"
-            return f"It expired{at}, because {reason}; retry it with `warrener retry {task.run}`."
+            return f"It expired{at}, because {reason}; retry it with `warrener rerun {task.run}`."
         case TaskState.CANCELLED:
-            return f"It was cancelled{at}; retry it with `warrener retry {task.run}`."
+            return f"It was cancelled{at}; retry it with `warrener rerun {task.run}`."
         case _:
             return f"It was skipped{at}{_format_reason(task)}; it is not waiting for anything."
 

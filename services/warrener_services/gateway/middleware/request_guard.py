@@ -53,7 +53,9 @@ _REQUEST_TIMEOUT_STATUS = 408
 _NO_TOKEN = "the token is missing or invalid; set WARRENER_TOKEN to the token that the gateway was started with"  # noqa: S105
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _DEFINITION_PATHS = ("/rerun", "/change")
-_NEW_RUN_HINT = "continue in a new run instead: `warrener rescue RUN > DONE`, then `warrener submit FILE --rescue DONE`"
+_NEW_RUN_HINT = (
+    "continue in a new run instead: `warrener rerun RUN --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
+)
 _NO_JSON = "unsupported content type; send the body with Content-Type: application/json"
 
 

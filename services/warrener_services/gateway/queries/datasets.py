@@ -42,7 +42,7 @@ def get_version(rows: EventQueries, project: str, path: str, version: int | None
         return row
     suffix = "" if version is None else f" {version}"
     raise NotFoundError(
-        f"{path} has no version{suffix}; `warrener datasets show {get_display_name(name)}` lists the existing versions"
+        f"{path} has no version{suffix}; `warrener data show {get_display_name(name)}` lists the existing versions"
     )
 
 
@@ -57,8 +57,7 @@ def build_dataset_detail(
             get_display_name(name), [get_display_name(item.topic) for item in rows.datasets.find(300, project=project)]
         )
         raise NotFoundError(
-            f"the project {project} has no data set "
-            f"{get_display_name(name)}{hint or '; `warrener datasets` lists them'}"
+            f"the project {project} has no data set {get_display_name(name)}{hint or '; `warrener data` lists them'}"
         )
     triggers = rows.consumers.list_where_in("name", (item.name for item in links if item.role == "consumes"))
     fitting = (

@@ -99,16 +99,16 @@ def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | 
             continue  # The task already holds this limit.
         view = views.get(name)
         if view is None or view.most is None:
-            return f"its limit {name} no longer exists; create it with `warrener limits set {name} 5`"
+            return f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`"
         if weight > view.most:
             return (
                 f"it needs {weight} units of the limit {name}, whose maximum is {view.most}; "
-                f"raise it with `warrener limits set {name} {weight}`"
+                f"raise it with `warrener admin limits set {name} {weight}`"
             )
         if view.used + weight > view.most:
             message = f"its limit {name} has {view.used} of {view.most} units in use"
             message += f", and it needs {weight}" if weight > 1 else ""
-            return f"{message}; `warrener limits show {name}` lists the holders"
+            return f"{message}; `warrener admin limits show {name}` lists the holders"
     return None
 
 

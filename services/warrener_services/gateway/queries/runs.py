@@ -62,7 +62,8 @@ def find_run(tx: Transaction, prefix: str) -> RunRow:
     found = tx.runs.find_by_prefix(prefix)
     if not found:
         raise NotFoundError(
-            f"there is no run {prefix}; `warrener runs` lists the runs, and `warrener archive list` the archived ones"
+            f"there is no run {prefix}; `warrener runs` lists the runs, "
+            "and `warrener admin archive list` the archived ones"
         )
     if len(found) > 1:
         matches = ", ".join(run.id for run in found)

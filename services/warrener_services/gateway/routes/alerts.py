@@ -62,8 +62,8 @@ async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     """
     name, now = new_token(gateway.rng), gateway.clock.now()
     alert = Alert(
-        AlertKind.TEST, name, "This is a test alert, requested with `warrener alerts test`.",
-        cause="Someone is checking that alerts are delivered.", suggested_command="warrener alerts list",
+        AlertKind.TEST, name, "This is a test alert, requested with `warrener admin alerts test`.",
+        cause="Someone is checking that alerts are delivered.", suggested_command="warrener admin alerts list",
     )  # fmt: skip
 
     def write(tx: Transaction) -> AlertDetailView:
@@ -106,7 +106,7 @@ async def ack_alert(alert_id: AlertIdParam, request: AckAlertRequest, gateway: G
 def _get_alert_row(tx: Transaction, alert_id: int) -> AlertRow:
     rows = tx.alerts.load([alert_id])
     if not rows or rows[0].alert.resolved:
-        raise NotFoundError(f"there is no alert {alert_id}; `warrener alerts list` lists them")
+        raise NotFoundError(f"there is no alert {alert_id}; `warrener admin alerts list` lists them")
     return rows[0]
 
 

@@ -34,7 +34,8 @@ def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message
     if dead_letter.exchange == DEAD_LETTER_EXCHANGE:
         raise ConflictError(
             f"message {dead_letter.id} cannot be replayed: it was not dead-lettered by a scheduler, so its "
-            "origin cannot be verified. Inspect it with `warrener parked show`, and have its sender send it again"
+            "origin cannot be verified. Inspect it with `warrener admin dead-letters show`, "
+            "and have its sender send it again"
         )
     exchange, key = _get_replay_route(dead_letter)
     return Message(exchange, key, dead_letter.kind, dead_letter.body, message_id, headers=dead_letter.headers)
@@ -108,5 +109,5 @@ async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, o
 async def _load_dead_letter(gateway: GatewayContext, dead_letter_id: int) -> DeadLetterRow:
     message = await gateway.read(lambda tx: tx.diagnostics.get_dead_letter(dead_letter_id))
     if message is None:
-        raise NotFoundError(f"there is no dead letter {dead_letter_id}; `warrener parked list` lists them")
+        raise NotFoundError(f"there is no dead letter {dead_letter_id}; `warrener admin dead-letters list` lists them")
     return message

@@ -24,7 +24,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/drains", tags=["drains"])
 
-_LIST_COMMANDS = {"target": "targets list", "class": "scheduling", "limit": "limits"}
+_LIST_COMMANDS = {"target": "admin targets", "class": "admin policy", "limit": "admin limits"}
 DrainNameParam = Annotated[
     str, Path(max_length=200, description="The name of the worker, host, target or other item in this scope.")
 ]
@@ -64,7 +64,7 @@ async def undrain(scope: DrainScope, name: DrainNameParam, gateway: GatewayDep) 
     known = {(row.what, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
     row = known.get((scope, name))
     if row is None and scope not in ("worker", "host", "target"):
-        raise NotFoundError(f"{scope} {format_name(name)!r} is not paused; `warrener scheduling` lists the pauses")
+        raise NotFoundError(f"{scope} {format_name(name)!r} is not paused; `warrener admin policy` lists the pauses")
     if row is None:
         raise NotFoundError(f"{scope} {format_name(name)!r} is not drained{_suggest_drain(scope, name, list(known))}")
     await gateway.write(lambda tx: tx.host_restrictions.delete_drain(scope, name))
@@ -98,7 +98,7 @@ async def _list_drainable_names(gateway: GatewayContext, scope: DrainScope, name
 def _suggest_drain(scope: DrainScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
     """Suggest a drain that the user may have meant: the same name in another scope, or a similar name."""
     if scope == "target":
-        return "; see `warrener targets list`"
+        return "; see `warrener admin targets list`"
     other = "host" if scope == "worker" else "worker"
     if (other, name) in drained:
         return f"; the {other} with that name is drained: {'add' if other == 'host' else 'omit'} --host"

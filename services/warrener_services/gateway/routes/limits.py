@@ -142,7 +142,7 @@ def _parse_rate(request: SetLimitRequest) -> StartRate | None:
 
 def _reject_quota_name(name: str) -> None:
     if name.startswith(QUOTA_PREFIX):
-        raise InvalidWorkflowError([f"{format_name(name)} is a quota; change it with `warrener scheduling apply`"])
+        raise InvalidWorkflowError([f"{format_name(name)} is a quota; change it with `warrener admin policy apply`"])
 
 
 async def _read_limit_view(gateway: GatewayContext, name: str) -> LimitView:
@@ -153,6 +153,6 @@ def _get_limit_view(tx: Transaction, name: str) -> LimitView:
     views = {view.name: view for view in list_limit_views(tx)}
     if name not in views:
         raise NotFoundError(
-            f"there is no limit {format_name(name)!r}{suggest_name(name, views)}; `warrener limits` lists them"
+            f"there is no limit {format_name(name)!r}{suggest_name(name, views)}; `warrener admin limits` lists them"
         )
     return views[name]

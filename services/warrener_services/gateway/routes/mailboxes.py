@@ -31,7 +31,7 @@ router = APIRouter(prefix="/email-addresses", tags=["alerts"])
 _CODE_TTL = timedelta(days=1)
 _ADMIN_ONLY_MESSAGE = (
     "owners cannot change their own email address yet, because the gateway does not authenticate "
-    "individual users; ask an administrator to run `warrener notify set ADDRESS --owner NAME`"
+    "individual users; ask an administrator to run `warrener admin emails set ADDRESS --owner NAME`"
 )
 
 
@@ -85,7 +85,8 @@ async def confirm_email_address(request: ConfirmMailboxRequest, gateway: Gateway
         found = tx.email_addresses.find_by_code(_hash_code(request.code))
         if found is None or gateway.clock.now() > found.set_at + _CODE_TTL:
             raise NotFoundError(
-                "this code is invalid, already used, or more than a day old; `warrener notify set` sends a new one"
+                "this code is invalid, already used, or more than a day old; "
+                "`warrener admin emails set` sends a new one"
             )
         tx.email_addresses.put(replace(found, address=found.wanted, wanted=None, code_digest=None))
         return MailboxView(owner=found.owner, address=found.wanted)
@@ -102,7 +103,9 @@ async def remove_email_address(owner: NameText, caller: CallerDep, gateway: Gate
     def write(tx: Transaction) -> None:
         tx.notifications.lock()
         if not tx.email_addresses.get_by_owners([owner]):
-            raise NotFoundError(f"{owner} has no email address; `warrener notify list` lists the owners who have one")
+            raise NotFoundError(
+                f"{owner} has no email address; `warrener admin emails list` lists the owners who have one"
+            )
         tx.email_addresses.remove(owner)
 
     await gateway.write(write)

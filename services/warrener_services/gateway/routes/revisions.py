@@ -115,7 +115,7 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
     found, text = await gateway.read(lambda tx: _load_revisable_run(tx, prefix, action))
     if len(text) > _MAX_DEFINITION_CHARS:
         message = f"is too large to change: it has {len(text):,} characters (limit: {_MAX_DEFINITION_CHARS:,})"
-        hint = f"`warrener rescue {found.id} > DONE`, then `warrener submit FILE --rescue DONE`"
+        hint = f"`warrener rerun {found.id} --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
         raise ConflictError(f"the definition of run {found.id} {message}. Continue in a new run instead: {hint}")
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_build_revised_definition, text, change, added)
@@ -134,7 +134,8 @@ async def _revise_run(  # noqa: PLR0917 - each argument is a separate part of th
     if found.parent is None and revised.rows[0].concurrency not in (None, found.concurrency):
         raise ConflictError(
             f"this change would alter the `concurrency` key of run {found.id}, which is not allowed. Submit a "
-            f"new run instead; `warrener rescue {found.id}` exports this run's completed tasks for reuse"
+            f"new run instead; `warrener rerun {found.id} --rescue-to FILE` exports this run's completed "
+            "tasks for reuse"
         )
     row = revised.definition
     detail: dict[str, Any] = {"digest": row.digest, "was": {"digest": found.digest}}

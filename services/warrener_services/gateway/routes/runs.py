@@ -455,11 +455,16 @@ def _check_run_state(run: RunRow, action: BulkAction) -> str:
     if action == "retry" and run.previous_state is not None:
         return f"run {run.id} is already queued to restart; `warrener why {run.id}` shows what it is waiting for"
     if action == "retry" and run.state not in FINAL_RUN_STATES:
-        return f"run {run.id} is still {run.state}; only a failed or cancelled run can be retried"
+        return (
+            f"run {run.id} is still {run.state}; only a failed or cancelled run can be retried, but "
+            f"`warrener rerun {run.id} --failed` reruns the failed tasks of an active run"
+        )
     return ""
 
 
-_RUN_NOT_FOUND = "there is no run {}; `warrener runs` lists the runs, and `warrener archive list` the archived ones"
+_RUN_NOT_FOUND = (
+    "there is no run {}; `warrener runs` lists the runs, and `warrener admin archive list` the archived ones"
+)
 _FINAL_STATE_TEXT: dict[str, str] = {
     RunState.SUCCEEDED: "succeeded",
     RunState.FAILED: "failed",

@@ -232,7 +232,7 @@ class AlertProcessor:
         message = decode(delivery.kind, delivery.body, AlertMessage)
         # A test alert would go to every address immediately, even during quiet hours.
         if message.alert_kind == AlertKind.TEST:
-            raise InvalidMessageError("test alerts are not accepted as messages; use warrener alerts test")
+            raise InvalidMessageError("test alerts are not accepted as messages; use warrener admin alerts test")
         if message.alert_kind in OWNER_ALERT_KINDS:
             raise InvalidMessageError("run completion alerts are not accepted as messages; only schedulers raise them")
         # A resolution dated in the future would suppress all alerts until then.

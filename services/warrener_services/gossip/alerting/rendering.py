@@ -39,7 +39,7 @@ _CONFIRM_TEMPLATE = """\
 An administrator has asked to send emails about the runs of {owner} to this address.
 To confirm, run this command within one day:
 
-  warrener notify confirm {code}
+  warrener admin emails confirm {code}
 
 Otherwise, ignore this email.
 """
@@ -128,7 +128,7 @@ def _list_details(row: AlertRow) -> list[tuple[str, str]]:
         ("Acknowledged", f"by {row.acked_by}: {row.note}" if row.acked_at else ""),
         (
             "Acknowledge",
-            "" if row.over_at or row.acked_at or not row.id else f'warrener alerts ack {row.id} "your note"',
+            "" if row.over_at or row.acked_at or not row.id else f'warrener admin alerts ack {row.id} "your note"',
         ),
     ]
     return [(name, value) for name, value in details if value]
@@ -142,13 +142,13 @@ def _format_label(row: AlertRow) -> str:
 
 
 def _format_omitted(notification: LoadedNotification) -> str:
-    return f"And {notification.omitted_count:,} more: warrener alerts list" if notification.omitted_count else ""
+    return f"And {notification.omitted_count:,} more: warrener admin alerts list" if notification.omitted_count else ""
 
 
 def _format_footer(notification: LoadedNotification) -> str:
     opened, due = notification.row.opened_at, notification.row.due_at
     gathered = f", with alerts collected from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
-    return f"Sent by Warrener{gathered}. All alerts: warrener alerts list"
+    return f"Sent by Warrener{gathered}. All alerts: warrener admin alerts list"
 
 
 def render_text(notification: LoadedNotification) -> str:

@@ -98,7 +98,11 @@ def _alert_broken_reserves(tick: Tick) -> None:
                 cause = "Several schedulers dispatched tasks at the same time, or the task queue has lost slots."
                 tick.alert(
                     Alert(
-                        AlertKind.RESERVE_BROKEN, task_queue, text, cause=cause, suggested_command="warrener scheduling"
+                        AlertKind.RESERVE_BROKEN,
+                        task_queue,
+                        text,
+                        cause=cause,
+                        suggested_command="warrener admin policy",
                     )
                 )
         elif is_alerted:

@@ -61,7 +61,7 @@ def succeed_task(tick: Tick, row: TaskRow, transition: Transition, **fields: Any
                 and transition is Transition.SUCCEED
                 and "errand" not in unresolved_spec["passed"]
             ):
-                notes.append("the task has `defer`, but finished without deferring (see `warrener defer`)")
+                notes.append("the task has `defer`, but finished without deferring (see `warrener tasks defer`)")
             if notes:
                 fields["message"] = f"note: {notes[0]}"
         except TaskFailedError as error:

@@ -161,7 +161,7 @@ def revise_run(
         keeps_outcome = keeps_outcome and not graph.final_tasks
     if run.state in FINAL_RUN_STATES and not opened:
         raise InvalidStateError(
-            "none of its tasks has failed or changed; upload edited scripts with `--folder`, or use `--from TASK`"
+            "none of its tasks has failed or changed; upload edited scripts with `--dir`, or use `--from TASK`"
         )
     reject_active_tasks(new_graph.list_active(opened))
     ages = [

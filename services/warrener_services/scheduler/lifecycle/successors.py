@@ -41,7 +41,7 @@ from warrener_services.scheduler.state.validation import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
-AWAITING_APPROVAL_MESSAGE = "it is waiting for approval: warrener approve"
+AWAITING_APPROVAL_MESSAGE = "it is waiting for approval: warrener tasks approve"
 """The status message of a task that is waiting for manual approval."""
 _CLEANUP_RECHECK = timedelta(seconds=1)
 _FAILURE_CONDITIONS = ("failed", "done")

@@ -240,5 +240,5 @@ def _build_alert(deployed: DeploymentRow, message: str, *, resolved: bool = Fals
         resolved=resolved,
         owner=deployed.owner,
         project=deployed.project,
-        suggested_command=f"warrener schedules history {deployed.workflow} --project {deployed.project}",
+        suggested_command=f"warrener workflows schedules history {deployed.workflow} --project {deployed.project}",
     )

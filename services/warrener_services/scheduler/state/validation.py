@@ -96,7 +96,7 @@ def _build_alert(name: Hashable, fault: str) -> Alert:
         named,
         f"A scheduler cannot process the database row of {named}: {fault}",
         cause="The database was edited manually, or is corrupt.",
-        suggested_command="warrener schedules"
+        suggested_command="warrener workflows schedules"
         if named.startswith("schedule/")
         else f"warrener status {named.partition('/')[0]}",
     )

@@ -1,4 +1,4 @@
-"""Tests that `warrener drain --wait` returns only when the worker is known to have no running attempts."""
+"""Tests that `warrener workers drain --wait` returns only when the worker is known to have no running attempts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class ScriptedClient:
     def __init__(self, *states: str) -> None:
         self.states = list(states)
 
-    def workers(self) -> Sequence[WorkerView]:
+    def list_workers(self) -> Sequence[WorkerView]:
         now = datetime(2026, 1, 1, tzinfo=UTC)
         state = cast("Any", self.states.pop(0))
         fields: dict[str, Any] = {"name": "job-1", "kind": "job", "site": "s", "host": "h", "slots": 2, "free": 0}
@@ -33,5 +33,5 @@ def test_worker_without_heartbeats_does_not_count_as_drained(
     draining._wait_until_drained(cast("Any", roll), "job-1", host=False)
     assert not roll.states
     reported = "".join(capsys.readouterr())
-    assert "job-1 has 1 in hand" in reported
-    assert reported.count("job-1 is silent; its attempts are not known") == 1
+    assert "job-1 has 1 running" in reported
+    assert reported.count("job-1 is not sending heartbeats, so its attempts are unknown") == 1

@@ -1,4 +1,4 @@
-"""Tests that `warrener import` reports the lines that it cannot convert, and does not submit incomplete workflows."""
+"""Tests that `warrener workflows import` reports unconverted lines, and does not submit incomplete workflows."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ def dag(tmp_path: Path) -> str:
 
 
 def test_check_reports_unsupported_line_and_exits_with_1(dag: str) -> None:
-    checked = CliRunner().invoke(app, ["import", dag, "--check"])
+    checked = CliRunner().invoke(app, ["workflows", "import", dag, "--check"])
     assert checked.exit_code == 1
     assert "x.dag:4" in checked.stdout
-    verdicts = json.loads(CliRunner().invoke(app, ["import", dag, "--check", "--json"]).stdout)["verdicts"]
+    verdicts = json.loads(CliRunner().invoke(app, ["workflows", "import", dag, "--check", "--json"]).stdout)["verdicts"]
     assert [one["line"] for one in verdicts if one["verdict"] == "no"] == [4]
 
 
 def test_output_file_starts_with_list_of_unsupported_lines(dag: str, tmp_path: Path) -> None:
-    written = CliRunner().invoke(app, ["import", dag, "-o", str(file := tmp_path / "x.yaml")])
-    assert "not carried over whole" in written.stderr
-    assert "# Made of x.dag. Not carried over whole:" in file.read_text()
+    written = CliRunner().invoke(app, ["workflows", "import", dag, "-o", str(file := tmp_path / "x.yaml")])
+    assert "not fully converted" in written.stderr
+    assert "# Imported from x.dag. These lines were not fully converted:" in file.read_text()
     assert load_workflow(file).task_names == ("A", "B")
 
 
 def test_incomplete_workflow_is_not_submitted(dag: str) -> None:
-    assert "would be missing" in str(CliRunner().invoke(app, ["import", dag, "--submit"]).exception)
+    assert "cannot be converted" in str(CliRunner().invoke(app, ["workflows", "import", dag, "--submit"]).exception)
 
 
 def test_check_rejects_same_arguments_as_import(dag: str) -> None:
     checked, written = (
-        CliRunner().invoke(app, ["import", dag, "--name", "No Name", *more]) for more in (["--check"], [])
+        CliRunner().invoke(app, ["workflows", "import", dag, "--name", "No Name", *more]) for more in (["--check"], [])
     )
     assert "--name" in str(written.exception)
     assert str(checked.exception) == str(written.exception)
@@ -55,6 +55,7 @@ def test_config_replaces_job_properties_and_a_property_option_wins(tmp_path: Pat
     (tmp_path / "app/job.properties").write_text("a=job\nc=job")
     config, output = tmp_path / "other.properties", tmp_path / "w.yaml"
     command = [
+        "workflows",
         "import",
         str(tmp_path / "app/workflow.xml"),
         "--config",

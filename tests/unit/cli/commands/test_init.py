@@ -1,4 +1,4 @@
-"""Tests that `warrener init` writes valid starter workflows and never overwrites a file."""
+"""Tests that `warrener workflows init` writes valid starter workflows and never overwrites a file."""
 
 from __future__ import annotations
 
@@ -32,12 +32,14 @@ def test_every_template_directory_is_listed() -> None:
 
 def test_nothing_is_written_if_any_file_already_exists(tmp_path: Path) -> None:
     (tmp_path / "prices.py").write_text("mine")
-    with pytest.raises(InvalidRequestError, match=r"prices\.py is there already, and nothing was written"):
+    with pytest.raises(InvalidRequestError, match=r"prices\.py already exists, so nothing was written"):
         write_template("calls", tmp_path)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 
 
 def test_init_lists_templates_and_suggests_nearest_name() -> None:
-    assert all(name in CliRunner().invoke(app, ["init"]).stdout for name in TEMPLATES)
-    assert [one["template"] for one in json.loads(CliRunner().invoke(app, ["init", "--json"]).stdout)] == [*TEMPLATES]
-    assert "did you mean 'sweep'" in str(CliRunner().invoke(app, ["init", "sweeep"]).exception)
+    assert all(name in CliRunner().invoke(app, ["workflows", "init"]).stdout for name in TEMPLATES)
+    assert [one["template"] for one in json.loads(CliRunner().invoke(app, ["workflows", "init", "--json"]).stdout)] == [
+        *TEMPLATES
+    ]
+    assert "did you mean 'sweep'" in str(CliRunner().invoke(app, ["workflows", "init", "sweeep"]).exception)

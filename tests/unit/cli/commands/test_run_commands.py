@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,6 +11,7 @@ from typer.testing import CliRunner
 
 from warrener.client.requests import HttpRequest
 from warrener.client.sync_client import Client
+from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.__main__ import app
 
 RUN = "d1zpmjh0g7qbnmez"
@@ -26,16 +29,50 @@ def answering(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[HttpRequest]
 @pytest.mark.parametrize("pending", ["", "The request is stored."])
 def test_only_applied_run_command_is_reported_as_done(monkeypatch: pytest.MonkeyPatch, pending: str) -> None:
     request = answering(monkeypatch, pending=pending)
-    done = CliRunner().invoke(app, ["pause", RUN])
-    assert done.output.startswith(pending or f"{RUN} begins nothing new")
+    done = CliRunner().invoke(app, ["runs", "pause", RUN])
+    assert done.output.startswith(pending or f"{RUN} is paused")
     assert [make_request.path for make_request in request] == [f"/runs/{RUN}/pause"]
 
 
 def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
     request = answering(monkeypatch)
     for more in ([], ["--as", "succeeded", "--output", "7"], ["--as", "failed"], ["--output", "7"]):
-        CliRunner().invoke(app, ["skip", RUN, "plot", *more])
+        CliRunner().invoke(app, ["tasks", "skip", RUN, "plot", *more])
     assert [(make_request.body["succeeded"], make_request.body["output"]) for make_request in request] == [
         (False, None),
         (True, 7),
     ]
+
+
+def test_rerun_without_options_restarts_all_given_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests: list[HttpRequest] = []
+    runs = [RUN, f"e{RUN[1:]}"]
+    monkeypatch.setattr(Client, "_send", lambda _, request: requests.append(request) or [{"run": run} for run in runs])
+    done = CliRunner().invoke(app, ["rerun", *runs])
+    assert (done.exit_code, done.output.count("Rerunning")) == (0, 2)
+    (request,) = requests
+    assert request.path.endswith("/retry")
+    assert request.body["runs"] == runs
+
+
+@pytest.mark.parametrize("options", [["--failed"], ["--from", "plot"], ["--fresh-items"], ["--reason", "fixed"]])
+def test_rerun_with_options_applies_to_one_run(monkeypatch: pytest.MonkeyPatch, options: list[str]) -> None:
+    requests = answering(monkeypatch)
+    assert isinstance(CliRunner().invoke(app, ["rerun", RUN, "plot", *options]).exception, InvalidRequestError)
+    assert CliRunner().invoke(app, ["rerun", RUN, *options]).exit_code == 0
+    (request,) = requests
+    assert request.path.endswith(f"/runs/{RUN}/rerun")
+
+
+def test_rerun_writes_rescue_file_without_changing_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    requests = answering(monkeypatch)
+    printed = CliRunner().invoke(app, ["rerun", RUN, "--rescue-to", "-"]).stdout
+    CliRunner().invoke(app, ["rerun", RUN, "--rescue-to", str(file := tmp_path / "rescue")])
+    assert json.loads(printed) == json.loads(file.read_text())
+    assert [request.method for request in requests] == ["GET", "GET"]
+
+
+@pytest.mark.parametrize("args", [["runs"], ["runs", "--limit", "5"], ["runs", "list", "--limit", "5"]])
+def test_runs_group_lists_runs_by_default(monkeypatch: pytest.MonkeyPatch, args: list[str]) -> None:
+    monkeypatch.setattr(Client, "_send", lambda *_: {"runs": [], "next": None})
+    assert CliRunner().invoke(app, args).stdout == "There are no runs yet.\n"

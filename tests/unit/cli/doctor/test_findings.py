@@ -1,4 +1,4 @@
-"""Tests for the findings that `warrener doctor` derives from diagnostics."""
+"""Tests for the findings that `warrener admin doctor` derives from diagnostics."""
 
 from __future__ import annotations
 

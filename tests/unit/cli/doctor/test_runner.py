@@ -1,4 +1,4 @@
-"""Tests that `warrener doctor` reports the results of all other checks when one check fails or hangs."""
+"""Tests that `warrener admin doctor` reports the results of all other checks when one check fails or hangs."""
 
 from __future__ import annotations
 
@@ -111,6 +111,6 @@ def test_settings_that_discovery_failed_to_provide_are_reported(
     found = read_findings(capsys)
     assert found["deployment"]["health"] == "warning"
     assert "components without a configured address were not checked" in found["deployment"]["says"]
-    assert "`warrener find meadow:7946`" in found["deployment"]["do"]
+    assert "`warrener admin discover meadow:7946`" in found["deployment"]["do"]
     assert "gossip has not provided" in found["broker"]["says"]
     assert "workers do not" in found["store"]["says"]

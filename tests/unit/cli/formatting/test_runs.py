@@ -36,7 +36,7 @@ def test_error_message_moves_below_table_in_narrow_terminal(
 
 @pytest.mark.parametrize(
     ("state", "description"),
-    [("failed", "warrener retry 01h8xk2m01h8xk2m\n"), ("running", "rerun 01h8xk2m01h8xk2m --from 'plot[1]'\n")],
+    [("failed", "warrener rerun 01h8xk2m01h8xk2m\n"), ("running", "rerun 01h8xk2m01h8xk2m --from 'plot[1]'\n")],
 )
 def test_suggested_retry_command_is_valid_for_run_state(
     state: str, description: str, capsys: pytest.CaptureFixture[str]
@@ -48,7 +48,7 @@ def test_suggested_retry_command_is_valid_for_run_state(
 
 def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytest.CaptureFixture[str]) -> None:
     print_run(RUN.model_copy(update={"state": "succeeded"}))
-    assert capsys.readouterr().out.endswith("What it printed: warrener logs 01h8xk2m01h8xk2m plot\n")
+    assert capsys.readouterr().out.endswith("Show the log: warrener logs 01h8xk2m01h8xk2m plot\n")
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ def test_long_dependency_list_is_truncated() -> None:
         ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
         ({"kind": "approve", "section": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
         ({"kind": "approve", "section": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
-        ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener approve {RUN_ID}/plot`"),
+        ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener tasks approve {RUN_ID}/plot`"),
     ],
 )
 def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], description: str) -> None:
@@ -91,7 +91,7 @@ def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], descri
 def test_paused_run_suggests_resume_command() -> None:
     paused = run(paused_at=NOW - timedelta(minutes=3))
     assert "paused since" in explain_run_state(paused, 2, NOW)
-    assert f"`warrener resume {RUN_ID}`" in get_explanation(task(), of=paused)
+    assert f"`warrener runs resume {RUN_ID}`" in get_explanation(task(), of=paused)
 
 
 def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
@@ -231,7 +231,7 @@ def test_every_task_state_has_explanation(state: TaskState) -> None:
 def test_failure_is_explained_in_one_line_with_retry_command() -> None:
     row = task(state=TaskState.FAILED, finished_at=NOW, message="the command ended with exit code 3\ndead")
     assert get_explanation(row) == (
-        f"It failed at 12:00:00 UTC: the command ended with exit code 3: dead; retry it with `warrener retry {RUN_ID}`."
+        f"It failed at 12:00:00 UTC: the command ended with exit code 3: dead; retry it with `warrener rerun {RUN_ID}`."
     )
 
 
@@ -257,7 +257,7 @@ def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> Non
 def test_task_with_paused_target_suggests_resume_command() -> None:
     row = task(state=TaskState.READY, ready_at=NOW, lane="job.hpc")
     paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
-    description = "its target was paused by ada: new disks; resume it with `warrener targets resume hpc`"
+    description = "its target was paused by ada: new disks; resume it with `warrener admin targets resume hpc`"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
 
 

@@ -20,7 +20,7 @@ from warrener.workflow.planning.submission import build_definition_row
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
-NOTHING_CHANGED = "none of its tasks has failed or changed; upload edited scripts with `--folder`, or use `--from TASK`"
+NOTHING_CHANGED = "none of its tasks has failed or changed; upload edited scripts with `--dir`, or use `--from TASK`"
 TASKS: dict[str, Any] = {
     "first": call(args={"x": "{{ params.x }}"}),
     "second": call(args={"x": "{{ params.x }}"}, needs=["first"]),

@@ -358,7 +358,7 @@ def test_held_back_occurrences_are_shown_and_recorded_on_redeploy(
     schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", "max_waiting": 1}
     schedules_harness.deploy(schedule)
     schedules_harness.advance_to("12:05:30")
-    assert re.search(r"from .*12:02.* on are held back", describe_next_occurrence(schedules_harness.deploy(schedule)))
+    assert re.search(r"since .*12:02.* are held back", describe_next_occurrence(schedules_harness.deploy(schedule)))
     print_schedules([schedules_harness.deploy(schedule)])
     assert "held back" in " ".join(capsys.readouterr().out.split())
     schedules_harness.deploy(then)

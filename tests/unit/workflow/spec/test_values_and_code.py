@@ -37,7 +37,7 @@ def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
         ({"values": {"prod": {"m": 1}}}, "no such parameter"),
         ({"code": {"digest": "../x"}}, "code.digest"),
         ({"workflows": {"b": {"tasks": TASKS, "code": CODE}}}, "only in the top-level workflow"),
-        ({"tasks": {"a": {"job": {"argv": ["x"], "code": "0" * 64}}}}, "--folder"),
+        ({"tasks": {"a": {"job": {"argv": ["x"], "code": "0" * 64}}}}, "--dir"),
         ({"notify": {"on": ["begun"]}}, "notify.on"),
         ({"notify": {"on": ["ended"], "to": "eve@example.org"}}, "notify.to"),
     ],

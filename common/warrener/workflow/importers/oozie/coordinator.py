@@ -296,7 +296,9 @@ def _import_bundle(
         for element in scope.filter_children(controls, "kick-off-time")
     ):
         scope.add_note(
-            child, f"schedules start when they are deployed; pause them with `warrener schedules pause --label {label}`"
+            child,
+            "schedules start when they are deployed; "
+            f"pause them with `warrener workflows schedules pause --label {label}`",
         )
     definitions: dict[str, dict[str, Json]] = {}
     counts = Counter[str]()

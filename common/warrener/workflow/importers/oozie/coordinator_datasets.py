@@ -278,7 +278,8 @@ class InputTaskBuilder:
                 )
                 continue
             message = (
-                f"produce it with an imported coordinator, or run `warrener announce {dataset.name}/2027-01-31T00:00Z`"
+                "produce it with an imported coordinator, "
+                f"or run `warrener data announce {dataset.name}/2027-01-31T00:00Z`"
             )
             self.scope.add_note(
                 element, f"an instance is ready when it is announced, and its done-flag is ignored; {message}"

@@ -112,7 +112,7 @@ def translate_times(root: XmlElement, scope: PropertyScope) -> dict[str, Json]:
             fields = _translate_interval(parse_grid(root, bounds.get("from", "1970-01-01T00:00Z"), scope), root, scope)
     except (UntranslatableError, ValueError) as error:
         raise InvalidWorkflowError([f"{root.line}: the schedule cannot be imported: {error}"]) from error
-    scope.add_note(root, "times before the workflow is deployed run only with `warrener backfill`")
+    scope.add_note(root, "times before the workflow is deployed run only with `warrener workflows backfills create`")
     return bounds | fields
 
 

@@ -207,4 +207,4 @@ def format_path_hint(path: str) -> str:
     if found := _REFERENCE_PATTERN.search(path):
         name = format_name(found[1] or found[2])
         return f"the property {name} has no value; set it with -D {name}=VALUE, or pass a file with --config"
-    return "use --folder to name the directory that contains all the applications"
+    return "use --dir to name the directory that contains all the applications"

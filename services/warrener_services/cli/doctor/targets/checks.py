@@ -64,7 +64,7 @@ def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[
     is_tight = facts.free_bytes < _MIN_FREE_BYTES or (
         facts.free_files is not None and facts.free_files < _MIN_FREE_FILES
     )
-    yield warning(subject, space, "free disk space: `warrener targets clean`") if is_tight else ok(subject, space)
+    yield warning(subject, space, "free disk space: `warrener admin targets clean`") if is_tight else ok(subject, space)
     if not facts.has_links:
         message = "its file system does not support hard links, which prevent a job from running twice"
         yield fault(subject, message, "choose a directory on another file system")
@@ -344,7 +344,7 @@ async def _check_second_session(place: TargetFactory) -> Finding:
         return warning(
             "sessions",
             message,
-            "run `warrener targets clean` periodically, or ask the host's administrators for MaxSessions 2",
+            "run `warrener admin targets clean` periodically, or ask the host's administrators for MaxSessions 2",
         )
     return ok("sessions", "the host allows the two SSH sessions per connection that a worker needs")
 

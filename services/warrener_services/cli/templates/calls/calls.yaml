@@ -1,6 +1,6 @@
-# Calls: tasks are functions of your own program, here of prices.py.
+# Tasks that call your own Python functions, which are defined in prices.py.
 #
-#     warrener up --app prices                       # in this folder, instead of `warrener up`
+#     warrener up --app prices                       # start it in this directory
 #     warrener submit calls.yaml --watch
 
 workflow: calls
@@ -11,5 +11,5 @@ tasks:
   taxed:
     call: {function: prices.with_tax, args: {euros: "{{ params.euros }}"}}
 
-  label:                        # it needs the other, because it uses its output
+  label:                        # depends on `taxed`, because it uses that output
     call: {function: prices.label, args: {euros: "{{ tasks.taxed.output }}"}}

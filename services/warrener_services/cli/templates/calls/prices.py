@@ -1,4 +1,4 @@
-"""Functions that workflows call: `warrener up --app prices` serves them."""
+"""Functions for workflows to call. Serve them with `warrener up --app prices`."""
 
 from warrener import Worker
 
@@ -13,5 +13,5 @@ def with_tax(euros: float, rate: float = 0.19) -> float:
 
 @worker.function
 def label(euros: float) -> str:
-    """Write a price as people read it."""
+    """Format a price for display."""
     return f"{euros:.2f} €"

@@ -1,9 +1,9 @@
-# The same work for each of many files: a task runs for each line of files.txt. The results come together in counts.txt.
+# Count the words in each file listed in files.txt, and collect the results in counts.txt.
 #
 #     warrener submit files.yaml --watch
-#     ls texts/*.txt > files.txt                     # after other files have come
+#     ls texts/*.txt > files.txt                     # update the list after adding files
 #
-# Paths begin where `warrener up` was started: start it in this folder.
+# Paths are relative to the directory in which `warrener up` was started, so start it here.
 
 workflow: files
 
@@ -21,7 +21,7 @@ tasks:
       shell: wc -w < "texts/$NAME" > "$WARRENER_OUTPUT"
       env: {NAME: "{{ item | basename }}"}
 
-  table:                        # it needs the counts, because it uses them
+  table:                        # depends on `count`, because it uses that output
     job:
       shell: printf '%s\n' $COUNTS > counts.txt
       env: {COUNTS: "{{ tasks.count.output | join(' ') }}"}

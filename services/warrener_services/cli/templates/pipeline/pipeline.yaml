@@ -1,10 +1,10 @@
-# A pipeline: a table is made, two jobs read it side by side, a report joins their outputs, and a clean-up ends the run.
+# A pipeline: create a table, read it in two parallel jobs, report their outputs, and clean up.
 #
 #     warrener submit pipeline.yaml --watch
 #     warrener submit pipeline.yaml -p rows=50 --watch
 #
-# The tasks of a run share a folder, in which table.txt lies. The clean-up removes it whatever happened: after a failure,
-# `warrener rerun RUN --from table` makes everything anew.
+# The tasks of a run share a working directory. The clean-up task always deletes table.txt, so after a failure, use
+# `warrener rerun RUN --from table` to start again from the beginning.
 
 workflow: pipeline
 params:
@@ -32,11 +32,11 @@ tasks:
       shell: |
         printf '{"value": %d}' "$(sort -n table.txt | tail -n 1)" > "$WARRENER_OUTPUT"
 
-  report:                       # it needs both, because it uses their outputs
+  report:                       # depends on `total` and `largest`, because it uses their outputs
     job:
       argv: [echo, "The sum is {{ tasks.total.output.sum }}, the largest is {{ tasks.largest.output.value }}."]
 
   clean-up:
     job: {argv: [rm, -f, table.txt]}
 
-finally: [clean-up]             # it begins once all others have ended
+finally: [clean-up]             # runs after all other tasks have finished

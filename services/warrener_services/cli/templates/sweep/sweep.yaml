@@ -1,10 +1,10 @@
-# A sweep: the same work with many parameters, a run for each row of rates.csv.
+# A parameter sweep, with one run for each row of rates.csv.
 #
 #     warrener submit sweep.yaml --param-file rates.csv --tag first-sweep
 #     warrener runs --tag first-sweep
 #     warrener runs --tag first-sweep --param rate=0.5
 #
-# Add rows and submit again: only the new ones start.
+# If you add rows and submit again, only the new rows start runs.
 
 workflow: sweep
 params:
