@@ -109,7 +109,7 @@ def test_invalid_parameters_are_reported(terminal: MistakeTerminal) -> None:
 
 def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> None:
     assert "there is no run" in terminal.refused("status", "zzzzzzzzzzzzzzzz")
-    assert "too short" in terminal.refused("cancel", "z")
+    assert "there is no run z" in terminal.refused("cancel", "z")
     run = terminal.run("submit", terminal.writes("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
     assert run.returncode == 0, run.stderr
     name = run.stdout.strip()

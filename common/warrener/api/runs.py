@@ -190,8 +190,10 @@ class SubmitResponse(ResponseModel):
 class BulkRunsRequest(RequestModel):
     """The IDs of runs to cancel, retry or look up in one transaction."""
 
-    runs: list[Annotated[str, Field(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]] = Field(
-        min_length=1, max_length=MAX_BULK_RUNS, description="Full run IDs. Prefixes are not accepted here."
+    runs: list[Annotated[str, Field(pattern=r"^(last|[0-9a-hjkmnp-tv-z]{1,16})$")]] = Field(
+        min_length=1,
+        max_length=MAX_BULK_RUNS,
+        description="Run IDs, unique prefixes, or `last`. An unknown or ambiguous prefix fails the whole request.",
     )
 
 

@@ -44,6 +44,7 @@ from warrener.client.endpoints.tasks import AsyncTaskListApi
 from warrener.client.function_calls import AsyncFunctionCallApi, FunctionCallManager
 from warrener.client.requests import HasRunId, HttpRequest
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, UnavailableError
+from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json
 from warrener.messages.control import RunCompletion
 
@@ -174,7 +175,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         return [AsyncRun(self, run) for run in responses.parse_view(SubmitResponse, response).runs]
 
     async def get_run(self, run: str) -> AsyncRun:
-        """Return a handle for an existing run, given its ID or a prefix of its ID.
+        """Return a handle for an existing run, given its ID, a unique prefix of its ID, or `last`.
 
         Raises:
             NotFoundError: If no run matches.
@@ -264,9 +265,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         Raises:
             ConflictError: If the run has neither failed nor been cancelled, or if the scheduler rejects the command.
         """
-        return responses.parse_view(
-            RunCommandResponse, await self._send(HttpRequest("POST", requests.build_path("runs", run, "retry")))
-        )
+        return responses.parse_view(RunCommandResponse, await self._send(requests.build_retry(run)))
 
     async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCommandResult]:
         """Cancel up to 10,000 runs in one request.
@@ -490,6 +489,8 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
     ) -> str:
         """Return everything that a task has written to one stream so far, by default in its latest attempt."""
+        if run == LAST_RUN_NAME:  # Read all pages from the same run, even if another is submitted meanwhile.
+            run = (await self.get_status(run, max_tasks=0)).id
         chunks: list[str] = []
         start = 0
         while True:

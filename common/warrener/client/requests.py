@@ -20,7 +20,7 @@ from warrener.api.base import API_PREFIX
 from warrener.api.runs import RunRequest
 from warrener.client.address import get_default_owner
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
-from warrener.core.ids import ITEM_NAME_PATTERN
+from warrener.core.ids import ITEM_NAME_PATTERN, LAST_RUN_NAME
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.validation import find_non_json, format_error_detail, format_problems
 
@@ -166,8 +166,14 @@ def build_raw_submission(definition: str, owner: str, runs: Sequence[str]) -> Ht
 
 
 def build_cancel(run: str, reason: str) -> HttpRequest:
-    """Build the request that cancels a run."""
-    return HttpRequest("POST", build_path("runs", run, "cancel"), {"reason": reason} if reason else {})
+    """Build the request that cancels a run. It is not repeated for `last`, which may be another run by then."""
+    query = {"reason": reason} if reason else {}
+    return HttpRequest("POST", build_path("runs", run, "cancel"), query, idempotent=run != LAST_RUN_NAME)
+
+
+def build_retry(run: str) -> HttpRequest:
+    """Build the request that retries a run. It is not repeated for `last`, which may be another run by then."""
+    return HttpRequest("POST", build_path("runs", run, "retry"), idempotent=run != LAST_RUN_NAME)
 
 
 class HasRunId(Protocol):
@@ -180,9 +186,9 @@ def build_bulk_command(
     action: Literal["cancel", "retry"], runs: Sequence[str | HasRunId], reason: str = ""
 ) -> HttpRequest:
     """Build the request that cancels or retries several runs."""
-    return HttpRequest(
-        "POST", build_path("runs", action), body={"runs": _get_run_ids(runs)} | ({"reason": reason} if reason else {})
-    )
+    names = _get_run_ids(runs)
+    body = {"runs": names} | ({"reason": reason} if reason else {})
+    return HttpRequest("POST", build_path("runs", action), body=body, idempotent=LAST_RUN_NAME not in names)
 
 
 def build_run_command(action: str, run: str, reason: str, **extra: Json) -> HttpRequest:

@@ -48,6 +48,7 @@ from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.tasks import TaskListApi
 from warrener.client.requests import DEFAULT_IN_FLIGHT, HasRunId, HttpRequest
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, UnavailableError
+from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json
 from warrener.messages.control import RunCompletion
 
@@ -267,7 +268,7 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         return [Run(self, run) for run in responses.parse_view(SubmitResponse, response).runs]
 
     def get_run(self, run: str) -> Run:
-        """Return a handle for an existing run, given its ID or a prefix of its ID.
+        """Return a handle for an existing run, given its ID, a unique prefix of its ID, or `last`.
 
         Raises:
             NotFoundError: If no run matches.
@@ -355,9 +356,7 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         Raises:
             ConflictError: If the run has neither failed nor been cancelled, or if the scheduler rejects the command.
         """
-        return responses.parse_view(
-            RunCommandResponse, self._send(HttpRequest("POST", requests.build_path("runs", run, "retry")))
-        )
+        return responses.parse_view(RunCommandResponse, self._send(requests.build_retry(run)))
 
     def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCommandResult]:
         """Cancel up to 10,000 runs in one request.
@@ -573,6 +572,8 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
     ) -> str:
         """Return everything that a task has written to one stream so far, by default in its latest attempt."""
+        if run == LAST_RUN_NAME:  # Read all pages from the same run, even if another is submitted meanwhile.
+            run = (self.get_status(run, max_tasks=0)).id
         chunks: list[str] = []
         start = 0
         while True:

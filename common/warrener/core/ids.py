@@ -2,7 +2,8 @@
 
 A run ID is short, sorts by creation time, and contains the run's shard. It has 80 bits: 42 bits of milliseconds since
 1970, 10 bits for the shard, and 28 random bits. They are written as 16 lowercase characters of Crockford's base 32
-(https://www.crockford.com/base32.html).
+(https://www.crockford.com/base32.html). Paging, the order in which runs are admitted, and the choice of the latest run
+all rely on this sort order.
 
 A task is identified by its run and its number within the run. An attempt is identified by its task and an attempt
 number that starts at 1.
@@ -28,6 +29,9 @@ DEFAULT_PROJECT = ProjectName("default")
 
 ITEM_NAME_PATTERN = r"[^/\[]+\[[^\]]*\]"
 """The pattern of a map item's name, `map[key]`. The key may contain any character except a closing bracket."""
+
+LAST_RUN_NAME = "last"
+"""The name of the most recently submitted top-level run. It cannot be an ID prefix, because IDs contain no `l`."""
 
 MAX_SHARDS = 1024
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"

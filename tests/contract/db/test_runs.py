@@ -145,6 +145,7 @@ async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[paused, far, *children])))
     assert await store.read(lambda tx: tx.runs.list_paused([0, 1])) == [paused.id]
+    assert await store.read(lambda tx: tx.runs.get_latest_top_level()) == max(paused, far, key=lambda run: run.id)
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(paused.id, 0))) == children[1]
     assert await store.read(lambda tx: tx.runs.get_child(TaskRef(far.id, 0))) is None
 
@@ -160,7 +161,7 @@ async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store)
     assert await store.read(lambda tx: tx.runs.list(RunFilter(owner="you"))) == []
     assert await store.read(lambda tx: tx.runs.list(RunFilter(workflow="w", limit=1))) == [rows[3]]
     assert await store.read(lambda tx: tx.runs.find_by_prefix(rows[2].id[:12])) == [rows[2]]
-    assert await store.read(lambda tx: tx.runs.find_by_prefix("")) == rows[:3]
+    assert await store.read(lambda tx: tx.runs.find_by_prefix("")) == [rows[3], rows[2], rows[1]]
     assert await store.read(lambda tx: tx.runs.find_by_prefix("zz")) == []
 
 

@@ -44,7 +44,7 @@ async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
     ("name", "error", "sentence"),
     [
         ("zzzz", NotFoundError, "there is no run zzzz"),
-        ("abc", ConflictError, "too short"),
+        ("abc", NotFoundError, "there is no run abc"),
         ("UPPER!", NotFoundError, "not a valid run ID"),
         ("%", NotFoundError, "not a valid run ID"),
         ("x" * 100, NotFoundError, "not a valid run ID"),

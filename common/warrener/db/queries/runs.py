@@ -240,13 +240,17 @@ class SqlRunQueries:
             select(runs.c.id).where(runs.c.paused_at.is_not(None), runs.c.shard.in_(sorted(shards)))
         ).all()
 
-    def find_by_prefix(self, prefix: str) -> Sequence[RunRow]:
+    def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
         return self._select(
             select(*_COLUMNS)
             .where(runs.c.id >= prefix.ljust(16, "0"), runs.c.id <= prefix.ljust(16, "z"))
-            .order_by(runs.c.id)
-            .limit(3)
+            .order_by(runs.c.id.desc())
+            .limit(limit)
         )
+
+    def get_latest_top_level(self) -> RunRow | None:
+        rows = self._select(select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(runs.c.id.desc()).limit(1))
+        return rows[0] if rows else None
 
     def list_annotations(self, run: RunId) -> Sequence[AnnotationRow]:
         rows = self._connection.execute(

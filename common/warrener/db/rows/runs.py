@@ -293,8 +293,12 @@ class RunQueries(Protocol):
         """Return the IDs of the paused runs in these shards."""
         ...
 
-    def find_by_prefix(self, prefix: str) -> Sequence[RunRow]:
-        """Return up to three runs whose ID starts with the prefix."""
+    def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
+        """Return up to `limit` runs whose ID starts with the prefix, newest first."""
+        ...
+
+    def get_latest_top_level(self) -> RunRow | None:
+        """Return the newest run that is not a child run, or `None` if there is none."""
         ...
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]: ...

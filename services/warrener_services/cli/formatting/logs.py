@@ -11,6 +11,7 @@ from typing import Literal, cast
 
 from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
 from warrener.client.sync_client import Client
+from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.kinds import TaskKind
 from warrener.scheduling.alerts import strip_control_characters
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
@@ -61,11 +62,16 @@ def _write_chunk(stream: str, chunk: LogChunkView | FullLogChunkView, *, as_json
     out.flush()  # The next chunk may go to the other stream, and both may share a terminal.
 
 
+def _pin_run(client: Client, run: str) -> str:
+    """Replace `last` with an ID, so that all pages come from the same run even if another is submitted meanwhile."""
+    return client.get_status(run, max_tasks=0).id if run == LAST_RUN_NAME else run
+
+
 def print_logs(
     client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, follow: bool, as_json: bool
 ) -> None:
     """Print the given streams of an attempt. With `follow`, continue until the attempt can produce no more output."""
-    chosen = attempt
+    run, chosen = _pin_run(client, run), attempt
     readers = [_LogStreamReader(name, as_json) for name in streams]
     end = waited = 0
     while True:
@@ -112,6 +118,7 @@ def print_full_log(
     client: Client, run: str, task: str, *, streams: Sequence[str], attempt: int | None, as_json: bool
 ) -> None:
     """Fetch a job's complete log from its site and print it."""
+    run = _pin_run(client, run)
     start: int | None = 0
     while start is not None:
         page = client.get_full_log_page(run, task, attempt=attempt, start=start)

@@ -18,7 +18,7 @@ from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
 from warrener.api.runs import AuditEntryView, RunDetailView, RunResult, RunView
 from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.ids import AttemptRef, RunId, TaskRef
+from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, parse_site_name
 from warrener.core.task_states import LEASED_STATES, TaskState
@@ -35,7 +35,7 @@ V = TypeVar("V")
 
 log = structlog.get_logger(__name__)
 
-MIN_ID_PREFIX = 4
+_MAX_LISTED_CANDIDATES = 10
 _MAX_BODY_PREVIEW_BYTES = 64 * 1024
 _MAX_INLINE_OUTPUT_CHARS = 4 * 1024 * 1024
 """The maximum total length of a map's item outputs for them to be included in the map's detail view."""
@@ -47,26 +47,32 @@ _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
 _SECRET_HEADERS = frozenset({"signature"})
 
 
-def find_run(tx: Transaction, prefix: str) -> RunRow:
-    """Return the run with this ID or unique ID prefix.
+def find_run(tx: Transaction, name: str) -> RunRow:
+    """Return the run that a name refers to: an ID, a unique prefix of an ID, or `last`.
+
+    `last` is the most recently submitted top-level run of any owner.
 
     Raises:
         NotFoundError: If no run matches.
-        ConflictError: If the prefix is too short or ambiguous.
+        ConflictError: If the prefix is ambiguous.
     """
-    prefix = prefix.lower()
+    if name == LAST_RUN_NAME:
+        latest = tx.runs.get_latest_top_level()
+        if latest is None:
+            raise NotFoundError("there is no last run, because the database has no runs")
+        return latest
+    prefix = name.lower()
     if not _RUN_ID_PREFIX.fullmatch(prefix):
         raise NotFoundError(f"{prefix[:40]!r} is not a valid run ID; `warrener runs` lists the runs")
-    if len(prefix) < MIN_ID_PREFIX:
-        raise ConflictError(f"{prefix!r} is too short; give at least {MIN_ID_PREFIX} characters of the run ID")
-    found = tx.runs.find_by_prefix(prefix)
+    found = tx.runs.find_by_prefix(prefix, _MAX_LISTED_CANDIDATES + 1)
     if not found:
         raise NotFoundError(
             f"there is no run {prefix}; `warrener runs` lists the runs, "
             "and `warrener admin archive list` the archived ones"
         )
     if len(found) > 1:
-        matches = ", ".join(run.id for run in found)
+        matches = ", ".join(f"{run.id} ({run.workflow}, {run.state})" for run in found[:_MAX_LISTED_CANDIDATES])
+        matches += " and older ones" if len(found) > _MAX_LISTED_CANDIDATES else ""
         raise ConflictError(f"several run IDs start with {prefix}: {matches}; give a longer prefix")
     return found[0]
 
@@ -76,7 +82,7 @@ def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]
 
     Raises:
         NotFoundError: If the run or the task does not exist.
-        ConflictError: If the run ID prefix is too short or ambiguous.
+        ConflictError: If the run ID prefix is ambiguous.
     """
     run = find_run(tx, prefix)
     if not run.tasks:

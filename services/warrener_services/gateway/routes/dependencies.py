@@ -25,7 +25,10 @@ async def get_caller(request: Request) -> Caller:
 
 CallerDep = Annotated[Caller, Depends(get_caller)]
 GatewayDep = Annotated[GatewayContext, Depends(_get_gateway)]
-RunIdParam = Annotated[str, Path(description="The run's ID, or a unique prefix of at least 4 characters.")]
+RunIdParam = Annotated[
+    str,
+    Path(description="The run's ID, a unique prefix of it, or `last` for the most recently submitted top-level run."),
+]
 TaskNameParam = Annotated[str, Path(description="The task's name.")]
 
 

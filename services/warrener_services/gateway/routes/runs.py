@@ -348,9 +348,8 @@ async def retry_many(request: BulkRunsRequest, gateway: GatewayDep) -> list[Bulk
 @router.post("/runs/completions", summary="Get the completion status of several runs")
 async def list_run_completions(request: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletion]:
     """Return the completion status of each of the given runs. Runs that were archived or purged are omitted."""
-    return await gateway.read(
-        lambda tx: load_run_statuses(tx, [RunId(run) for run in request.runs], gateway.clock.now())
-    )
+    runs = await _resolve_run_ids(gateway, request.runs)
+    return await gateway.read(lambda tx: load_run_statuses(tx, runs, gateway.clock.now()))
 
 
 @router.post("/runs/results", summary="Wait for the results of single-task runs")
@@ -360,7 +359,7 @@ async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list
     Repeat the request for the remaining runs. A response is limited to a few megabytes, and results that do not fit are
     returned by the next request.
     """
-    runs = [RunId(run) for run in dict.fromkeys(request.runs)]
+    runs = await _resolve_run_ids(gateway, request.runs)
     debounce_s = min(_DEBOUNCE_S, _DEBOUNCE_PER_RUN_S * (len(runs) - 1))
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + request.wait
@@ -373,6 +372,14 @@ async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list
             if found or remaining_s <= 0 or gateway.run_watchers.closed:
                 return found
             changed = [RunId(run) for run in await watcher.wait(remaining_s, debounce_s=debounce_s)] or runs
+
+
+async def _resolve_run_ids(gateway: GatewayContext, names: Sequence[str]) -> list[RunId]:
+    """Return the distinct IDs that the names refer to. Full IDs are not looked up, so their runs need not exist."""
+    ids = {name: RunId(name) for name in names}
+    if short_names := [name for name in ids if not is_run_id(name)]:
+        ids |= await gateway.read(lambda tx: {name: find_run(tx, name).id for name in short_names})
+    return [*dict.fromkeys(ids.values())]
 
 
 def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
@@ -404,7 +411,7 @@ async def _submit_bulk_commands(
     gateway: GatewayContext, request: BulkRunsRequest, action: BulkAction, reason: str = "", detail: str | None = None
 ) -> list[BulkCommandResult]:
     now = gateway.clock.now()
-    ids = [RunId(run) for run in dict.fromkeys(request.runs)]
+    ids = await _resolve_run_ids(gateway, request.runs)
 
     def write(tx: Transaction) -> dict[RunId, str]:
         existing = tx.runs.load(ids)

@@ -73,8 +73,9 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
     create_explainer = await gateway.get_explainer_factory()
 
     def read(tx: Transaction) -> TaskExplanationView:
-        parent_map = find_pending_map(tx, find_run(tx, run), name)
-        row, task, needs = find_task_with_upstream(tx, run, parent_map or name)
+        found = find_run(tx, run)
+        parent_map = find_pending_map(tx, found, name)
+        row, task, needs = find_task_with_upstream(tx, found.id, parent_map or name)
         crash_count = sum(crash.task == task.ref for crash in tx.host_restrictions.list_worker_crashes([task.shard]))
         explainer, limits = create_explainer(tx), get_limits_for_tasks(tx, [task])
         progress, attempts = get_latest_progress(tx, [task]).get(task.n), tx.tasks.list_attempts(task.ref)

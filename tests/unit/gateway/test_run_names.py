@@ -1,0 +1,66 @@
+"""A run can be named by its ID, by a unique prefix of its ID, or by `last`."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.events_harness import EventsHarness
+from warrener.client import requests
+from warrener.client.requests import HttpRequest
+from warrener.core.errors import InvalidRequestError
+
+TASKS = {"a": {"job": {"argv": ["true"]}}}
+
+
+def start_runs(harness: EventsHarness, count: int) -> list[str]:
+    runs: list[str] = []
+    for _ in range(count):
+        harness.advance_and_settle()
+        runs.append(harness.start_run(TASKS))
+    return runs
+
+
+def resolve(harness: EventsHarness, name: str) -> str:
+    return str(harness.client._send(requests.build_get_run(name))["id"])
+
+
+def test_last_is_newest_run() -> None:
+    harness = EventsHarness()
+    with pytest.raises(InvalidRequestError, match=r"^404 .*there is no last run"):
+        resolve(harness, "last")
+    _, newest = start_runs(harness, 2)
+    assert resolve(harness, "last") == newest
+    assert harness.client._send(HttpRequest("GET", "/runs/last/tasks/a/explanation"))["task"] == "a"
+
+
+def test_prefix_of_any_length_names_run_if_it_is_unique() -> None:
+    harness = EventsHarness()
+    (run,) = start_runs(harness, 1)
+    assert {resolve(harness, run[:length]) for length in (1, 4, 16)} == {run}
+
+
+def test_ambiguous_prefix_lists_newest_candidates() -> None:
+    harness = EventsHarness()
+    oldest, *others = start_runs(harness, 11)
+    with pytest.raises(InvalidRequestError, match=r"^409 .*and older ones; give a longer prefix") as raised:
+        resolve(harness, oldest[:4])
+    assert all(f"{run} (w, running)" in str(raised.value) for run in others)
+    assert oldest not in str(raised.value)
+
+
+def test_bulk_command_resolves_names_and_applies_once_per_run() -> None:
+    harness = EventsHarness()
+    first, second = start_runs(harness, 2)
+    with pytest.raises(InvalidRequestError, match=r"^409 "):
+        harness.client._send(requests.build_bulk_command("cancel", [first, first[:4]]))
+    harness.settle()
+    assert harness.get_run(first).state == "running"
+
+    results = harness.client._send(requests.build_bulk_command("cancel", ["last", first[:12], second]))
+    assert [(result["run"], result["problem"]) for result in results] == [(second, ""), (first, "")]
+
+
+@pytest.mark.parametrize(("name", "is_repeated"), [("last", False), ("0" * 16, True)])
+def test_commands_for_last_are_not_repeated(name: str, is_repeated: bool) -> None:
+    commands = requests.build_cancel(name, ""), requests.build_retry(name), requests.build_bulk_command("retry", [name])
+    assert {command.idempotent for command in commands} == {is_repeated}
