@@ -167,5 +167,7 @@ class EventsHarness(SchedulesHarness):
 
     def list_alerts(self, kind: str) -> list[tuple[str, bool]]:
         """Return the text of each alert of this kind, together with whether it reports a resolution."""
-        rows = run_sync(self.store.read_raw(lambda db: db.exec_driver_sql("SELECT kind, text, over FROM alerts").all()))
+        rows = run_sync(
+            self.store.read_raw(lambda db: db.exec_driver_sql("SELECT kind, text, resolved FROM alerts").all())
+        )
         return [(text, bool(over)) for its, text, over in rows if its == kind]
