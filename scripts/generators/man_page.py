@@ -28,7 +28,8 @@ def render_page(_current: str) -> str:
 
 
 def _render_commands(above: str, group: Any) -> Iterator[str]:
-    for name, command in group.commands.items():
+    for name in group.list_commands(None):
+        command = group.commands[name]
         called = f"{above} {name}"
         arguments = " ".join(_format_parameter(one) for one in command.params if not one.opts[0].startswith("-"))
         yield from (f".SS {_escape_roff(f'{called} {arguments}'.strip())}", *_render_text(command.help))

@@ -83,7 +83,7 @@ _EVENTS_EPILOG = """
 _WORKERS_EPILOG = """
 [bold]Examples[/bold]
   warrener workers                 # short for `warrener workers list`
-  warrener workers show job-meadow
+  warrener workers show job-node1
   warrener workers drain --host node7 --wait
 """
 

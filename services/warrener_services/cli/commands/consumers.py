@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -63,8 +63,15 @@ class _ConsumerCommands:
     def create_group(self, help_text: str, epilog: str) -> typer.Typer:
         """Create the group. The methods' docstrings are templates for the help of its commands."""
         group = create_group(help_text, epilog)
-        others = (self.history, self.pause, self.resume, self.replay, self.discard)
-        for name, method in {"list": self.overview, **{item.__name__: item for item in others}}.items():
+        methods: dict[str, Callable[..., None]] = {
+            "list": self.overview,
+            "history": self.history,
+            "pause": self.pause,
+            "resume": self.resume,
+            "replay": self.replay,
+            "discard": self.discard,
+        }
+        for name, method in methods.items():
             text = (method.__doc__ or "").format(type=self._consumer_type, command=self._command)
             group.command(name, help=text)(method)
         return group

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 _EPILOG = """
 [bold]Examples[/bold]
-  warrener admin discover meadow:7946   # query any cluster member
+  warrener admin discover node1:7946    # query any cluster member
   warrener admin discover               # query the agent in WARRENER_GOSSIP
 
 WARRENER_KEYS must contain orders.pub and gossip.key. The addresses never include credentials. A service started with \
-WARRENER_JOIN=meadow:7946 does the same lookup.
+WARRENER_JOIN=node1:7946 does the same lookup.
 """
 _DISCOVERY_TIMEOUT_S = 20.0
 

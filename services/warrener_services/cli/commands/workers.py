@@ -71,7 +71,7 @@ def list_workers(
 def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
     """Show a worker's slots, hardware, software and labels.
 
-    Example: warrener workers show job-meadow
+    Example: warrener workers show job-node1
     """
     from warrener.client.sync_client import Client
 

@@ -47,7 +47,12 @@ def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_rerun_without_options_restarts_all_given_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     requests: list[HttpRequest] = []
     runs = [RUN, f"e{RUN[1:]}"]
-    monkeypatch.setattr(Client, "_send", lambda _, request: requests.append(request) or [{"run": run} for run in runs])
+
+    def send(_: Client, request: HttpRequest) -> list[dict[str, str]]:
+        requests.append(request)
+        return [{"run": run} for run in runs]
+
+    monkeypatch.setattr(Client, "_send", send)
     done = CliRunner().invoke(app, ["rerun", *runs])
     assert (done.exit_code, done.output.count("Rerunning")) == (0, 2)
     (request,) = requests
