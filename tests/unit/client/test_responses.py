@@ -90,7 +90,7 @@ def test_other_server_at_gateway_address_is_reported() -> None:
             client.get_health()
 
 
-async def test_connection_error_traceback_has_no_httpx_frames() -> None:
+async def test_connection_error_traceback_omits_http_library_frames() -> None:
     with (
         pytest.raises(GatewayUnavailableError, match="nothing is listening at that address") as here,
         Client("http://127.0.0.1:1") as client,
