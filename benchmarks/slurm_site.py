@@ -82,9 +82,13 @@ async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any
     @asynccontextmanager
     async def worker(name: str, options: str) -> AsyncIterator[_SlurmWorker]:
         settings = Settings(
-            state=directory / name, batch_system="slurm", batch_options=options, ssh=sshd.client,
-            jobs_python=sys.executable, jobs_at=f"ssh://{HOST}:{sshd.port}{directory / name}/there" if by_ssh else "",
-        )  # fmt: skip
+            state=directory / name,
+            batch_system="slurm",
+            batch_options=options,
+            ssh=sshd.client,
+            target_python=sys.executable,
+            target_url=f"ssh://{HOST}:{sshd.port}{directory / name}/there" if by_ssh else "",
+        )
         async with TargetFactory(settings) as place:
             yield _SlurmWorker(place, (await place.create_target())[0])
 

@@ -54,7 +54,7 @@ class TwoSites:
 
     def settings(self, **more: Any) -> Settings:
         text = {"other_sites": f"east=ssh://127.0.0.1:{self.way.port}{self.east.site.root}", **more}
-        return Settings(state=self._directory, other_sites_python=sys.executable, jobs_python=sys.executable, **text)
+        return Settings(state=self._directory, other_sites_python=sys.executable, target_python=sys.executable, **text)
 
     async def west(self, **more: Any) -> JobExecutorHarness:
         place = await self._stack.enter_async_context(TargetFactory(self.settings(**more)))

@@ -40,12 +40,12 @@ async def checked(settings: Settings, within_s: float = 60) -> str:
 
 @pytest.mark.usefixtures("sshd")
 async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
-    url = make_ssh_settings(tmp_path).jobs_at
+    url = make_ssh_settings(tmp_path).target_url
     assert f"well job host: {url} responds" in await seen(make_ssh_settings(tmp_path))
     assert "known_hosts is missing" in await seen(make_ssh_settings(tmp_path, ssh=tmp_path))
-    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, jobs_python="no-python"))
+    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, target_python="no-python"))
     (tmp_path / "file").touch()
-    assert "Not a directory" in await seen(make_ssh_settings(tmp_path, jobs_at=f"{url}/../file/x"))
+    assert "Not a directory" in await seen(make_ssh_settings(tmp_path, target_url=f"{url}/../file/x"))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -60,7 +60,7 @@ async def test_missing_python_is_reported_even_if_command_exits_immediately(
         return process
 
     monkeypatch.setattr(SshConnectionPool, "start_process", begun_and_over)
-    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, jobs_python="no-python"))
+    assert "cannot start Python 3.11 or newer" in await seen(make_ssh_settings(tmp_path, target_python="no-python"))
 
 
 async def test_slurm_version_and_limits_are_checked(

@@ -155,7 +155,7 @@ def test_invalid_value_does_not_block_other_values() -> None:
     settings = Settings()
     with capture_logs() as logs:
         apply_dynamic_config(settings, {"keep_folders": "365d", "memory_full": "of a newer version"})
-    assert get_effective_settings(settings) == settings.model_copy(update={"keep_folders": timedelta(days=365)})
+    assert get_effective_settings(settings) == settings.model_copy(update={"run_dir_retention": timedelta(days=365)})
     assert [entry["setting"] for entry in logs if "upgrade and restart" in entry["event"]] == ["memory_full"]
     apply_dynamic_config(settings, {})
 

@@ -72,7 +72,7 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
 async def test_host_key_is_pinned_under_real_name_of_alias(sshd: SshServer, ssh: Path) -> None:
     (ssh / "known_hosts").unlink()
     (ssh / "config").write_text(f"Host hpc\n  HostName 127.0.0.1\n  Port {sshd.port}\n")
-    settings = make_ssh_settings(ssh.parent, ssh=ssh, jobs_at=f"ssh://hpc{ssh.parent}/there")
+    settings = make_ssh_settings(ssh.parent, ssh=ssh, target_url=f"ssh://hpc{ssh.parent}/there")
     await asyncio.to_thread(verify_and_pin_host_key, settings, "hpc", fingerprint())
     async with TargetFactory(settings) as location:
         await log_in(location)

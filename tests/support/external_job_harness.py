@@ -26,7 +26,7 @@ def read_doc_example(language: str, begins: str = "") -> str:
 class ExternalJobHarness(EventsHarness):
     def __init__(self, directory: Path, name: str, options: Any) -> None:
         (file := directory / "frameworks.yaml").write_text(json.dumps({"frameworks": {name: options}}))
-        settings = Settings(frameworks=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://mill")
+        settings = Settings(external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://mill")
         (self.executor,) = load_external_executors(settings)
         super().__init__()
         self.launcher = FakeWorker("launcher", app=name)

@@ -53,9 +53,9 @@ def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
     The simulated file named N contains the numbers below N, and a page holds two of them.
     """
     request = ReadItemsSpec.model_validate(dispatch.body)
-    lines, end = int(request.read), request.kept + 2
+    lines, end = int(request.read), request.item_count + 2
     following = PageCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
-    return ItemPage(items=[*range(lines)][request.kept : end], next=following).model_dump()
+    return ItemPage(items=[*range(lines)][request.item_count : end], next=following).model_dump()
 
 
 def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:

@@ -125,5 +125,5 @@ path.write_text(json.dumps(known))
 
 def make_compose_driver(docker: Path, timeout_s: float = 60) -> ComposeDriver:
     run = (sys.executable, str(docker / "docker.py"))
-    compose_config = ComposeDriverConfig(service="job", folder=docker, compose=(*run, "compose"), docker=run)
+    compose_config = ComposeDriverConfig(service="job", directory=docker, compose=(*run, "compose"), docker=run)
     return ComposeDriver("jobs", compose_config, drain_timeout_s=timeout_s)

@@ -66,7 +66,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         return
     if text.startswith("frameworks:"):
         (tmp_path / "frameworks.yaml").write_text(text)
-        assert load_external_executors(Settings(frameworks=tmp_path / "frameworks.yaml"))
+        assert load_external_executors(Settings(external_systems=tmp_path / "frameworks.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert load_workflow(Workflow.from_yaml(text).to_yaml()).digest == load_workflow(text).digest

@@ -58,12 +58,12 @@ class WorkerSettings(CommonSettings):
 
     The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_JOBS_AT` specifies another.
     """
-    jobs_at: str = ""
+    target_url: str = ""
     """The SSH host and directory in which this worker runs its jobs, such as `ssh://hpc.example.org/scratch/warrener`.
 
     To specify a user and a port, write `ssh://ada@hpc.example.org:2222/…`. By default, jobs run on the worker's host.
     """
-    jobs_python: str = "python3"
+    target_python: str = "python3"
     """The name or path of Python 3.11 or newer on the host given by `WARRENER_JOBS_AT`."""
     other_sites: CommaList = ()
     """The SSH URLs through which this job worker reaches sites whose file system it does not share.
@@ -115,26 +115,26 @@ class WorkerSettings(CommonSettings):
     gpus: CommaList = ()
     """A comma-separated list of the GPUs, by index or UUID, that this worker assigns to jobs. The default is all GPUs.
     """
-    honour_load: bool = True
+    load_throttle: bool = True
     """Whether the worker leaves slots unused while its host is busy with other processes or is low on memory."""
-    load_from: float = Field(default=3.0, ge=0.5, le=1000)
+    load_low: float = Field(default=3.0, ge=0.5, le=1000)
     """The load at which the worker starts to leave slots unused, in runnable threads per core excluding its own tasks.
 
     A higher value slows down the other processes on the host. If the value is too low, the load of a broker or a
     database on the same host throttles the worker.
     """
-    load_full: float = Field(default=8.0, ge=0.5, le=1000)
+    load_high: float = Field(default=8.0, ge=0.5, le=1000)
     """The load at which the worker stops starting tasks, in runnable threads per core excluding its own tasks.
 
     A higher value uses more of the host, but slows down all processes on it.
     """
-    memory_from: float = Field(default=0.08, ge=0, le=1)
+    free_memory_low: float = Field(default=0.08, ge=0, le=1)
     """The fraction of free memory below which the worker starts to leave slots unused, or 0 to disable this.
 
     The fraction refers to the host's memory or to 32 GiB, whichever is less. A higher value lowers the risk of running
     out of memory, but leaves more slots unused.
     """
-    memory_full: float = Field(default=0.03, ge=0, le=1)
+    free_memory_critical: float = Field(default=0.03, ge=0, le=1)
     """The fraction of free memory below which the worker stops starting tasks.
 
     The fraction refers to the host's memory or to 32 GiB, whichever is less. A higher value lowers the risk of running
@@ -192,7 +192,7 @@ class WorkerSettings(CommonSettings):
             )
         return text
 
-    @field_validator("jobs_at")
+    @field_validator("target_url")
     @classmethod
     def _validate_target_url(cls, text: str) -> str:
         if text and not _is_ssh_dir_url(text):
@@ -280,7 +280,7 @@ class SiteSettings(CommonSettings):
 
     A reference such as `secret://name` is resolved when the job is launched. The default is `<state>/secrets`.
     """
-    frameworks: OptionalPath = None
+    external_systems: OptionalPath = None
     """The file that configures the external job systems for `warrener serve frameworks` and `warrener up`.
 
     The default is none.
@@ -291,20 +291,20 @@ class SiteSettings(CommonSettings):
     By default, the worker uses the cgroup that systemd delegates to it (`Delegate=yes`, `DelegateSubgroup=programs`),
     if there is one.
     """
-    keep_logs: PositiveDuration = timedelta(days=1)
+    log_retention: PositiveDuration = timedelta(days=1)
     """How long a site keeps the full log of a job whose log exceeds the 1 MiB stored in the database.
 
     `warrener logs RUN TASK --full` reads the full log. A site keeps at most 64 MiB per job and 2 GiB in total. A
     longer period uses more disk space.
     """
-    keep_folders: PositiveDuration | None = None
+    run_dir_retention: PositiveDuration | None = None
     """How long a site keeps the directories of finished runs, and environments that no run uses any longer.
 
     By default, they are kept for at least 30 days, and after that until the free disk space falls below 10% or 10 GB.
     `warrener admin clean` removes them earlier. A longer period uses more disk space, but allows later reruns.
     """
 
-    keep_inputs: ByteSize | None = None
+    input_cache_size: ByteSize | None = None
     """The size of a site's cache for downloaded files that have a `sha256`, such as `50GB`.
 
     Another run that needs the same file gets a local copy instead of transferring it again. By default, no files are
@@ -433,7 +433,7 @@ class GatewaySettings(CommonSettings):
 
     A higher value bridges longer scheduler outages, but the last runs in the backlog wait longer.
     """
-    workers_most: int = Field(default=5_000, ge=1, le=1_000_000)
+    max_workers: int = Field(default=5_000, ge=1, le=1_000_000)
     """The maximum number of workers that schedulers and the gateway track.
 
     Additional workers receive no work and raise an alert. The limit exists because any process that can publish to the
@@ -471,7 +471,7 @@ class SchedulerSettings(CommonSettings):
     is read only at startup, because running work would be considered lost if schedulers and workers used different
     leases.
     """
-    order_timeout: PositiveDuration = timedelta(seconds=60)
+    dispatch_timeout: PositiveDuration = timedelta(seconds=60)
     """How long a dispatch may remain unclaimed before it is sent again.
 
     A longer timeout causes fewer duplicates, but delays a task whose dispatch was lost.
@@ -481,9 +481,9 @@ class SchedulerSettings(CommonSettings):
 
     A longer time allows runs to survive longer outages of a site.
     """
-    elastic: OptionalPath = None
+    autoscaler: OptionalPath = None
     """The file of autoscaling rules by which `warrener serve elastic` starts and stops workers."""
-    keep_runs: Retention = None
+    run_retention: Retention = None
     """How long finished runs and their idempotency keys stay in the database, or `forever`.
 
     A longer period makes the database larger.
@@ -492,15 +492,15 @@ class SchedulerSettings(CommonSettings):
     """Whether finished runs are moved to archive files or deleted after `WARRENER_KEEP_RUNS`."""
     archive: OptionalPath = None
     """The archive directory on each scheduler's host. The default is `<state>/archive`."""
-    keep_archive: Retention = None
+    archive_retention: Retention = None
     """How long an archive file is kept after the last run was added to it, or `forever`.
 
     A longer period uses more disk space.
     """
-    keep_evidence: PositiveDuration = timedelta(days=90)
+    dead_letter_retention: PositiveDuration = timedelta(days=90)
     """How long dead letters and stale reports are kept. A longer period makes the database larger."""
 
-    @field_validator("order_timeout")
+    @field_validator("dispatch_timeout")
     @classmethod
     def _validate_dispatch_timeout(cls, value: timedelta) -> timedelta:
         if value < timedelta(seconds=1):

@@ -59,8 +59,8 @@ class HttpOptions(JobStateMapping):
     """The URLs of a service, and the fields of its responses. A dot in a field name selects a nested field."""
 
     launch: str = Field(min_length=1)
-    look: str = ""
-    end: str = ""
+    poll: str = ""
+    cancel: str = ""
     headers: dict[str, str] = Field(default={})
     id_field: str = "id"
     state_field: str = "state"
@@ -78,11 +78,11 @@ class HttpAdapter(ExternalAdapter):
         super().__init__(options, settings)
         self._options = parsed = HttpOptions.model_validate(options)
         self._http = RestrictedHttpClient(settings.stage_hosts)
-        if any(url and _ID_PLACEHOLDER not in url for url in (parsed.look, parsed.end)):
+        if any(url and _ID_PLACEHOLDER not in url for url in (parsed.poll, parsed.cancel)):
             raise ValueError(f"the look and end URLs must contain {_ID_PLACEHOLDER}, the placeholder for the job ID")
-        if parsed.end and not parsed.look:
+        if parsed.cancel and not parsed.poll:
             raise ValueError("the option end requires the option look, which confirms that the job has ended")
-        for url in filter(None, (parsed.launch, parsed.look, parsed.end)):
+        for url in filter(None, (parsed.launch, parsed.poll, parsed.cancel)):
             parse_url(url)
 
     async def launch(self, request: ExternalJobRequest) -> LaunchedJob | None:
@@ -90,7 +90,7 @@ class HttpAdapter(ExternalAdapter):
         if request.callback:
             headers["X-Warrener-Callback"] = request.callback
         response = await self._send("POST", self._options.launch, headers, dump_json(request.args).encode())
-        if not self._options.look:
+        if not self._options.poll:
             return None
         if (found := _get_response_field(response, self._options.id_field)) is None:
             message = (
@@ -102,7 +102,7 @@ class HttpAdapter(ExternalAdapter):
 
     async def poll(self, job: LaunchedJob) -> SensorResult:
         options = self._options
-        response = await self._send("GET", _format_job_url(options.look, job), {})
+        response = await self._send("GET", _format_job_url(options.poll, job), {})
         if not response.is_success:
             return SensorResult(state="absent")
         if (state := _get_response_field(response, options.state_field)) is None:
@@ -118,7 +118,9 @@ class HttpAdapter(ExternalAdapter):
 
     async def cancel(self, job: LaunchedJob) -> None:
         options = self._options
-        await self._send("POST" if options.end else "DELETE", _format_job_url(options.end or options.look, job), {})
+        await self._send(
+            "POST" if options.cancel else "DELETE", _format_job_url(options.cancel or options.poll, job), {}
+        )
 
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> HttpResponse:
         """Send a request, and return the response if it succeeded or is a 404 or 410 for a GET.
@@ -171,8 +173,8 @@ class CommandOptions(JobStateMapping):
     """The adapter's scripts, which run like the `shell` of a job, and their environment variables."""
 
     launch: str = Field(min_length=1)
-    look: str = Field(min_length=1)
-    end: str = Field(min_length=1)
+    poll: str = Field(min_length=1)
+    cancel: str = Field(min_length=1)
     env: dict[str, str] = Field(default={})
 
 

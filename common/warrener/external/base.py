@@ -91,7 +91,7 @@ class LaunchedJob(_AdapterModel):
     """
 
     id: _JobId
-    note: _StoredJson = None
+    metadata: _StoredJson = None
 
 
 class JobEnded(_AdapterModel):

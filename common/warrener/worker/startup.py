@@ -187,7 +187,7 @@ def _start_background_tasks(
             broker=dependencies.broker,
             verifier=dependencies.verifier,
             rng=dependencies.rng,
-            get_retention=lambda: get_effective_settings(settings).keep_folders,
+            get_retention=lambda: get_effective_settings(settings).run_dir_retention,
         )
         coroutines += [
             site_cleaner.run(),
@@ -209,8 +209,10 @@ def _build_worker_config(settings: Settings, max_slots: int, *, is_remote: bool 
 
 
 def _build_load_thresholds(settings: WorkerSettings, max_slots: int) -> LoadThresholds:
-    min_slots = int(is_single_process(settings)) if settings.honour_load else max_slots
-    return LoadThresholds(settings.load_from, settings.load_full, settings.memory_from, settings.memory_full, min_slots)
+    min_slots = int(is_single_process(settings)) if settings.load_throttle else max_slots
+    return LoadThresholds(
+        settings.load_low, settings.load_high, settings.free_memory_low, settings.free_memory_critical, min_slots
+    )
 
 
 def is_single_process(settings: CommonSettings) -> bool:

@@ -107,11 +107,11 @@ class TaskClassSpec(SpecModel):
     """A task class: defaults for task fields, limits, reserved slots, and who may use the class."""
 
     priority: Priority | None = None
-    grace: Duration | None = None
+    start_timeout: Duration | None = None
     deadline: Duration | None = None
     retry: RetryPolicy | None = None
     limits: LimitList = ()
-    within: QueueOrder = "path"
+    order: QueueOrder = "path"
     reserve: ReserveSpec | None = None
     allow: ClassAccessSpec | None = None
     max_priority: Priority | None = None
@@ -195,7 +195,7 @@ class SchedulingPolicy(SpecModel):
     rules: tuple[ClassRuleSpec, ...] = Field(default=(), max_length=200)
     shares: FairShareSpec | None = None
     quotas: Annotated[dict[str, QuotaSpec], AfterValidator(_validate_keys)] = Field(default={}, max_length=1_000)
-    floor: Annotated[int, PlainValidator(_parse_low_priority_share)] = 20
+    low_priority_share: Annotated[int, PlainValidator(_parse_low_priority_share)] = 20
     locality_wait: Duration = timedelta(seconds=3)
     """The maximum time that a task waits for a preferred worker while another worker is free."""
     max_pass: Duration = timedelta(minutes=1)
@@ -415,8 +415,8 @@ def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]
     """
     if task.kind in WORKERLESS_KINDS:
         return {}
-    found: dict[str, Any] = {"within": fields.within}
-    for name, default in (("grace_s", fields.grace), ("deadline_s", fields.deadline)):
+    found: dict[str, Any] = {"within": fields.order}
+    for name, default in (("grace_s", fields.start_timeout), ("deadline_s", fields.deadline)):
         if default is not None and getattr(task.policy, name) is None:
             found[name] = default.total_seconds()
     if task.policy.deadline_at is not None:

@@ -141,7 +141,7 @@ class TargetSpec(SpecModel):
 
     defaults: ResourcesSpec = ResourcesSpec()
     """The resources of a job that does not request any."""
-    largest: ResourcesSpec = ResourcesSpec()
+    max: ResourcesSpec = ResourcesSpec()
     options: Annotated[dict[str, tuple[str, ...]], AfterValidator(_validate_option_choices)] = Field(default={})
     """The batch system options that a job may set, each with its allowed values."""
     init: tuple[SingleLine, ...] = Field(default=(), max_length=20)
@@ -168,12 +168,12 @@ class TargetSpec(SpecModel):
     @model_validator(mode="after")
     def _validate_defaults(self) -> TargetSpec:
         for name in ("memory", "disk", "time"):
-            maximum, default = getattr(self.largest, name), getattr(self.defaults, name)
+            maximum, default = getattr(self.max, name), getattr(self.defaults, name)
             if maximum is not None and default is None:
                 raise ValueError(
                     f"largest.{name} requires defaults.{name}; otherwise a job that does not set it would have no limit"
                 )
-        for name, maximum in (dict(self.largest) | self.max_resources).items():
+        for name, maximum in (dict(self.max) | self.max_resources).items():
             default = getattr(self.defaults, name)
             if maximum is not None and default is not None and default > maximum:
                 raise ValueError(f"defaults.{name} is more than largest.{name}")
@@ -183,18 +183,18 @@ class TargetSpec(SpecModel):
     def default_resources(self) -> dict[str, float]:
         """The default resources except time. If CPUs or GPUs are limited, they default to one core and no GPU."""
         bounded = {"cpus": 1, "gpus": 0}
-        implicit = {name: value for name, value in bounded.items() if getattr(self.largest, name) is not None}
+        implicit = {name: value for name, value in bounded.items() if getattr(self.max, name) is not None}
         return implicit | get_resource_amounts(self.defaults)
 
     @cached_property
     def max_resources(self) -> dict[str, float]:
         """The resource limits except time. A job gets at most one node unless administrators allow more."""
-        return {"nodes": 1} | get_resource_amounts(self.largest)
+        return {"nodes": 1} | get_resource_amounts(self.max)
 
     @property
     def max_time_s(self) -> float | None:
         """The maximum run time of a job, or None if it is unlimited."""
-        return None if self.largest.time is None else self.largest.time.total_seconds()
+        return None if self.max.time is None else self.max.time.total_seconds()
 
 
 def get_resource_amounts(resources: ResourcesSpec) -> dict[str, float]:
@@ -217,12 +217,12 @@ class TargetsConfig(SpecModel):
     """
 
     targets: dict[str, TargetSpec] = Field(default={}, max_length=1_000)
-    programs: dict[str, Annotated[dict[str, ApplicationSpec], Field(min_length=1)]] = Field(
+    applications: dict[str, Annotated[dict[str, ApplicationSpec], Field(min_length=1)]] = Field(
         default={}, max_length=1_000
     )
 
     def __bool__(self) -> bool:
-        return bool(self.targets or self.programs)
+        return bool(self.targets or self.applications)
 
     def get_target(self, name: str) -> TargetSpec | None:
         """Return the target with this name, or None if there is none. The target `here` always exists."""
@@ -488,13 +488,13 @@ def _resolve_target_settings(
     raw_spec: Mapping[str, Json] = task.section.get("template", task.section)
     path: JsonPath = ("tasks", task.name, "job")
     name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("program")
-    installations = targets_config.programs.get(application or "", {})
-    if application is not None and application not in targets_config.programs:
+    installations = targets_config.applications.get(application or "", {})
+    if application is not None and application not in targets_config.applications:
         message = f"there is no application '{format_name(application)}' in this installation"
         hint = (
-            "" if targets_config.programs else "; an admin can define applications with `warrener admin targets apply`"
+            "" if targets_config.applications else "; an admin can define applications with `warrener admin targets apply`"
         )
-        problems.append(Problem((*path, "program"), message + hint, application, targets_config.programs))
+        problems.append(Problem((*path, "program"), message + hint, application, targets_config.applications))
     target = targets_config.get_target(name)
     if target is None:
         message = f"there is no target '{format_name(name)}' in this installation"
@@ -554,7 +554,7 @@ def _get_constant_resources(resources: Json) -> dict[str, float]:
 
 def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> Iterator[Problem]:
     """Yield a problem if a job's timeout, or its timeout or memory after growth, exceeds the target's limits."""
-    path, grow, limits = ("tasks", task.name), task.policy.retry.grow, target.largest
+    path, grow, limits = ("tasks", task.name), task.policy.retry.grow, target.max
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
         message = f"{format_duration(timeout_s)} exceeds the time limit on {name}: {format_duration(max_time_s)}"
@@ -586,7 +586,7 @@ def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float)
     changed: dict[str, object] = {}
     if policy.timeout_s is None and target.defaults.time is not None:
         changed["timeout_s"] = target.defaults.time.total_seconds()
-    grow, limits = policy.retry.grow, target.largest
+    grow, limits = policy.retry.grow, target.max
     if grow is not None and (limits.memory or limits.time):
         # Subtract the extra time that `after` and `checkpoint` need.
         time = limits.time and limits.time - timedelta(seconds=extra_s)

@@ -24,12 +24,12 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     Raises:
         InvalidSettingsError: If the configuration file is not set or is invalid.
     """
-    if settings.elastic is None:
+    if settings.autoscaler is None:
         raise InvalidSettingsError(
             "WARRENER_ELASTIC is not set; set it to the autoscaler's configuration file (see docs/elastic.md "
             "for an example)"
         )
-    config = read_autoscaler_config(settings.elastic)
+    config = read_autoscaler_config(settings.autoscaler)
     drivers = {name: create_driver(name, pool, settings) for name, pool in config.pools.items()}
     rng = SystemRandom()
     instance_name = f"{settings.worker or settings.host}-{new_token(rng)}"

@@ -47,7 +47,7 @@ class ComposeDriverConfig(_StrictModel):
     """Run workers as the containers of a Docker Compose service."""
 
     service: str = Field(min_length=1)
-    folder: Path = Path()
+    directory: Path = Path()
     """The directory that contains the Compose file."""
     compose: tuple[str, ...] = Field(default=("docker", "compose"), min_length=1)
     """The Compose command. Use `[docker-compose]` for Compose version 1."""
@@ -90,13 +90,13 @@ class PoolConfig(_StrictModel):
     """The number of slots per worker (default: `WARRENER_SLOTS`)."""
     drain_within: PositiveDuration = timedelta(seconds=30)
     """The target time for clearing the backlog. A shorter time starts more workers for a shorter period."""
-    wait_at_most: PositiveDuration | None = None
+    max_wait: PositiveDuration | None = None
     """If the oldest ready task has waited longer than this, one more worker is started."""
     up_after: Duration = timedelta(seconds=5)
     """The cooldown between scale-ups. A longer cooldown gives new workers time to affect the backlog."""
     down_after: PositiveDuration = timedelta(minutes=1)
     """How long fewer workers must have been enough before scaling down. Longer is more stable but more expensive."""
-    patience: PositiveDuration = timedelta(hours=1)
+    drain_timeout: PositiveDuration = timedelta(hours=1)
     """How long a worker may take to drain. After that, it is stopped and its attempts are requeued."""
     processes: ProcessDriverConfig | None = None
     compose: ComposeDriverConfig | None = None
@@ -143,7 +143,7 @@ class PoolConfig(_StrictModel):
         return ScalingPolicy(
             minimum=self.minimum, maximum=self.maximum, slots=self.slots or slots,
             drain_within_s=self.drain_within.total_seconds(),
-            max_wait_s=None if self.wait_at_most is None else self.wait_at_most.total_seconds(),
+            max_wait_s=None if self.max_wait is None else self.max_wait.total_seconds(),
             up_after_s=self.up_after.total_seconds(), down_after_s=self.down_after.total_seconds(),
         )  # fmt: skip
 
@@ -151,7 +151,7 @@ class PoolConfig(_StrictModel):
 class AutoscalerConfig(_StrictModel):
     """The top level of the autoscaler's configuration file."""
 
-    elastic: Literal[1] = 1
+    autoscaler: Literal[1] = 1
     """The version of the file format."""
     every: PositiveDuration = timedelta(seconds=1)
     """How often the pools are evaluated. A shorter interval reacts to bursts sooner."""

@@ -62,8 +62,8 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
 
 
 def _resolve_host(settings: Settings, name: str) -> SshHost:
-    is_own = settings.jobs_at and name in ("", settings.target or LOCAL_TARGET)
-    url = settings.jobs_at if is_own else settings.site_urls.get(name)
+    is_own = settings.target_url and name in ("", settings.target or LOCAL_TARGET)
+    url = settings.target_url if is_own else settings.site_urls.get(name)
     found = _HOST_PATTERN.fullmatch((urlsplit(url).netloc if url else name).lower())
     if found is None or int(found[2] or 0) > _MAX_PORT:
         raise InvalidRequestError(

@@ -28,7 +28,9 @@ async def run(settings: Settings, broker: Broker | None = None, multi_worker: Mu
         sftp=settings.stage_sftp, direct=settings.stage_direct, ssh=ssh,
     )  # fmt: skip
     try:
-        input_cache = None if settings.keep_inputs is None else InputCache(get_site(settings), settings.keep_inputs)
+        input_cache = (
+            None if settings.input_cache_size is None else InputCache(get_site(settings), settings.input_cache_size)
+        )
         await run_worker(
             settings, broker, StageExecutor(transfers, input_cache, settings.stage_hosts), multi_worker=multi_worker
         )

@@ -236,7 +236,7 @@ def _read_items_page(spec: ReadItemsSpec, run: RunFileStore) -> Json:
     """Read one page of the file that lists the items of a map."""
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
-            return read_item_page(file, spec.at, is_json=spec.is_json).model_dump()
+            return read_item_page(file, spec.cursor, is_json=spec.is_json).model_dump()
     except OSError as error:
         hint = f"the made_by task must write this file to {run.directory}"
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error.strerror}; {hint}") from error

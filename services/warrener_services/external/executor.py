@@ -68,10 +68,10 @@ class ExternalJobExecutor:
         if (job := launching.result()) is None:
             return {"deferred": True}
         assignment.log("stdout", f"launched the job {job.id} of {self.name}\n")
-        return {"deferred": True, "id": job.id, "job": job.note}
+        return {"deferred": True, "id": job.id, "job": job.metadata}
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
-        job, cancel_error = LaunchedJob(id=request.at, note=request.job), ""
+        job, cancel_error = LaunchedJob(id=request.at, metadata=request.job), ""
         if request.what == "end":
             try:
                 with wrap_plugin_errors("cancel"):
@@ -113,7 +113,7 @@ class ExternalJobExecutor:
 
 
 class _ExternalSystemsSpec(SpecModel):
-    frameworks: dict[NameText, dict[str, Any]] = Field(min_length=1, max_length=100)
+    systems: dict[NameText, dict[str, Any]] = Field(min_length=1, max_length=100)
 
 
 def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
@@ -136,9 +136,9 @@ def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
 
-    if settings.frameworks is not None:
+    if settings.external_systems is not None:
         try:
-            load_config_file(settings.frameworks, build_executors)
+            load_config_file(settings.external_systems, build_executors)
         except InvalidWorkflowError as error:
             raise InvalidSettingsError(
                 "\n".join(f"WARRENER_FRAMEWORKS: {problem}" for problem in error.problems)

@@ -38,7 +38,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             open_store(settings.store_url) as store,
             use_or_open_broker(broker, settings.broker, name=name) as connection,
         ):
-            registry = WorkerDirectory(lambda: get_effective_settings(settings).workers_most)
+            registry = WorkerDirectory(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
             gateway = GatewayContext(
                 store,

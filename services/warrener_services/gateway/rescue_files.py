@@ -46,7 +46,7 @@ def plan_rescue(
     """
     plan = build_plan(definition)
     fallback = RescuePlan(definition, plan, get_reusable_outputs(plan, rescue))
-    if not any(task.policy.adds and task.name in rescue["tasks"] for task in plan.tasks):
+    if not any(task.policy.generates_tasks and task.name in rescue["tasks"] for task in plan.tasks):
         return fallback
     outputs = {name: entry.get("output") for name, entry in rescue["tasks"].items()}
     try:
@@ -102,7 +102,9 @@ def list_completed_tasks(plan: RunPlan, states: Mapping[str, TaskState], started
     """
     successful = (TaskState.SUCCEEDED, TaskState.SKIPPED)
     rerun = _expand_rerun_set(
-        plan, (task.n for task in plan.tasks if task.policy.closes or states.get(task.name) not in successful), started
+        plan,
+        (task.n for task in plan.tasks if task.policy.is_finally or states.get(task.name) not in successful),
+        started,
     )
     return {task.name for task in plan.tasks if task.n not in rerun and states[task.name] is TaskState.SUCCEEDED}
 
@@ -153,7 +155,7 @@ def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added
         raise InvalidWorkflowError(problems)
     current_digests = compute_task_digests(plan)
     unchanged = {name for name, entry in tasks.items() if entry["digest"] == current_digests.get(name)}
-    unchanged -= {task.name for task in plan.tasks if task.policy.adds and not has_added}
+    unchanged -= {task.name for task in plan.tasks if task.policy.generates_tasks and not has_added}
     unchanged -= {
         task.name
         for task in plan.tasks
@@ -198,17 +200,17 @@ def _add_file_producers(plan: RunPlan, rerun: set[int]) -> set[int]:
     unvisited = {task.n for task in plan.tasks}
     done = unvisited - rerun
     # A `finally` task follows all other tasks without having edges to them.
-    if any(files[n].reads and plan.tasks[n].policy.closes for n in rerun):
+    if any(files[n].reads and plan.tasks[n].policy.is_finally for n in rerun):
         rerun = rerun | {n for n, entry in enumerate(files) if entry.writes or entry.shares}
 
     def get_affected(n: int) -> Iterator[int]:
         task = plan.tasks[n]
         if files[n].reads or files[n].shares:
             yield from _pop_reachable(n, needs, after_possible_writers if files[n].reads else after_writers)
-        if task.policy.adds and n in done:  # The task may generate different tasks this time.
+        if task.policy.generates_tasks and n in done:  # The task may generate different tasks this time.
             yield from _pop_reachable(n, successors, unvisited)
         if n in done:
-            yield from (entry for entry in successors[n] if plan.tasks[entry].policy.cleans)
+            yield from (entry for entry in successors[n] if plan.tasks[entry].policy.is_cleanup)
             yield from (need for need, condition in task.conditions.items() if condition in (ON_EACH, ON_STARTED))
         yield from (need for need in task.needs if plan.tasks[need].kind is TaskKind.ENV)
 

@@ -26,12 +26,16 @@ async def run(settings: Settings, broker: Broker | None = None, multi_worker: Mu
             FailoverCoordinator(failover_store, SystemClock(), name=name, host=settings.host, lease_s=lease_s)
             if failover_store
             else None,
-            factory.build_connector(program=CLEANUP_SERVER_MODULE) if settings.jobs_at else None,
+            factory.build_connector(program=CLEANUP_SERVER_MODULE) if settings.target_url else None,
         )
         executor = JobExecutor(
-            target, settings.secrets_dir, site=get_site(settings), worker=name,
-            stager=factory.create_stager(target), get_log_retention=lambda: get_effective_settings(settings).keep_logs,
-        )  # fmt: skip
+            target,
+            settings.secrets_dir,
+            site=get_site(settings),
+            worker=name,
+            stager=factory.create_stager(target),
+            get_log_retention=lambda: get_effective_settings(settings).log_retention,
+        )
         await run_worker(settings, broker, executor, apps=factory.targets, multi_worker=multi_worker, remote=remote)
 
 

@@ -124,5 +124,5 @@ def _build_checkpoint_config(spec: JobSpec) -> CheckpointConfig | None:
         return None
     interval_s = None if checkpoint.every is None else checkpoint.every.total_seconds()
     return CheckpointConfig(
-        signal.Signals[f"SIG{checkpoint.signal}"].value, checkpoint.grace.total_seconds(), interval_s
+        signal.Signals[f"SIG{checkpoint.signal}"].value, checkpoint.stop_grace_period.total_seconds(), interval_s
     )

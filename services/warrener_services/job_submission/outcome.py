@@ -163,13 +163,13 @@ def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingStep:
     if "main" not in steps and before and spec.before and before.exit_code == spec.before.skip_exit:
         return DecidingStep(replace(status, exit_code=0), exit_summary=f"{exit_summary}: skipped")
     failed = status.exit_code != 0 or status.stop_reason is not None or status.error is not None
-    if after is None or after_spec is None or (failed and not after_spec.decides):
+    if after is None or after_spec is None or (failed and not after_spec.sets_result):
         return DecidingStep(status, None if "main" in steps else FailureCause.BEFORE, exit_summary)
     if failed and after.exit_code == 0:
         exit_summary = f"{', '.join(map(_format_step_exit, status.parts[:-1]))}, masked by after"
     timeout_message = f"`after` ran longer than its timeout of {after_spec.timeout.total_seconds():g} s and was stopped"
     error = timeout_message if after.error == "timeout" else after.error
-    counts_as_main = after.exit_code == 0 or (after_spec.decides and error is None)
+    counts_as_main = after.exit_code == 0 or (after_spec.sets_result and error is None)
     return DecidingStep(
         replace(status, exit_code=after.exit_code, stop_reason=None, error=error),
         None if counts_as_main else FailureCause.AFTER,

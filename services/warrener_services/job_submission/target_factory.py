@@ -41,18 +41,18 @@ class TargetFactory(AsyncCloseable):
     """
 
     def __init__(self, settings: Settings) -> None:
-        self.settings, target_url = settings, urlsplit(settings.jobs_at)
+        self.settings, target_url = settings, urlsplit(settings.target_url)
         self.targets = (
             () if settings.target in ("", LOCAL_TARGET) else (qualify_with_account(settings.target, settings.account),)
         )
         """The target names for which the worker accepts jobs."""
         self.worker = get_worker_name(settings, TaskKind.JOB, self.targets)
-        self.site = SiteLayout(settings.site, Path(target_url.path)) if settings.jobs_at else get_site(settings)
+        self.site = SiteLayout(settings.site, Path(target_url.path)) if settings.target_url else get_site(settings)
         """The site layout as the jobs see it."""
         self._ssh_pool = SshConnectionPool(
             settings.ssh_dir, key=settings.ssh_key_file, user=target_url.username or settings.account
         )
-        self._cache_bytes = DEFAULT_CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs
+        self._cache_bytes = DEFAULT_CACHE_BYTES if settings.input_cache_size is None else settings.input_cache_size
         self._remote_site_pools: list[SshConnectionPool] = []
         self.remote_sites = {name: self._create_site_client(name, url) for name, url in settings.site_urls.items()}
         self._cross_site = CrossSiteFileStager(get_site(settings), self.worker, self.remote_sites, self._cache_bytes)
@@ -64,7 +64,7 @@ class TargetFactory(AsyncCloseable):
 
     def create_stager(self, target: Target) -> JobFileStager:
         """Return the stager that transfers inputs to the target and outputs back from it."""
-        remote_site = self.site if self.settings.jobs_at else None
+        remote_site = self.site if self.settings.target_url else None
         return JobFileStager(target, get_site(self.settings), remote_site, self._cross_site, self.settings.gateway_url)
 
     def _create_site_client(self, name: str, url: str) -> RemoteSiteClient:
@@ -82,14 +82,16 @@ class TargetFactory(AsyncCloseable):
 
     def build_connector(self, **helper_options: Any) -> ChannelFactory:
         """Return a function that starts a helper on the SSH job host and opens a channel to it."""
-        return build_url_connector(self._ssh_pool, self.settings.jobs_at, self.settings.jobs_python, **helper_options)
+        return build_url_connector(
+            self._ssh_pool, self.settings.target_url, self.settings.target_python, **helper_options
+        )
 
     async def create_target(self) -> tuple[Target, FailoverStore | None]:
         """Return the target, and its failover store if other workers could also manage its jobs."""
         settings, site = self.settings, self.site
         options = shlex.split(settings.batch_options)
         orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
-        if settings.jobs_at:
+        if settings.target_url:
             connect = self.build_connector(
                 worker=self.worker, orphan_after_s=orphan_after_s, batch_system=settings.batch_system, options=options,
                 env={}, timeouts={}, stop_poll_interval_s=STOP_POLL_INTERVAL_S, cache_bytes=self._cache_bytes,

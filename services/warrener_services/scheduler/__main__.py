@@ -53,10 +53,10 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             keys.for_incarnations(restore_point.number for restore_point in installation.incarnations),
             installation.shards,
             settings.lease,
-            settings.order_timeout,
+            settings.dispatch_timeout,
             SystemRandom(),
             restored,
-            settings.workers_most,
+            settings.max_workers,
             name,
             settings.shard_lease,
             settings.site_lost_after,
@@ -73,8 +73,8 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
 def _apply_live_settings(config: SchedulerConfig, settings: Settings) -> SchedulerConfig:
     return replace(
         config,
-        dispatch_timeout=settings.order_timeout,
-        max_workers=settings.workers_most,
+        dispatch_timeout=settings.dispatch_timeout,
+        max_workers=settings.max_workers,
         site_lost_after=settings.site_lost_after,
     )
 

@@ -27,11 +27,11 @@ def _as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def test_overrides_take_precedence_over_local_settings_until_cleared() -> None:
-    settings = Settings(keep_runs="7d", load_from=5, state="/s")  # type: ignore[arg-type]
+    settings = Settings(run_retention="7d", load_low=5, state="/s")  # type: ignore[arg-type]
     assert get_effective_settings(settings) is settings
     assert set_overrides({"keep_runs": "30d", "slots": "99", "burrow": "deep"})
-    assert get_effective_settings(settings).keep_runs == timedelta(days=30)
-    assert get_effective_settings(settings).model_copy(update={"keep_runs": settings.keep_runs}) == settings
+    assert get_effective_settings(settings).run_retention == timedelta(days=30)
+    assert get_effective_settings(settings).model_copy(update={"run_retention": settings.run_retention}) == settings
     assert not set_overrides({"keep_runs": "30d"})
     assert set_overrides({})
     assert get_effective_settings(settings) is settings
@@ -52,15 +52,15 @@ def test_environment_overrides_preset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_LEASE", "5s")
     settings = Settings.read(backlog=7)
     assert (settings.lease, settings.backlog) == (timedelta(seconds=5), 7)
-    assert settings.keep_runs == timedelta(days=30)
+    assert settings.run_retention == timedelta(days=30)
 
 
 def test_runs_can_be_kept_forever_under_a_preset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_PRESET", "lab")
     set_overrides({"keep_runs": "forever"})
-    assert get_effective_settings(Settings.read()).keep_runs is None
+    assert get_effective_settings(Settings.read()).run_retention is None
     monkeypatch.setenv("WARRENER_KEEP_RUNS", "forever")
-    assert Settings.read().keep_runs is None
+    assert Settings.read().run_retention is None
 
 
 @pytest.mark.parametrize("name", sorted(DYNAMIC_SETTINGS))

@@ -134,16 +134,16 @@ def test_any_path_into_output_resolves_to_its_value(steps):
 
 def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
     wf = Workflow("w", defaults={"expect": timedelta(minutes=2)})
-    wf.task("own", expect="1.5s", job={"argv": ["a"]})
+    wf.task("own", expected_duration="1.5s", job={"argv": ["a"]})
     wf.task("general", job={"argv": ["a"]})
     tasks = wf.parse().plan({}, run=RunContext(id="r", owner="me")).tasks
-    assert [task.policy.expect_s for task in tasks] == [1.5, 120]
+    assert [task.policy.expected_duration_s for task in tasks] == [1.5, 120]
 
 
 @pytest.mark.parametrize("expect", ["soon", -1, True])
 def test_invalid_expected_duration_is_rejected(expect: object) -> None:
     wf = Workflow("w")
-    wf.task("a", expect=expect, job={"argv": ["a"]})
+    wf.task("a", expected_duration=expect, job={"argv": ["a"]})
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expect: "):
         wf.parse()
 

@@ -38,7 +38,7 @@ def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPla
 def test_class_fills_only_unset_fields() -> None:
     usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "grace": 5})
     assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
-    assert (own.priority, own.policy.retry.count, own.policy.grace_s) == (4, 0, 5)
+    assert (own.priority, own.policy.retry.count, own.policy.start_timeout_s) == (4, 0, 5)
     assert planned({"class": "io", "limits": "tape"}).task_queue == "disk*2,tape@job"
 
 

@@ -60,7 +60,7 @@ def test_application_is_resolved_to_its_command_on_target():
     assert spec.setup is not None
     assert (spec.setup.init, spec.setup.modules) == (("source modules.sh",), ("gromacs/2024",))
     assert spec.options == {"partition": "gpu"}
-    assert (spec.program, spec.args) == (None, ())
+    assert (spec.application, spec.args) == (None, ())
 
 
 @pytest.mark.parametrize("target", [{}, {"target": "here"}])

@@ -30,7 +30,7 @@ def test_valid_file_is_parsed():
     found = parse_targets_config({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
     assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
     assert found.targets["hpc"].default_resources == {"cpus": 1, "memory": 2 * 1024**3}
-    assert found.programs["gromacs"]["here"].argv == ("/opt/gmx",)
+    assert found.applications["gromacs"]["here"].argv == ("/opt/gmx",)
 
 
 @pytest.mark.parametrize("value", [None, {}, {"targets": {}}])

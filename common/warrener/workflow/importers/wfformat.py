@@ -206,7 +206,7 @@ def build_replay_workflow(
         spec = {"job": {"argv": ["sleep", f"{seconds:f}"]}} if real else _build_wait_call(seconds)
         needs = [names[need] for need in task.needs]
         description = None if names[task.id] == task.id else task.id
-        workflow.task(names[task.id], needs=needs, expect=seconds, description=description, **spec)
+        workflow.task(names[task.id], needs=needs, expected_duration=seconds, description=description, **spec)
     return workflow
 
 

@@ -132,7 +132,7 @@ def _validate_cleanups(
     """Yield the problems of cleanup tasks, and of tasks that depend on them."""
     for n, target in cleanups.items():
         task, subject = tasks[n], tasks[target]
-        if target in cleanups or subject.policy.closes:
+        if target in cleanups or subject.policy.is_finally:
             yield Problem(
                 _get_cleanup_path(task),
                 f"'{subject.name}' is itself a cleanup or finally task, so it cannot have a cleanup",
@@ -168,4 +168,4 @@ def _mark_has_cleanup(tasks: list[TaskSpec], cleaned: set[int]) -> None:
     for n in cleaned:
         task = tasks[n]
         spec = specs.setdefault(id(task.section), dict(task.section))
-        tasks[n] = replace(task, section=spec, policy=task.policy.model_copy(update={"cleaned": True}))
+        tasks[n] = replace(task, section=spec, policy=task.policy.model_copy(update={"has_cleanup": True}))

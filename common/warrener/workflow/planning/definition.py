@@ -239,7 +239,7 @@ class WorkflowDefinition:
             problems.append(Problem(("workflows",), message))
         if problems or child_errors or workflow is None:
             raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
-        finally_count = sum(task.plan.policy.closes for task in tasks) or None
+        finally_count = sum(task.plan.policy.is_finally for task in tasks) or None
         return cls(
             workflow.name,
             workflow.version,
@@ -617,7 +617,7 @@ def _parse_task(
 
 def _varies_by_attempt(policy: TaskPolicy) -> bool:
     """Return whether the spec that is dispatched for a task may differ between attempts."""
-    return bool(policy.retry.change) or policy.repeats or policy.dispatched
+    return bool(policy.retry.change) or policy.repeats or policy.uses_events
 
 
 def _has_templates(task: TaskSpec) -> bool:

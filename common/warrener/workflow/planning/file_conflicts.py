@@ -61,7 +61,7 @@ def find_file_conflicts(
         first, other = tasks[writer.n], tasks[file.n]
         is_certain = (
             not are_mutually_exclusive(reachability[writer.n], reachability[file.n])
-            and first.policy.closes == other.policy.closes
+            and first.policy.is_finally == other.policy.is_finally
         )
         if is_certain and not _are_serialized(first, other, groups) and not ordering.has_ordering(writer.n, file.n):
             message = (
@@ -110,7 +110,7 @@ def _conflicting_destinations(
         is_sure = (
             n != m
             and not are_mutually_exclusive(reachability[n], reachability[m])
-            and first.policy.closes == other.policy.closes
+            and first.policy.is_finally == other.policy.is_finally
         )
         if is_sure and not _are_serialized(first, other, groups) and not ordering.has_ordering(n, m):
             says = f"'{first.name}' may stage another file to {to} at the same time; use different destinations"
@@ -153,7 +153,7 @@ def _find_embedded_conflicts(
         for n, m in candidates:
             first, other, pairs = tasks[n], tasks[m], pairs + 1
             is_safe = (
-                first.policy.closes != other.policy.closes
+                first.policy.is_finally != other.policy.is_finally
                 or are_mutually_exclusive(reachability[n], reachability[m])
                 or _are_serialized(first, other, groups)
                 or ordering.has_ordering(n, m)

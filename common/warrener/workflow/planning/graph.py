@@ -347,7 +347,7 @@ def build_edges(
         if producer not in numbers:
             message = f"there is no task '{format_name(producer)}'"
             problems.append(Problem((*task.task_path, "for_each", "made_by"), message, producer, numbers))
-    if task.policy.closes:
+    if task.policy.is_finally:
         referenced, states = (
             referenced.intersection(workflow.finally_tasks),
             states.intersection(workflow.finally_tasks),

@@ -211,16 +211,16 @@ class ItemPage(BaseModel):
 class ReadItemsSpec(KindSpec):
     """The spec of a dispatch that reads one page of an item file. Only the scheduler creates it.
 
-    `kept` and `kept_bytes` are the number and the size of the items on the previous pages.
+    `kept` and `item_bytes` are the number and the size of the items on the previous pages.
     """
 
     read: RelativePath
     is_json: bool = False
-    most: Count = MAX_ITEM_FILE_LINES
-    at: PageCursor = PageCursor()
-    kept: Count = 0
-    kept_bytes: Count = 0
-    is_whole: bool = False
+    max_items: Count = MAX_ITEM_FILE_LINES
+    cursor: PageCursor = PageCursor()
+    item_count: Count = 0
+    item_bytes: Count = 0
+    is_complete: bool = False
     """Whether the last page has been stored."""
 
 

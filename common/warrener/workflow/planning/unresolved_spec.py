@@ -84,7 +84,7 @@ def build_unresolved_spec(
     """
     plan, references, params = task.plan, task.references, context["params"]
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
-    uses_run_status = plan.policy.closes and (references.is_deferred or "made_by" in extra.get("for_each", ()))
+    uses_run_status = plan.policy.is_finally and (references.is_deferred or "made_by" in extra.get("for_each", ()))
     return {
         "template": dict(plan.section),
         "task": plan.name,

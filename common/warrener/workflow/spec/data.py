@@ -140,7 +140,7 @@ class EventConditionSpec(ConditionSpec):
     event: Annotated[tuple[TopicName, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
     key: ShortText | None = None
     match: ShortText | None = None
-    look_back: RetainedDuration = timedelta(hours=1)
+    lookback: RetainedDuration = timedelta(hours=1)
     first: int | None = Field(default=None, ge=1, le=100, strict=True)
 
     @model_validator(mode="after")

@@ -401,7 +401,7 @@ class AfterHookSpec(HookSpec):
 
     always: bool = Field(default=False, strict=True)
     """Whether the command also runs if `before` has failed."""
-    decides: bool = Field(default=False, strict=True)
+    sets_result: bool = Field(default=False, strict=True)
     """Whether the command's exit code becomes the attempt's exit code, regardless of the main command's result."""
     timeout: PositiveDuration = timedelta(seconds=DEFAULT_AFTER_TIMEOUT_S)
 
@@ -411,7 +411,7 @@ class CheckpointSpec(KindSpec):
 
     signal: Literal["USR1", "USR2", "INT", "TERM", "HUP"] = "USR1"
     """The signal that requests the main command to save its state."""
-    grace: PositiveDuration = timedelta(minutes=1)
+    stop_grace_period: PositiveDuration = timedelta(minutes=1)
     """How long the job may take to save its state after its timeout has expired."""
     every: PositiveDuration | None = None
     exit: int | None = Field(default=None, ge=1, le=255, strict=True)
@@ -447,7 +447,7 @@ class JobSpec(KindSpec):
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
     """The command and its arguments. With `program`, it holds the application's name until the run is planned."""
-    program: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
+    application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments for `program`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
@@ -488,9 +488,9 @@ class JobSpec(KindSpec):
 
     @model_validator(mode="after")
     def _validate_single_command(self) -> Self:
-        if self.program is not None and self.argv != (self.program,):
+        if self.application is not None and self.argv != (self.application,):
             raise ValueError("has both program and a command (argv or shell); keep one of them")
-        if self.program is None and self.args:
+        if self.application is None and self.args:
             raise ValueError("args requires program; otherwise put the arguments in argv")
         return self
 

@@ -135,49 +135,49 @@ class TaskPolicy(BaseModel):
     """The maximum run time of one attempt."""
     lease_s: float | None = None
     """The maximum time that an attempt may go without a heartbeat."""
-    grace_s: float | None = None
-    """The start timeout, counted from `grace_from`. The task expires if it has not started by then."""
-    grace_from: StartTimeoutBase = "ready"
+    start_timeout_s: float | None = None
+    """The start timeout, counted from `start_timeout_from`. The task expires if it has not started by then."""
+    start_timeout_from: StartTimeoutBase = "ready"
     deadline_at: str | None = None
     """The time of day at which the result is due, followed by its time zone unless that is UTC."""
     deadline_s: float | None = None
     """When the result is due, counted from the start of the run. It affects only the order of ready tasks."""
-    expect_s: float | None = None
+    expected_duration_s: float | None = None
     """The expected run time. It affects only the order of ready tasks. If None, it is estimated from earlier runs."""
     retry: RetryPolicy = RetryPolicy()
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
     run_site: str = ""
     """The site that the workflow specifies for its run directory."""
-    portable: bool = False
+    allows_cross_site: bool = False
     """Whether the job may run at another site than its run. It must declare its files, and a site or target."""
     once: bool = False
     """Whether a call must be claimed before it starts. Env, stage and job tasks are always claimed."""
     join: JoinMode = JoinMode.ALL_SUCCEEDED
     """Which outcomes of its dependencies allow the task to run."""
-    recovers: bool = False
+    handles_failure: bool = False
     """Whether the success of this task compensates for the upstream failures that it handles."""
     allow_failure: bool = False
     """Whether the run can succeed even if this task fails."""
-    closes: bool = False
+    is_finally: bool = False
     """Whether this is a `finally` task, which starts after all other tasks have finished."""
-    cleans: bool = False
+    is_cleanup: bool = False
     """Whether this is a cleanup task. Only a second cancellation stops it."""
-    cleaned: bool = False
+    has_cleanup: bool = False
     """Whether a cleanup task waits for this task to finish."""
     outdated: bool = False
     """Whether the task started before its run was revised. The revision takes effect when the task runs again."""
     aborted: bool = False
     """Whether the task has aborted its run, and the abort is still in effect."""
-    outlives: bool = False
+    survives_worker: bool = False
     """Whether the attempt keeps running without its worker and without a lease, as a job in a batch system does."""
     repeats: bool = False
     """Whether the task has `repeat`, and so starts again after each success until it is done."""
     continue_exit: int | None = None
     """The exit code with which a job requests another attempt. It does not count as a failure."""
-    adds: bool = False
+    generates_tasks: bool = False
     """Whether the task's output contains additional tasks for its run."""
-    decides: bool = False
+    sets_result: bool = False
     """Whether the task's outcome determines the outcome of the run."""
     outer_workflows: tuple[str, ...] = ()
     """The workflows that enclose the task's run. Pausing any of them also pauses this task."""
@@ -192,15 +192,15 @@ class TaskPolicy(BaseModel):
     task_class: str = ""
     retry_class: str | None = None
     """For a sub-workflow task, the `retry_class` of its child run."""
-    within: QueueOrder = "path"
+    queue_order: QueueOrder = "path"
     """How the task's class orders tasks that have the same priority and deadline."""
     requires: RequirementList = ()
     prefer: PreferenceList = ()
     spread: SpreadSpec | None = None
     together: AffinitySpec | None = None
-    dispatched: bool = False
+    uses_events: bool = False
     """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
-    own: Urgency | None = None
+    base_urgency: Urgency | None = None
     """The task's own urgency, which is saved here while it inherits a higher one."""
 
     @property
@@ -243,7 +243,7 @@ def is_teardown(policy: str) -> bool:
 def may_use_events(policy: str) -> bool:
     """Return whether the event processor may hold state for a task. This is assumed if the policy is corrupt."""
     try:
-        return "dispatched" in policy or parse_policy(policy).dispatched
+        return "dispatched" in policy or parse_policy(policy).uses_events
     except ValueError:
         return True
 

@@ -116,9 +116,9 @@ class ScheduleSpec(SpecModel):
     zone: str = "UTC"
     days: DayFields | None = None
     clock: DstSpec = DstSpec()
-    closed: _StringList = Field(default=(), alias="except", max_length=MAX_DATES)
+    excluded: _StringList = Field(default=(), alias="except", max_length=MAX_DATES)
     shift: Literal["skip", "next", "previous"] = "skip"
-    begins: str | None = Field(default=None, alias="from")
+    start: str | None = Field(default=None, alias="from")
     until: str | None = None
     misfire: MisfirePolicy = "latest"
     late: _WholeSeconds = timedelta(minutes=5)
@@ -143,7 +143,7 @@ _MINUTES_PER_DAY = 24 * 60
 
 def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[Problem]) -> DaySet:
     """Return the days that `except` excludes. Calendars that it does not refer to are validated too."""
-    named, calendars = fields.schedule.closed, fields.calendars
+    named, calendars = fields.schedule.excluded, fields.calendars
     entries: dict[JsonPath, str] = {
         ("schedule", "except", n): entry for n, entry in enumerate(named) if entry not in calendars
     }
@@ -292,7 +292,7 @@ class _ScheduleParser:
         with self._catch_errors("zone"):
             self._zone = get_timezone(self._fields.zone)
         self._excluded_days = parse_excluded_days(fields, self.problems)
-        self._starts_at = self._parse_time(self._fields.begins, "from")
+        self._starts_at = self._parse_time(self._fields.start, "from")
 
     def parse(self) -> Schedule:
         fields = self._fields

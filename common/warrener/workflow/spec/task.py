@@ -128,14 +128,14 @@ class TaskDefaultsSpec(SpecModel):
     """The task fields that can also be set in the workflow's `defaults`."""
 
     priority: int = Field(default=DEFAULT_PRIORITY, ge=0, le=9, strict=True)
-    weight: int = Field(default=1, ge=1, le=10_000, strict=True)
+    slots: int = Field(default=1, ge=1, le=10_000, strict=True)
     timeout: PositiveDuration | None = None
     lease: LeaseDuration | None = None
-    grace: Duration | None = None
-    grace_from: StartTimeoutBase = "ready"
+    start_timeout: Duration | None = None
+    start_timeout_from: StartTimeoutBase = "ready"
     deadline: Duration | None = None
     deadline_at: Annotated[str, AfterValidator(validate_wall_time)] | None = None
-    expect: Duration | None = None
+    expected_duration: Duration | None = None
     retry: RetryPolicy = RetryPolicy()
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
@@ -179,7 +179,7 @@ class TaskFieldsSpec(TaskDefaultsSpec):
     site: SiteName = ""
     join: JoinMode = JoinMode.ALL_SUCCEEDED
     when: WhenCondition = True
-    recovers: bool = Field(default=False, strict=True)
+    handles_failure: bool = Field(default=False, strict=True)
     allow_failure: bool = Field(default=False, strict=True)
     for_each: Any = None
     awaits: Any = None
@@ -189,8 +189,8 @@ class TaskFieldsSpec(TaskDefaultsSpec):
     delay: Duration | None = None
     approve: ApprovalField = None
     abort_on: AbortOnSpec | None = None
-    decides: bool = Field(default=False, strict=True)
-    adds: bool = Field(default=False, strict=True)
+    sets_result: bool = Field(default=False, strict=True)
+    generates_tasks: bool = Field(default=False, strict=True)
     added_by: str | None = None
     repeat: RepeatSpec | None = None
     cleanup: CleanupSpec | None = None
@@ -200,7 +200,7 @@ class TaskFieldsSpec(TaskDefaultsSpec):
     stage: Any = None
     job: Any = None
     call: Any = None
-    framework: Any = None
+    external: Any = None
     switch: Any = None
     workflow: Any = None
     params: dict[str, Any] | None = None
@@ -360,7 +360,7 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
             "limits",
             f"{message}; remove keep, or limit the number of child runs with a group or for_each.max_parallel",
         )
-    if task.adds:
+    if task.generates_tasks:
         yield "adds", f"the output of a sub-workflow cannot add tasks; {advice}"
     if task.abort_on is not None:
         yield "abort_on", f"a sub-workflow has no exit code; {advice}"

@@ -258,7 +258,7 @@ class TaskParser:
                 len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups
             ):  # A task with its own implicit group cannot be shared.
                 self._task_cache[text] = shared
-        if shared.policy.recovers and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
+        if shared.policy.handles_failure and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
             text = "recovers: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
             self.problems.append(Problem(path, text))
         for other in shared.policy.together.tasks if shared.policy.together else ():
@@ -278,7 +278,10 @@ class TaskParser:
         if len(followed) > 1:
             message = "only one dependency can have each"
         elif (
-            task.for_each is not None or task.kind in _SINGLE_SHOT_KINDS or task.repeat is not None or task.policy.adds
+            task.for_each is not None
+            or task.kind in _SINGLE_SHOT_KINDS
+            or task.repeat is not None
+            or task.policy.generates_tasks
         ):
             message = (
                 f"the task runs for each item of '{name}', so it cannot have for_each, repeat or adds, or be a switch"
@@ -372,7 +375,7 @@ class TaskParser:
             spec,
             (),
             task.priority,
-            task.weight,
+            task.slots,
             policy,
             when,
             for_each,
@@ -467,15 +470,15 @@ def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -
     """Yield each field that conflicts with another field of the task, with an error message."""
     if task.site and kind not in SITE_BOUND_KINDS:
         yield "site", "allowed only for env, stage and job tasks; a sub-workflow sets its site at its own top level"
-    if task.decides and not is_finally:
+    if task.sets_result and not is_finally:
         yield "decides", "only a finally task can decide the outcome of the run"
     if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
         yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} runs only once; put for_each on a downstream task"
     if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
         yield "repeat", "allowed only for env, stage, job, call and workflow tasks, and not together with for_each"
-    if task.adds and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
+    if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
         yield "adds", "cannot be combined with for_each, repeat, a switch or an approval task"
-    if task.adds and kind is TaskKind.WORKFLOW:
+    if task.generates_tasks and kind is TaskKind.WORKFLOW:
         yield "adds", "a sub-workflow task cannot add tasks; use a downstream task"
     if task.abort_on is not None and kind is TaskKind.WORKFLOW:
         yield "abort_on", "a sub-workflow task has no exit code; abort from a downstream task with on: failed"
@@ -499,25 +502,25 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
     return TaskPolicy(
         timeout_s=_to_seconds(task.timeout),
         lease_s=_to_seconds(task.lease),
-        grace_s=_to_seconds(task.grace),
+        start_timeout_s=_to_seconds(task.start_timeout),
         deadline_s=_to_seconds(task.deadline),
-        grace_from=task.grace_from,
+        start_timeout_from=task.start_timeout_from,
         deadline_at=task.deadline_at,
-        expect_s=_to_seconds(task.expect),
+        expected_duration_s=_to_seconds(task.expected_duration),
         retry=task.retry,
         on_lost=task.on_lost,
         on_site_lost=task.on_site_lost,
-        portable=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
+        allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
         once=spec.get("once") is True,
         join=JoinMode.NONE_FAILED if task.cleanup else task.join,
-        recovers=task.recovers,
+        handles_failure=task.handles_failure,
         allow_failure=task.allow_failure,
-        closes=is_finally,
-        cleans=task.cleanup is not None,
+        is_finally=is_finally,
+        is_cleanup=task.cleanup is not None,
         repeats=task.repeat is not None,
-        adds=task.adds,
+        generates_tasks=task.generates_tasks,
         continue_exit=_get_continue_exit_code(spec),
-        decides=task.decides,
+        sets_result=task.sets_result,
         delay_s=_to_seconds(task.delay),
         abort_on=task.abort_on,
         approve=task.approve,

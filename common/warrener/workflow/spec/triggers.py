@@ -124,7 +124,7 @@ class EventActionSpec(SpecModel):
     logical_time: ShortText | None = None
     signal: TopicName | None = None
     key: ShortText | None = None
-    framework: NameText | None = None
+    external: NameText | None = None
 
     @field_validator("announce", mode="before")
     @classmethod

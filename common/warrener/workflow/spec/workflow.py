@@ -110,7 +110,7 @@ class WorkflowFieldsSpec(SpecModel):
     calendars: dict[str, Any] = Field(default={})
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
-    closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
+    finally_tasks: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
     on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
     workflows: dict[str, Any] = Field(default={}, max_length=MAX_SUB_WORKFLOWS)
     max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
@@ -148,17 +148,17 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
         problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow can have at most {MAX_TASKS}"))
         return None
     params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
-    for n, name in enumerate(header.closing):
+    for n, name in enumerate(header.finally_tasks):
         if name not in header.tasks:
             problems.append(Problem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
     groups = {name: group.max for name, group in header.groups.items()}
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
     defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
-    parser = TaskParser(defaults, header.tasks, problems, frozenset(header.closing), groups, inherited)
+    parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
     tasks = assign_sites(tuple(parser.parse(name) for name in header.tasks), header.site, header.tasks, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
-    if sum(task.policy.adds for task in tasks) > MAX_GENERATOR_TASKS:
+    if sum(task.policy.generates_tasks for task in tasks) > MAX_GENERATOR_TASKS:
         message = (
             f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
         )
@@ -172,7 +172,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
     on_failure = None if header.on_failure == "continue" else header.on_failure
     groups = groups | parser.map_groups
     return WorkflowSpec(
-        header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
+        header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency
     )
 
 
@@ -193,11 +193,11 @@ def _apply_workflow_settings(
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
     """Append the workflow's wait conditions to those of a task, if it is a root task."""
-    if task.needs or task.policy.closes or task.cleanup_of is not None:
+    if task.needs or task.policy.is_finally or task.cleanup_of is not None:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
     return replace(
-        task, section=dict(task.section), data=data, policy=task.policy.model_copy(update={"dispatched": True})
+        task, section=dict(task.section), data=data, policy=task.policy.model_copy(update={"uses_events": True})
     )
 
 

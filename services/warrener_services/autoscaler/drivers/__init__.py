@@ -19,7 +19,7 @@ def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver
     Raises:
         InvalidSettingsError: If workers could not start with this configuration.
     """
-    drain_timeout_s = pool.patience.total_seconds()
+    drain_timeout_s = pool.drain_timeout.total_seconds()
     if pool.compose is not None:
         return ComposeDriver(name, pool.compose, drain_timeout_s=drain_timeout_s)
     if pool.command is not None:

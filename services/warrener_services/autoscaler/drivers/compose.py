@@ -121,7 +121,7 @@ class ComposeDriver:
 
     async def _run_compose(self, *args: str) -> str:
         return await run_command(
-            [*self._config.compose, *args], timeout_s=_COMMAND_TIMEOUT_S, directory=self._config.folder
+            [*self._config.compose, *args], timeout_s=_COMMAND_TIMEOUT_S, directory=self._config.directory
         )
 
     async def _run_docker(self, *args: str) -> str:

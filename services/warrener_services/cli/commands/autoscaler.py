@@ -87,7 +87,7 @@ def check(
     from warrener_services.autoscaler.config import read_autoscaler_config
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
-    path = file or Settings.read().elastic
+    path = file or Settings.read().autoscaler
     if path is None:
         raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_ELASTIC")
     rules = read_autoscaler_config(path)

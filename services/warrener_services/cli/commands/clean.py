@@ -85,8 +85,8 @@ def clean_site(
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
-    is_remote = on_target and bool(settings.jobs_at)
-    where = settings.jobs_at if is_remote else str(settings.site_dir)
+    is_remote = on_target and bool(settings.target_url)
+    where = settings.target_url if is_remote else str(settings.site_dir)
     with _open_cleaner(settings, is_remote=is_remote) as cleaner:
         try:
             free_bytes = cleaner.get_free_bytes()

@@ -158,7 +158,7 @@ def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, 
     return (
         "" if fields.priority is None else str(fields.priority),
         str(max_priority),
-        "" if fields.grace is None else format_duration(fields.grace.total_seconds()),
+        "" if fields.start_timeout is None else format_duration(fields.start_timeout.total_seconds()),
         "" if fields.retry is None else str(fields.retry.count),
         ", ".join([*slots, *(flag for flag in ("strict", "lend") if getattr(reserve, flag, False))]),
         "all" if allow is None else ", ".join(sorted(allow.owners | allow.projects)) or "by rules only",

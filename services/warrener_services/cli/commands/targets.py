@@ -274,7 +274,7 @@ def _list_target_names(targets_config: TargetsConfig) -> list[str]:
     """Return the names of the targets, including `here` if an application is defined for it."""
     return list(
         dict.fromkeys(
-            [*targets_config.targets, *(name for places in targets_config.programs.values() for name in places)]
+            [*targets_config.targets, *(name for places in targets_config.applications.values() for name in places)]
         )
     )
 
@@ -290,4 +290,4 @@ def _format_options(targets_config: TargetsConfig, name: str) -> str:
 
 
 def _format_applications(targets_config: TargetsConfig, name: str) -> str:
-    return ", ".join(application for application, places in targets_config.programs.items() if name in places)
+    return ", ".join(application for application, places in targets_config.applications.items() if name in places)

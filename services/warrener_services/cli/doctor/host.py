@@ -313,7 +313,7 @@ def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
 
 
 def _format_retention(settings: Settings) -> str:
-    when = settings.keep_folders or "30 days, once the disk is nearly full"
+    when = settings.run_dir_retention or "30 days, once the disk is nearly full"
     return (
         f"unneeded directories are removed after {when} (WARRENER_KEEP_FOLDERS, "
         "unless overridden in `warrener config list`)"

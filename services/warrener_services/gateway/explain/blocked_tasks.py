@@ -147,7 +147,7 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
             else ""
         )
     policy = parse_policy(task.policy)
-    if policy.cleans:
+    if policy.is_cleanup:
         return f"It is a cleanup task and is waiting for {_format_task_states(missing)} to finish."
     if policy.join is JoinMode.ANY and len(missing) > 1:
         return (

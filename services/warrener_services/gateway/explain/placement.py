@@ -330,7 +330,9 @@ class PlacementExplainer:
 
     def _estimate_max_duration_s(self, row: TaskRow) -> float:
         policy = parse_policy(row.policy)
-        usual_s = policy.expect_s or self.get_mean_durations_s(row.workflow).get(row.name.partition("[")[0], math.inf)
+        usual_s = policy.expected_duration_s or self.get_mean_durations_s(row.workflow).get(
+            row.name.partition("[")[0], math.inf
+        )
         return policy.timeout_s or estimate_p95_duration_s(usual_s)
 
     def _load_mean_durations_s(self, workflow: str) -> Mapping[str, float]:

@@ -97,13 +97,13 @@ def build_plan_view(
 
 def _describe_external_waits(task: TaskPlan, *fields: str) -> list[str]:
     """Describe how a task's timing depends on events outside its run."""
-    data = {**task.section.get("data", {}), **task.section.get("item_data", {})} if task.policy.dispatched else {}
+    data = {**task.section.get("data", {}), **task.section.get("item_data", {})} if task.policy.uses_events else {}
     return [f"{task.name} {_EXTERNAL_WAIT_TEXT[field]}" for field in fields if field in data]
 
 
 def _estimate_duration_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
-    if task.policy.expect_s is not None:
-        return task.policy.expect_s
+    if task.policy.expected_duration_s is not None:
+        return task.policy.expected_duration_s
     return 0.0 if task.kind is TaskKind.SWITCH else means_s.get(task.name, math.inf)
 
 

@@ -284,7 +284,7 @@ def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerVie
     return (
         policy.on_site_lost != "wait"
         and bool(site)
-        and (task.lane in SITE_BOUND_QUEUES or policy.portable)
+        and (task.lane in SITE_BOUND_QUEUES or policy.allows_cross_site)
         and not has_live_worker
     )
 
@@ -328,7 +328,9 @@ def _explain_queue_position(task: TaskRow) -> str:
         factors.append("its deadline")
     if task.minus_path_s:
         factors.append(f"its age, an estimated {_format_rough_duration(-task.minus_path_s)} left on its critical path")
-    factors += ["urgency inherited from the tasks waiting for it"] * (parse_policy(task.policy).own is not None)
+    factors += ["urgency inherited from the tasks waiting for it"] * (
+        parse_policy(task.policy).base_urgency is not None
+    )
     return f"it will start in queue order ({', '.join(factors)})"
 
 
@@ -379,7 +381,7 @@ def _format_ready_since(task: TaskRow, now: datetime) -> str:
 
 
 def _format_start_deadline(task: TaskRow, now: datetime) -> str:
-    has_grace = parse_policy(task.policy).grace_s is not None and not task.attempt
+    has_grace = parse_policy(task.policy).start_timeout_s is not None and not task.attempt
     return f" (it expires at {format_time(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
@@ -389,7 +391,9 @@ def _format_start_deadline(task: TaskRow, now: datetime) -> str:
 def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
     then = "will be dispatched again" + (
-        "" if parse_policy(task.policy).grace_s is None else ", or expire if its start timeout (`grace`) has passed"
+        ""
+        if parse_policy(task.policy).start_timeout_s is None
+        else ", or expire if its start timeout (`grace`) has passed"
     )
     requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
     return (
@@ -431,7 +435,7 @@ def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
 
 def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
     policy = parse_policy(task.policy)
-    if policy.on_lost == "retry" and policy.outlives:
+    if policy.on_lost == "retry" and policy.survives_worker:
         last_heartbeat_at = next((worker.heard_at for worker in workers if worker.name == task.worker), None)
         silence = f" since {format_since(last_heartbeat_at, now)}" if last_heartbeat_at else ""
         return (

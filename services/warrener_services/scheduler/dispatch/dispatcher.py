@@ -152,7 +152,7 @@ class _QueueDispatcher:
         if not owed and not (fronts and has_credit):
             return False
         ready_queue = min(owed or fronts, key=itemgetter(0))[1]
-        leading, period = ready_queue.scheduling_key.tier, self._state.scheduling.policy.floor
+        leading, period = ready_queue.scheduling_key.tier, self._state.scheduling.policy.low_priority_share
         waiting = {entry.scheduling_key.tier for _, entry in fronts}
         if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.scheduling_key.task_class].strict):
             return self._serve_queue(ready_queue)
@@ -328,7 +328,7 @@ class _QueueDispatcher:
         queue.
         """
         credit = self._budget.credit
-        if row.due_at is not None and parse_policy(row.policy).grace_s is not None:
+        if row.due_at is not None and parse_policy(row.policy).start_timeout_s is not None:
             return credit.free
         return credit.long if seconds is not None and seconds >= _LONG_S else credit.total
 

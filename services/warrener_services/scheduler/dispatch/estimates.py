@@ -28,7 +28,7 @@ def get_longest_paths(tick: Tick, plan: RunPlan) -> Sequence[float]:
     cached = state.paths.get(plan.digest)
     if cached is not None and cached.version in (None, state.history.get_version(plan.name)):
         return cached.seconds
-    uses_history = any(task.policy.expect_s is None for task in plan.tasks)
+    uses_history = any(task.policy.expected_duration_s is None for task in plan.tasks)
     if uses_history and not state.history.is_loaded(plan.name):
         state.history.load(plan.name, tick.tx.run_times.get_means(plan.name, MAX_TASKS_PER_WORKFLOW))
     seconds = compute_upward_ranks([task.needs for task in plan.tasks], _list_expected_s(plan, state.history))
@@ -46,7 +46,9 @@ def preload_run_times(tick: Tick, workflows: Iterable[str]) -> None:
 
 def _list_expected_s(plan: RunPlan, history: RunTimeHistory) -> list[float]:
     found = (
-        history.get_expected_s(plan.name, task.name) if task.policy.expect_s is None else task.policy.expect_s
+        history.get_expected_s(plan.name, task.name)
+        if task.policy.expected_duration_s is None
+        else task.policy.expected_duration_s
         for task in plan.tasks
     )
     return [DEFAULT_DURATION_S if seconds is None else seconds for seconds in found]
@@ -62,7 +64,7 @@ def _cache_paths(state: SchedulerState, plan: RunPlan, paths: CriticalPaths) -> 
 
 def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
     """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
-    declared_s = parse_policy(row.policy).expect_s
+    declared_s = parse_policy(row.policy).expected_duration_s
     return history.get_expected_s(row.workflow, _get_history_name(row)) if declared_s is None else declared_s
 
 
@@ -81,7 +83,11 @@ def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     A declared `expect` without a timeout counts as infinite, because nothing enforces it.
     """
     policy = parse_policy(row.policy)
-    return math.inf if policy.timeout_s is None and policy.expect_s is not None else get_max_duration_s(history, row)
+    return (
+        math.inf
+        if policy.timeout_s is None and policy.expected_duration_s is not None
+        else get_max_duration_s(history, row)
+    )
 
 
 def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporter: str) -> None:
@@ -94,7 +100,7 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
         task = row.workflow, _get_history_name(row)
         state.fleet.speeds.record(row.kind, worker.host, task, seconds, get_expected_s(state.history, row))
         seconds *= worker.speed
-    if parse_policy(row.policy).expect_s is None:
+    if parse_policy(row.policy).expected_duration_s is None:
         state.history.record(row.workflow, _get_history_name(row), seconds)
 
 

@@ -290,7 +290,7 @@ class TaskPlacer:
     def _should_wait_for_locality(self, row: TaskRow, extra_cost_ms: int) -> bool:
         """Return whether a task should wait for a cheaper worker. It waits for at most half of its start timeout."""
         now, max_wait_s = self._tick.now, self._state.scheduling.policy.locality_wait.total_seconds()
-        if (grace_s := parse_policy(row.policy).grace_s) is not None:
+        if (grace_s := parse_policy(row.policy).start_timeout_s) is not None:
             max_wait_s = min(max_wait_s, grace_s / 2)
         remaining_s = get_locality_wait_s(extra_cost_ms, abs(now - (row.ready_at or now)).total_seconds(), max_wait_s)
         self._state.schedule_poll(now + timedelta(seconds=max(remaining_s, 0.05)) if remaining_s else None)

@@ -272,7 +272,7 @@ def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
     """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
     ref = run.parent_task
     row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return NEVER if row is None else (parse_policy(row.policy).own or row).deadline_at
+    return NEVER if row is None else (parse_policy(row.policy).base_urgency or row).deadline_at
 
 
 def write_new_run_chunk(tick: Tick, run: RunRow, chunk: PlanChunk | RejectedPlan) -> bool:

@@ -189,7 +189,7 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
     if _persist_extended_lease(tick, row) or _postpone_for_broker_outage(tick, row):
         return
     policy = parse_policy(row.policy)
-    if policy.on_lost == "retry" and not policy.outlives:
+    if policy.on_lost == "retry" and not policy.survives_worker:
         record_silence(tick, row.attempt_ref)
         if not is_holder_dead(tick, row) or not record_worker_crash(tick, row):
             requeue(tick, row)

@@ -85,7 +85,7 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
 def _get_child_priority(tick: Tick, row: TaskRow) -> int | None:
     """Return the priority for a task's child run, or None if the child's tasks keep their own priorities."""
     parent = tick.runs.read_many({row.run})[row.run]
-    priority = (parse_policy(row.policy).own or row).priority
+    priority = (parse_policy(row.policy).base_urgency or row).priority
     return None if parent.priority is None and priority == DEFAULT_PRIORITY else priority
 
 
@@ -202,7 +202,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message} (limit: {MAX_TOTAL_TASKS:,})")
     tick.runs.save_definition(definition)
     tick.runs.add(child)
-    if parse_policy(row.policy).own is not None:
+    if parse_policy(row.policy).base_urgency is not None:
         tick.changes.forwarded_commands.append(NewRunCommand(child.id, "lend", tick.now))
     # This comes first, because the child's tasks share the slot that the parent task takes.
     _defer_to_child(tick, row, child)

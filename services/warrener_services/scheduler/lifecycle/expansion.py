@@ -121,8 +121,8 @@ def plan_in_chunks(inputs: ExpansionInput) -> Iterator[PlanChunk]:
     missing = [n for n in _iter_reverse_topological(needs, followers) if n not in inputs.existing]
     # Write `finally` tasks first, because they must exist when all other tasks have finished. Write tasks that generate
     # tasks, and their upstream tasks, last, because the run must be complete before it can be extended.
-    late = find_downstream((task.n for task in plan.tasks if task.policy.adds), needs.__getitem__)
-    missing.sort(key=lambda n: (not plan.tasks[n].policy.closes, n in late))
+    late = find_downstream((task.n for task in plan.tasks if task.policy.generates_tasks), needs.__getitem__)
+    missing.sort(key=lambda n: (not plan.tasks[n].policy.is_finally, n in late))
     end = 0
     while True:
         start, rows, size = end, 0, 0
@@ -167,7 +167,11 @@ def _iter_reverse_topological(needs: Sequence[Sequence[int]], followers: Sequenc
 
 
 def _get_expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
-    return means_s.get(task.name, DEFAULT_DURATION_S) if task.policy.expect_s is None else task.policy.expect_s
+    return (
+        means_s.get(task.name, DEFAULT_DURATION_S)
+        if task.policy.expected_duration_s is None
+        else task.policy.expected_duration_s
+    )
 
 
 def build_task_row(
@@ -181,8 +185,8 @@ def build_task_row(
     if task.policy.deadline_at is not None:
         latest_deadline = min(latest_deadline, get_next_wall_time(task.policy.deadline_at, run.counts_from or now))
     # Give all tasks the same path length. With `lifo`, a later run gets a slightly longer one, so it sorts first.
-    if task.policy.within != "path":
-        path_s = DEFAULT_DURATION_S + (task.policy.within == "lifo") * run.accepted_at.timestamp() * 1e-11
+    if task.policy.queue_order != "path":
+        path_s = DEFAULT_DURATION_S + (task.policy.queue_order == "lifo") * run.accepted_at.timestamp() * 1e-11
     return TaskRow(
         run=run.id,
         n=task.n,
@@ -201,7 +205,7 @@ def build_task_row(
         else min(latest_deadline, (run.counts_from or now) + timedelta(seconds=deadline_s)),
         fanout=fanout,
         state=TaskState.WAITING,
-        unmet=len(task.needs) + task.policy.closes,
+        unmet=len(task.needs) + task.policy.is_finally,
         level=get_initial_level(task.priority),
         minus_path_s=-path_s,
         project=run.project,

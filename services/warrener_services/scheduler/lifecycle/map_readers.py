@@ -56,8 +56,8 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     policy = TaskPolicy(
         allow_failure=True,
         repeats=True,
-        closes=item_policy.closes,
-        cleans=item_policy.cleans,
+        is_finally=item_policy.is_finally,
+        is_cleanup=item_policy.is_cleanup,
         on_site_lost=item_policy.on_site_lost,
     )
     row = TaskRow(
@@ -97,7 +97,7 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemsSpec
             context, RenderBudget(tick.new_evaluation_budget(), _MAX_PATH_LENGTH)
         )
         max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", 1_000) * fields.get("batch", 1))
-        return ReadItemsSpec(read=path, is_json=field == "json_lines", most=max_lines)
+        return ReadItemsSpec(read=path, is_json=field == "json_lines", max_items=max_lines)
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem
     except ValidationError as error:
@@ -116,14 +116,16 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     except ValueError as error:
         tick.transition(row, Transition.FAIL, cause=FailureCause.ERROR, message=f"{format_name(before.read)}: {error}")
         return
-    tick.changes.new_items.append(MapItemsRow(row.run, row.n, before.kept, items))
-    if after.is_whole:
-        tick.transition(row, Transition.SUCCEED, output=dump_json({"lines": after.kept}), cause=None, message=None)
+    tick.changes.new_items.append(MapItemsRow(row.run, row.n, before.item_count, items))
+    if after.is_complete:
+        tick.transition(
+            row, Transition.SUCCEED, output=dump_json({"lines": after.item_count}), cause=None, message=None
+        )
     else:
-        tick.record_attempt(row, Transition.REPEAT, None, f"{after.kept:,} lines read so far")
+        tick.record_attempt(row, Transition.REPEAT, None, f"{after.item_count:,} lines read so far")
         tick.transition(row, Transition.REPEAT, due_at=None, cause=None, message=None)
     tick.replace_spec(row, dump_json(after.to_payload()), templated=False)
-    if not after.is_whole:
+    if not after.is_complete:
         tick.make_ready(row, Transition.NEEDS_MET)
 
 
@@ -140,13 +142,21 @@ def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec
     if page is None or (page.next is not None and not page.items):
         raise ValueError("the worker did not return a valid list of lines; check that worker's log")
     items = dump_json(page.items)
-    line_count, stored_bytes = request.kept + len(page.items), request.kept_bytes + max(len(items), _MIN_PAGE_BYTES)
-    if line_count > request.most:
-        advice = "raise max_items if this is intended" if request.most < MAX_ITEM_FILE_LINES else "split the file"
-        raise ValueError(f"the file has more than {request.most:,} lines; {advice}")
+    line_count, stored_bytes = (
+        request.item_count + len(page.items),
+        request.item_bytes + max(len(items), _MIN_PAGE_BYTES),
+    )
+    if line_count > request.max_items:
+        advice = "raise max_items if this is intended" if request.max_items < MAX_ITEM_FILE_LINES else "split the file"
+        raise ValueError(f"the file has more than {request.max_items:,} lines; {advice}")
     if stored_bytes > _MAX_STORED_BYTES:
         raise ValueError(f"the file's items exceed {_MAX_STORED_BYTES:,} bytes as JSON; split the file")
-    new = {"at": page.next or request.at, "kept": line_count, "kept_bytes": stored_bytes, "is_whole": page.next is None}
+    new = {
+        "at": page.next or request.cursor,
+        "kept": line_count,
+        "kept_bytes": stored_bytes,
+        "is_whole": page.next is None,
+    }
     return request.model_copy(update=new), items
 
 
@@ -157,11 +167,11 @@ def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
         TaskFailedError: If the reader did not read the whole file.
     """
     request = ReadItemsSpec.model_validate_json(reader.section)
-    if not request.is_whole:
+    if not request.is_complete:
         raise TaskFailedError(
             FailureCause.ERROR, f"its items cannot be read: {reader.message or f'{reader.name} was stopped'}"
         )
-    tick.evaluation_cost += _COST_PER_LINE * request.kept + _COST_PER_BYTE * request.kept_bytes
+    tick.evaluation_cost += _COST_PER_LINE * request.item_count + _COST_PER_BYTE * request.item_bytes
     pages = (
         tick.tx.maps.get_item_chunk(reader.ref, first) for first in sorted(tick.tx.maps.list_chunk_starts(reader.ref))
     )

@@ -461,7 +461,9 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
 def get_item_policy(map_task: TaskRow) -> str:
     """Return the policy for a map's items. Items may fail without failing the run, because only the map counts."""
     policy = parse_policy(map_task.policy).model_copy(update={"allow_failure": True})
-    return policy.model_dump_json(exclude_defaults=True, exclude={"recovers", "join", "delay_s", "approve", "outdated"})
+    return policy.model_dump_json(
+        exclude_defaults=True, exclude={"handles_failure", "join", "delay_s", "approve", "outdated"}
+    )
 
 
 def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None = None) -> bool:

@@ -66,7 +66,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
 def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -> None:
     """Set a task's priority, deadline and critical path to the more urgent of its own and the inherited values."""
     policy, current = parse_policy(row.policy), Urgency(row.priority, row.deadline_at, -row.minus_path_s)
-    own = policy.own or current
+    own = policy.base_urgency or current
     effective = own if inherited is None else inherit_urgency(own, inherited)
     if effective == current:
         return
@@ -76,7 +76,7 @@ def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -
         deadline_at=effective.deadline_at,
         minus_path_s=-effective.path_s,
         level=get_aged_level(effective.priority, tick.now - (row.ready_at or tick.now)),
-        policy=policy.model_copy(update={"own": None if effective == own else own}).model_dump_json(
+        policy=policy.model_copy(update={"base_urgency": None if effective == own else own}).model_dump_json(
             exclude_defaults=True
         ),
     )

@@ -418,7 +418,7 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
     text = (
         dump_json(carry_over_wait(row, task.section))
-        if task.policy.dispatched and task.is_unresolved
+        if task.policy.uses_events and task.is_unresolved
         else task.spec_json
     )
     tick.replace_spec(row, text, templated=task.is_unresolved)

@@ -43,7 +43,7 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
     tick.transition(
         row,
         Transition.EXPIRE,
-        message=f"{reason} its start timeout of {parse_policy(row.policy).grace_s:g} s",
+        message=f"{reason} its start timeout of {parse_policy(row.policy).start_timeout_s:g} s",
         worker=None,
     )
     return True

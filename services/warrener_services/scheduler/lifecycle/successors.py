@@ -121,7 +121,7 @@ def _is_cancelled(row: TaskRow) -> bool:
 def _is_cancel_awaited(row: TaskRow) -> bool:
     """Return whether a cleanup task or a following map item may be waiting for a cancelled task."""
     try:
-        return row.parent is not None or parse_policy(row.policy).cleaned
+        return row.parent is not None or parse_policy(row.policy).has_cleanup
     except ValueError:
         return True  # The row is corrupt. Assume that it has a cleanup task, which would otherwise wait forever.
 

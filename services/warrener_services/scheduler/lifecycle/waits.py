@@ -104,7 +104,7 @@ def start_wait(
     ticket: str | None = None,
 ) -> None:
     """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
-    ticket, own = ticket or new_token(tick.config.rng), parse_policy(row.policy).own
+    ticket, own = ticket or new_token(tick.config.rng), parse_policy(row.policy).base_urgency
     priority, deadline_at, path_s = own or (row.priority, row.deadline_at, -row.minus_path_s)
     fields = {
         "run": row.run,

@@ -85,10 +85,10 @@ class RetentionPolicy:
             log.warning("cannot parse retention settings, keeping all runs; upgrade and restart this service")
             return cls(dead_letter_retention=MAX_DURATION)
         return cls(
-            effective.keep_runs,
+            effective.run_retention,
             archive if effective.old_runs == "archive" else None,
-            effective.keep_evidence,
-            effective.keep_archive,
+            effective.dead_letter_retention,
+            effective.archive_retention,
         )
 
 

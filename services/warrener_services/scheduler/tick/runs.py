@@ -114,18 +114,18 @@ class TickRuns:
     def get_start_deadline(self, row: TaskRow, ready_at: datetime) -> datetime | None:
         """Return a task's start deadline, or None if it has no start timeout or has already had a try."""
         policy = parse_policy(row.policy)
-        if policy.grace_s is None or row.tries:
+        if policy.start_timeout_s is None or row.tries:
             return None
         begins_at = ready_at
-        if policy.grace_from != "ready":
+        if policy.start_timeout_from != "ready":
             run = self.read_many({row.run})[row.run]
-            while policy.grace_from == "logical" and run.parent is not None:
+            while policy.start_timeout_from == "logical" and run.parent is not None:
                 if (outer := self.read_many({run.parent}).get(run.parent)) is None:
                     break
                 run = outer  # A child run uses the logical time of its top-level run.
             begins_at = run.counts_from or run.accepted_at
-            begins_at = max(begins_at, run.accepted_at) if policy.grace_from == "run" else begins_at
-        return begins_at + timedelta(seconds=policy.grace_s)
+            begins_at = max(begins_at, run.accepted_at) if policy.start_timeout_from == "run" else begins_at
+        return begins_at + timedelta(seconds=policy.start_timeout_s)
 
     # ── Creating and changing runs ───────────────────────────────────────────────────────────────────────────
 

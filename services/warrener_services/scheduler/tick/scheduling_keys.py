@@ -74,7 +74,7 @@ def _build_key_from_policy(text: str, priority: int, slots: int, has_deadline: b
     policy = parse_policy(text)
     placement = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
     requirements_digest = "" if placement == "{}" else hashlib.blake2b(placement.encode(), digest_size=8).hexdigest()
-    cross_site_flag = ("g" if policy.on_site_lost == "wait" else "G") if policy.portable else ""
+    cross_site_flag = ("g" if policy.on_site_lost == "wait" else "G") if policy.allows_cross_site else ""
     run = "*" if policy.spread or policy.together else ""
     return SchedulingKey(
         priority,

@@ -36,7 +36,7 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
     tmp_path: Path, name: str, value: str, stays: bool
 ) -> None:
     keeping = partial(
-        RetentionPolicy.from_settings, Settings(keep_runs=timedelta(days=30)), ArchiveWriter(tmp_path, "one")
+        RetentionPolicy.from_settings, Settings(run_retention=timedelta(days=30)), ArchiveWriter(tmp_path, "one")
     )
     with memory_store() as store:
         await store.migrate(shards=4)
@@ -56,7 +56,7 @@ async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeyp
 
     monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)
     keeping = partial(
-        RetentionPolicy.from_settings, Settings(keep_runs=timedelta(hours=1)), ArchiveWriter(tmp_path, "one")
+        RetentionPolicy.from_settings, Settings(run_retention=timedelta(hours=1)), ArchiveWriter(tmp_path, "one")
     )
     with memory_store() as store:
         await store.migrate(shards=4)

@@ -29,15 +29,7 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import read_regular_file
 from warrener.fs.site import SITE_ID_FILE
 from warrener.scheduling.alerts import to_single_line
-from warrener.targets.base import (
-    ActiveWorkerRecord,
-    Job,
-    JobFinished,
-    JobHandle,
-    JobLost,
-    JobPostponed,
-    Target,
-)
+from warrener.targets.base import ActiveWorkerRecord, Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
 from warrener.targets.remote.diagnostics import HostDiagnostics
 from warrener.worker.failover import ActiveWorkerState
 from warrener.workflow.spec.kinds import SetupSpec
@@ -118,7 +110,7 @@ async def check_applications(
             if result.code == 0
             else fault("init", format_command_error(result), remedy)
         )
-    for application, places in targets_config.programs.items():
+    for application, places in targets_config.applications.items():
         if (installed := places.get(name)) is not None:
             setup = SetupSpec(init=target.init, modules=installed.modules)
             result = await probe.run(wrap_with_setup(setup, ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]]))
@@ -212,7 +204,7 @@ _ExtraChecks = Callable[[TargetProbe], AsyncIterator[Finding]]
 
 async def check_target_host(settings: Settings) -> list[Finding]:
     """Run the basic checks on the target's host and its batch system."""
-    if not settings.jobs_at and not settings.batch_system:
+    if not settings.target_url and not settings.batch_system:
         return [
             skipped(TARGET_SUBJECT, "jobs run on their worker's host, without a batch system"),
             *await _check_other_sites(settings),
@@ -239,7 +231,7 @@ async def _run_target_checks(settings: Settings, extra_checks: _ExtraChecks | No
         yield finding
     async with TargetFactory(settings) as place:
         try:
-            channel = await place.build_connector(program=PROBE_MODULE)() if settings.jobs_at else None
+            channel = await place.build_connector(program=PROBE_MODULE)() if settings.target_url else None
             with closing(TargetProbe(place, channel)) as probe:
                 is_healthy = True
                 async for finding in _run_basic_checks(probe, channel.banner_bytes if channel else 0):
@@ -280,7 +272,9 @@ async def _run_basic_checks(probe: TargetProbe, noise_bytes: int) -> AsyncIterat
     facts, started_s = await probe.get_host_facts(), time.time()
     lease = await probe.get_active_worker_lease()
     where = (
-        f"{settings.jobs_at} responds in {(time.time() - started_s) * 1000:.0f} ms" if settings.jobs_at else "this host"
+        f"{settings.target_url} responds in {(time.time() - started_s) * 1000:.0f} ms"
+        if settings.target_url
+        else "this host"
     )
     yield ok(TARGET_SUBJECT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")
     if noise_bytes:
@@ -290,7 +284,7 @@ async def _run_basic_checks(probe: TargetProbe, noise_bytes: int) -> AsyncIterat
         yield warning("login shell", message, "make them print only in interactive shells")
     for finding in evaluate_host(facts, place.site.root, started_s):
         yield finding
-    if settings.jobs_at or settings.batch_system:
+    if settings.target_url or settings.batch_system:
         yield evaluate_active_worker(place.worker, lease)
     if settings.batch_system:
         async for finding in check_slurm(probe, facts.uid):
@@ -299,7 +293,7 @@ async def _run_basic_checks(probe: TargetProbe, noise_bytes: int) -> AsyncIterat
 
 async def _run_extended_checks(probe: TargetProbe, *, job_timeout_s: float | None) -> AsyncIterator[Finding]:
     place, settings = probe.place, probe.place.settings
-    if settings.jobs_at:
+    if settings.target_url:
         yield await _check_second_session(place)
     name, targets_config = settings.target or LOCAL_TARGET, EMPTY_TARGETS_CONFIG
     try:
@@ -320,7 +314,7 @@ async def _run_extended_checks(probe: TargetProbe, *, job_timeout_s: float | Non
     if settings.batch_system:
         async for finding in check_slurm_options(probe, default_job, target.options):
             yield finding
-    elif target.options or max(target.largest.nodes or 1, target.largest.tasks or 1) > 1:
+    elif target.options or max(target.max.nodes or 1, target.max.tasks or 1) > 1:
         message = f"it allows options, or several nodes or tasks, on {name}, but this worker has no batch system"
         yield fault("targets file", message, "set WARRENER_BATCH_SYSTEM, or remove them from the file")
     async for finding in check_applications(probe, name, target, targets_config):
