@@ -70,7 +70,7 @@ x-site: &site
   WARRENER_SITE_ROOT: /site
   WARRENER_GATEWAY: http://gateway:8080 # Workers download code packages from here.
   WARRENER_SLOTS: ${STACK_SLOTS:-4}
-  WARRENER_HONOUR_LOAD: ${STACK_HONOUR_LOAD:-true}
+  WARRENER_LOAD_THROTTLE: ${STACK_LOAD_THROTTLE:-true}
   UV_CACHE_DIR: /site/.cache/uv
   PIP_CACHE_DIR: /site/.cache/pip
 

@@ -33,9 +33,9 @@ _SAMPLES = 240
 _ROOT = str(Path(__file__).parents[1])
 _SETTINGS = {
     "WARRENER_SLOTS": "8",
-    "WARRENER_HONOUR_LOAD": "false",  # a soak is about what is kept, not about speed
-    "WARRENER_KEEP_RUNS": "5m",
-    "WARRENER_KEEP_FOLDERS": "2m",
+    "WARRENER_LOAD_THROTTLE": "false",  # a soak is about what is kept, not about speed
+    "WARRENER_RUN_RETENTION": "5m",
+    "WARRENER_RUN_DIR_RETENTION": "2m",
     "PYTHONPATH": os.pathsep.join(filter(None, (_ROOT, os.environ.get("PYTHONPATH")))),
 }
 _CALL = {"workflow": "soak-call", "tasks": {"t": {"call": {"function": "bench.noop", "args": {}}}}}

@@ -24,7 +24,7 @@ tasks:
     needs: [samples]
     job:
       # Environment: each attempt gets a folder of its own at the target, with its inputs, and `before` prepares it.
-      # With `program:` in the place of `shell:`, the modules that admins have named are loaded, too.
+      # With `application:` in the place of `shell:`, the modules that admins have named are loaded, too.
       inputs: [samples.txt]
       before: {argv: [mkdir, report]}
       # Submit: on a cluster, these become the options of the batch job.

@@ -49,7 +49,7 @@ typer.testing._get_command = cache(typer.testing._get_command)
 
 _UNIT_DIR = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # pytest-xdist sets it, and commands would truncate their output lines.
-os.environ.setdefault("WARRENER_HONOUR_LOAD", "false")  # Workers must not throttle themselves on a busy test machine.
+os.environ.setdefault("WARRENER_LOAD_THROTTLE", "false")  # Workers must not throttle themselves on a busy test machine.
 
 
 def pytest_cmdline_main(config: pytest.Config) -> None:

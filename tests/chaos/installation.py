@@ -33,7 +33,7 @@ SERF_PORT, SERF_RPC_PORT = 7946, 7373
 
 FAST_SETTINGS = {
     "WARRENER_LEASE": "6s",
-    "WARRENER_ORDER_TIMEOUT": "15s",
+    "WARRENER_DISPATCH_TIMEOUT": "15s",
     "WARRENER_SHARD_LEASE": "4s",
 }
 """Short times, so that what is lost is placed anew while a campaign looks."""
@@ -50,7 +50,7 @@ _WITHOUT_HOST_ENV = ("mailbox",)
 
 def _get_no_throttle_settings() -> dict[str, str]:
     """Return what keeps workers from yielding to a load that is not theirs: all hosts share that of the machine."""
-    return {"WARRENER_HONOUR_LOAD": "false"} if "honour_load" in Settings.model_fields else {}
+    return {"WARRENER_LOAD_THROTTLE": "false"} if "load_throttle" in Settings.model_fields else {}
 
 
 class ChaosInstallation:

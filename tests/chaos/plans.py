@@ -72,8 +72,8 @@ PLANS: dict[str, CampaignPlan] = {
         worker_hosts=4,
         slots=2_500,
         rate=0,
-        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s", "WARRENER_ORDER_TIMEOUT": "30s"},
-        short_settings={"WARRENER_ORDER_TIMEOUT": "15s"},
+        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s", "WARRENER_DISPATCH_TIMEOUT": "30s"},
+        short_settings={"WARRENER_DISPATCH_TIMEOUT": "15s"},
     ),
     "partitions": CampaignPlan(
         inject_partitions, "services are cut off from the broker", minutes=4, worker_hosts=8, rate=10
@@ -95,7 +95,7 @@ PLANS: dict[str, CampaignPlan] = {
         rate=1.5,
         forbids_retries=True,
         load=_make_steady_load,
-        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s", "WARRENER_ORDER_TIMEOUT": "60s"},
+        settings={**FAST_SETTINGS, "WARRENER_LEASE": "30s", "WARRENER_DISPATCH_TIMEOUT": "60s"},
     ),
     "database": CampaignPlan(
         inject_database_faults,

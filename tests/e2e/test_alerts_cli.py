@@ -54,7 +54,7 @@ class AlertsTestbed:
 
     def _environment(self) -> dict[str, str]:
         clean = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
-        own = {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_HONOUR_LOAD": "false"}
+        own = {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_LOAD_THROTTLE": "false"}
         return clean | own | self.environment
 
 

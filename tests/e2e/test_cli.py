@@ -46,7 +46,7 @@ tasks:
   way: {switch: {on: "'left'", cases: {left: left}, default: right}}
   left: {needs: [{task: way, case: left}], job: {argv: ["false"]}}
   right: {needs: [{task: way, case: right}], job: {argv: ["true"]}}
-  mend: {needs: [{task: left, on: failed}], recovers: true, job: {argv: ["true"]}}
+  mend: {needs: [{task: left, on: failed}], handles_failure: true, job: {argv: ["true"]}}
 """
 LONG = """\
 workflow: long

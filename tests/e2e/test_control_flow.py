@@ -27,7 +27,7 @@ tasks:
   none: {needs: [{task: choose, case: none}], job: {argv: ["true"]}}
   after: {needs: [many, none], join: none_failed, job: {argv: ["true"]}}
   breaks: {job: {argv: ["false"]}}
-  handler: {needs: [{task: breaks, on: failed}], recovers: true, job: {argv: ["true"]}}
+  handler: {needs: [{task: breaks, on: failed}], handles_failure: true, job: {argv: ["true"]}}
   maybe: {when: "params.items | length > 9", job: {argv: ["true"]}}
 """
 
@@ -148,7 +148,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
         esac
     """
     wf = Workflow("saving")
-    wf.task("solve", timeout=1, job={"shell": solve, "checkpoint": {"exit": 85, "grace": 20}})
+    wf.task("solve", timeout=1, job={"shell": solve, "checkpoint": {"exit": 85, "stop_grace_period": 20}})
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
     task = client.get_task(run.id, "solve")

@@ -39,8 +39,8 @@ from warrener.runtime.crash_points import CRASH_POINTS
 
 RUNS = 12
 CRASH_WITHIN_S, END_WITHIN_S = 45.0, 40.0
-SETTINGS = {**FAST_SETTINGS, "WARRENER_LEASE": "3s", "WARRENER_ORDER_TIMEOUT": "6s"}
-FIRST_PASS_ONLY = ("scheduler.taken", "scheduler.loaded", "scheduler.leaving")
+SETTINGS = {**FAST_SETTINGS, "WARRENER_LEASE": "3s", "WARRENER_DISPATCH_TIMEOUT": "6s"}
+FIRST_PASS_ONLY = ("scheduler.shards-acquired", "scheduler.loaded", "scheduler.releasing-shards")
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
@@ -135,14 +135,14 @@ async def a_continued_job(scene: CrashScenario) -> None:
 
 SCENES = [
     ("scheduler.half-written", a_large_run),
-    ("scheduler.intent-begun", a_large_rerun),
+    ("scheduler.command-started", a_large_rerun),
     ("scheduler.half-reopened", a_large_rerun),
-    ("scheduler.wished", a_large_rerun),
-    ("scheduler.intent-begun", a_rescue),
-    ("scheduler.wished", an_abort),
-    ("gateway.intended", a_revision),
+    ("scheduler.command-forwarded", a_large_rerun),
+    ("scheduler.command-started", a_rescue),
+    ("scheduler.command-forwarded", an_abort),
+    ("gateway.command-stored", a_revision),
     ("worker.started", a_continued_job),
-    ("worker.performed", a_continued_job),
+    ("worker.executed", a_continued_job),
 ]
 _ONLY_IN_SCENES = {point for point, _ in SCENES if not point.startswith("worker.")}
 # Runs do not reach the alert processor's crash points. tests/integration/test_alert_processor.py covers those.
@@ -168,7 +168,7 @@ async def test_crash_under_load_loses_and_duplicates_nothing(
     async with observe_traffic(testbed, tmp_path, rng, owner=point.replace(".", "-")) as seen:
         load, traffic = LoadGenerator(seen.history.path, rng).generate_complex(), seen.traffic
         await publish_rubbish(testbed)
-        if point == "scheduler.leaving":  # Once the first scheduler leads all shards, start a second.
+        if point == "scheduler.releasing-shards":  # Once the first scheduler leads all shards, start a second.
             # Only a scheduler replies over the broker; the gateway would reply without one.
             await traffic.submit(next(load), "broker")
             await asyncio.to_thread(fleet.start, "scheduler@2")
@@ -185,7 +185,7 @@ async def test_crash_under_load_loses_and_duplicates_nothing(
             await asyncio.to_thread(fleet.restart, name)
         verdict = await seen.wait_for_report(within_s=END_WITHIN_S)
         assert not verdict.messages, f"{about}\n" + "\n".join(verdict.messages)
-    if point == "scheduler.leaving":
+    if point == "scheduler.releasing-shards":
         await asyncio.to_thread(fleet.stop, "scheduler@2")
 
 

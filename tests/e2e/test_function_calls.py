@@ -79,7 +79,7 @@ class UpProcess:
             self._process = subprocess.Popen(
                 [Path(sys.executable).with_name("warrener"), "up", "--app", "sums", "--app", "images", "--slots", "8"],
                 cwd=self.directory, stdout=file, stderr=subprocess.STDOUT,
-                env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_HONOUR_LOAD": "false"},
+                env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_LOAD_THROTTLE": "false"},
             )  # fmt: skip
         wait_until_sync(lambda: "Ctrl-C to stop" in screen.read_text(), timeout_s=240)
 

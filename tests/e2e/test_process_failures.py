@@ -29,7 +29,7 @@ from warrener.core.errors import NotFoundError, UnavailableError
 
 RATE_PER_S = 2.0
 WITHIN_S = 120.0  # Generous, because the machine may be busy.
-SETTINGS = {"WARRENER_SLOTS": "8", "WARRENER_HONOUR_LOAD": "false", "WARRENER_HOST": "node7"}
+SETTINGS = {"WARRENER_SLOTS": "8", "WARRENER_LOAD_THROTTLE": "false", "WARRENER_HOST": "node7"}
 ROLLING = (
     "scheduler", "gateway", "scheduler@2", "gossip", "job_submission", "app", "data_staging", "env_setup",
 )  # fmt: skip
@@ -275,16 +275,16 @@ async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
 async def test_worker_on_host_without_free_memory_withholds_slots_and_reports_it(
     testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
-    name, thirsty = "job_submission@3", {"WARRENER_MEMORY_FROM": "1", "WARRENER_MEMORY_FULL": "0.999"}
+    name, thirsty = "job_submission@3", {"WARRENER_FREE_MEMORY_LOW": "1", "WARRENER_FREE_MEMORY_CRITICAL": "0.999"}
     command = [sys.executable, "-m", "warrener_services.job_submission"]
-    await asyncio.to_thread(lambda: testbed.fleet.run(name, command, WARRENER_HONOUR_LOAD="true", **thirsty))
+    await asyncio.to_thread(lambda: testbed.fleet.run(name, command, WARRENER_LOAD_THROTTLE="true", **thirsty))
     try:
         found = await until(
             client.list_workers, lambda all_: any(one.name == "job-submission-3" and one.withheld for one in all_)
         )
         one = next(one for one in found if one.name == "job-submission-3")
         assert (one.slots, one.withheld, one.free, one.state) == (8, 8, 0, "up")
-        assert one.note == "8 slots withheld because of high host load (WARRENER_HONOUR_LOAD)"
+        assert one.note == "8 slots withheld because of high host load (WARRENER_LOAD_THROTTLE)"
     finally:
         await asyncio.to_thread(testbed.fleet.stop, name)
 

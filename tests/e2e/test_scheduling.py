@@ -19,7 +19,7 @@ tasks:
     for_each: [1, 2, 3]
     requires: [ssd]
     timeout: 1h
-    expect: 10m
+    expected_duration: 10m
     job: {shell: 'echo $CUDA_VISIBLE_DEVICES >>SEEN; while [ ! -e GO ]; do sleep 0.1; done', resources: {gpus: 1}}
 """
 
@@ -119,6 +119,6 @@ def test_plan_and_why_explain_task_blocked_by_strict_reserve(terminal: Terminal,
     (directory / "strict.yaml").write_text("classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
     terminal.check_output("admin", "policy", "apply", "strict.yaml")
     description = "strict reserves leave only 3 of the 4 slots of task queue job, and the task needs 4"
-    assert description in terminal.check_output("workflows", "plan", write(directory, "weight: 4"))
+    assert description in terminal.check_output("workflows", "plan", write(directory, "slots: 4"))
     run = terminal.submit("one.yaml").split()[0]
     wait_until_sync(lambda: description in terminal.check_output("why", run, "--json"))

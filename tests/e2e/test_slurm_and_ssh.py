@@ -84,7 +84,7 @@ def files_of_run(directory: Path) -> dict[str, object]:
 
 PLACES = {
     "slurm": lambda folder: {"WARRENER_BATCH_SYSTEM": "slurm"},
-    "ssh": lambda folder: {"WARRENER_JOBS_AT": f"ssh://127.0.0.1:{get_shared_sshd().port}{folder}/there"},
+    "ssh": lambda folder: {"WARRENER_TARGET_URL": f"ssh://127.0.0.1:{get_shared_sshd().port}{folder}/there"},
     "here": lambda folder: {},
     "slurm by ssh": lambda folder: PLACES["slurm"](folder) | PLACES["ssh"](folder),
 }
@@ -100,7 +100,9 @@ def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, sl
     python.write_text(f'{python.read_text()}\nexec {sys.executable} "$@"\n')
     python.chmod(0o755)
     terminal.environment.update(cluster, WARRENER_SSH=str(sshd.client))
-    terminal.environment.update(PLACES[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_JOBS_PYTHON=str(python))
+    terminal.environment.update(
+        PLACES[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_TARGET_PYTHON=str(python)
+    )
     (tmp_path / "count.yaml").write_text(COUNT)
     return terminal
 
@@ -169,10 +171,10 @@ TARGETS = """\
 targets:
   hpc:
     defaults: {memory: 50MiB, time: 5m}
-    largest: {memory: 1GiB, time: 1h}
+    max: {memory: 1GiB, time: 1h}
     options: {partition: [large]}
     init: ['module() { if [ "$2" = sim/1 ]; then export LOADEDMODULES=sim/1 SIM=loaded; fi; }']
-programs:
+applications:
   sim: {hpc: {argv: [printenv], modules: [sim/1]}}
   broken: {hpc: {argv: [printenv], modules: [sim/2]}}
 """
@@ -181,13 +183,13 @@ workflow: named
 tasks:
   sim:
     job:
-      program: sim
+      application: sim
       args: [SIM, SLURM_JOB_PARTITION, SLURM_MEM_PER_NODE]
       target: hpc
       options: {partition: large}
   broken:
     allow_failure: true
-    job: {program: broken, target: hpc}
+    job: {application: broken, target: hpc}
 """
 
 

@@ -62,7 +62,7 @@ class UpTestbed:
         with (self.directory / "screen").open("wb") as screen:
             process = subprocess.Popen(
                 command, cwd=self.directory, stdout=screen, stderr=subprocess.STDOUT,
-                env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_HONOUR_LOAD": "false"},
+                env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_LOAD_THROTTLE": "false"},
             )  # fmt: skip
         try:
             yield process

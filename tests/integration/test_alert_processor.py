@@ -391,7 +391,7 @@ asyncio.run(run(Settings.read(broker="memory://", gossip="static://")))
 """
 
 
-@pytest.mark.parametrize("point", ["gossip.taken", "gossip.handed-over", "gossip.sent"])
+@pytest.mark.parametrize("point", ["gossip.claimed", "gossip.sent-unrecorded", "gossip.sent"])
 async def test_crash_loses_no_email_and_resends_only_identical_copy(
     testbed: AlertingTestbed, server: MailServer, point: str, tmp_path: Path
 ) -> None:
@@ -411,10 +411,10 @@ async def test_crash_loses_no_email_and_resends_only_identical_copy(
             process.kill()
             await process.wait()
     before = len(server.mails)
-    assert before == (point in ("gossip.handed-over", "gossip.sent"))
+    assert before == (point in ("gossip.sent-unrecorded", "gossip.sent"))
 
     async with testbed.working(testbed.make_processor("desk-2", lease_s=2.0)):
-        expected = {"gossip.handed-over": 2}.get(point, 1)
+        expected = {"gossip.sent-unrecorded": 2}.get(point, 1)
         await server.wait_for_mails(expected)
         await testbed.raised(BACK)
         await server.wait_until(lambda: any("(resolved)" in mail["Subject"] for mail in server.mails))

@@ -25,7 +25,7 @@ pools:
     serves: job
     maximum: 3
     slots: 2
-    drain_within: 5s
+    clear_backlog_within: 5s
     up_after: 1s
     down_after: 4s
     processes:
@@ -38,8 +38,10 @@ class AutoscalerTestbed:
     def __init__(self, fleet: LocalInstallation, client: Client) -> None:
         self.fleet, self.client = fleet, client
 
-    def serve(self, name: str = "elastic") -> None:
-        self.fleet.run(name, [sys.executable, "-m", "warrener_services.cli", "serve", "elastic"], WARRENER_WORKER=name)
+    def serve(self, name: str = "autoscaler") -> None:
+        self.fleet.run(
+            name, [sys.executable, "-m", "warrener_services.cli", "serve", "autoscaler"], WARRENER_WORKER=name
+        )
 
     def pool(self, true: Callable[[PoolView], bool], within_s: float = 60) -> PoolView:
         """Wait until the pool's status satisfies the condition, and return the status."""
@@ -69,9 +71,9 @@ class AutoscalerTestbed:
 
 @pytest.fixture
 def testbed(tmp_path: Path) -> Iterator[AutoscalerTestbed]:
-    rules = tmp_path / "elastic.yaml"
+    rules = tmp_path / "autoscaler.yaml"
     rules.write_text(RULES)
-    settings = {"WARRENER_ELASTIC": str(rules), "WARRENER_HOST": "here"}
+    settings = {"WARRENER_AUTOSCALER": str(rules), "WARRENER_HOST": "here"}
     with LocalInstallation(tmp_path / "fleet", database="sqlite", settings=settings) as fleet:
         fleet.start("scheduler", "gateway")
         fleet.wait_until("gateway", lambda: '"listening"' in fleet.read_log("gateway"))
@@ -80,7 +82,7 @@ def testbed(tmp_path: Path) -> Iterator[AutoscalerTestbed]:
             try:
                 yield place
             finally:
-                for name in ("elastic", "elastic2"):
+                for name in ("autoscaler", "autoscaler2"):
                     if name in fleet._processes:
                         fleet.stop(name)
                 for pid in place.pids().values():
@@ -121,8 +123,8 @@ def test_restarted_autoscaler_adopts_existing_workers(testbed: AutoscalerTestbed
     run = testbed.submit(6, "8")
     testbed.pool(lambda pool: pool.running == 3)
     before = testbed.pids()
-    testbed.fleet.kill("elastic")
-    testbed.fleet.restart("elastic")
+    testbed.fleet.kill("autoscaler")
+    testbed.fleet.restart("autoscaler")
     testbed.pool(lambda pool: pool.running == 3 and not pool.action)
     assert testbed.pids() == before
     assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
@@ -132,26 +134,30 @@ def test_restarted_autoscaler_adopts_existing_workers(testbed: AutoscalerTestbed
 def test_standby_autoscaler_takes_over_when_leader_dies(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
     testbed.pool(lambda _: True)
-    testbed.serve("elastic2")
+    testbed.serve("autoscaler2")
     testbed.fleet.wait_until(
-        "elastic2", lambda: "another autoscaler is the leader" in testbed.fleet.read_log("elastic2")
+        "autoscaler2", lambda: "another autoscaler is the leader" in testbed.fleet.read_log("autoscaler2")
     )
     testbed.submit(60, "1")
     testbed.pool(lambda pool: pool.running == 3)
-    assert "started a worker" not in testbed.fleet.read_log("elastic2")
-    testbed.fleet.kill("elastic")
-    testbed.fleet.wait_until("elastic2", lambda: "this autoscaler is the leader" in testbed.fleet.read_log("elastic2"))
+    assert "started a worker" not in testbed.fleet.read_log("autoscaler2")
+    testbed.fleet.kill("autoscaler")
+    testbed.fleet.wait_until(
+        "autoscaler2", lambda: "this autoscaler is the leader" in testbed.fleet.read_log("autoscaler2")
+    )
     for pid in testbed.pids().values():
         os.kill(pid, signal.SIGKILL)  # The new leader must replace them.
-    testbed.fleet.wait_until("elastic2", lambda: testbed.fleet.read_log("elastic2").count('"started a worker"') >= 3)
+    testbed.fleet.wait_until(
+        "autoscaler2", lambda: testbed.fleet.read_log("autoscaler2").count('"started a worker"') >= 3
+    )
     # /proc shows the command of a process only after its exec.
     wait_until_sync(testbed.pids, lambda pids: len(pids) == 3, timeout_s=5)
 
 
 def test_invalid_config_file_is_rejected_with_clear_error(testbed: AutoscalerTestbed) -> None:
-    path = Path(testbed.fleet.settings["WARRENER_ELASTIC"])
+    path = Path(testbed.fleet.settings["WARRENER_AUTOSCALER"])
     path.write_text(RULES.replace("maximum", "maximun"))
-    for args in (["workers", "autoscaler", "check", str(path)], ["serve", "elastic"]):
+    for args in (["workers", "autoscaler", "check", str(path)], ["serve", "autoscaler"]):
         done = subprocess.run(
             [sys.executable, "-m", "warrener_services.cli", *args], env={**os.environ, **testbed.fleet.settings},
             capture_output=True, text=True, timeout=30, check=False,

@@ -144,7 +144,7 @@ async def test_client_can_connect_and_close_during_alarm(
 
 @pytest.mark.slow
 async def test_installation_survives_alarm_without_losing_runs(tmp_path: Path) -> None:
-    fleet = LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_ORDER_TIMEOUT": "5s"})
+    fleet = LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_DISPATCH_TIMEOUT": "5s"})
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "gateway", "job_submission")

@@ -138,7 +138,7 @@ async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold
 
 
 async def test_predicted_deadline_miss_is_reported_once_and_resolves_with_run(store: SqlStore) -> None:
-    run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expect_s":600}')
+    run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expected_duration_s":600}')
     watch = watching(store)
     assert await poll_and_store(watch, store) == [("deadline-foreseen", run, False)]
     assert await poll_and_store(watch, store, minutes=1) == []

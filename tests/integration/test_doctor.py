@@ -101,7 +101,7 @@ def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
 @pytest.mark.parametrize(
     ("user", "may"),
     [
-        ("scheduler", "well"), ("gateway", "well"), ("gossip", "well"), ("elastic", "well"), ("worker J", "well"),
+        ("scheduler", "well"), ("gateway", "well"), ("gossip", "well"), ("autoscaler", "well"), ("worker J", "well"),
         ("client", "warning"),
     ],
 )  # fmt: skip

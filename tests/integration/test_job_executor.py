@@ -127,7 +127,7 @@ async def test_timeout_fails_job(worker):
 
 
 async def test_after_command_can_set_result(worker):
-    after = {"argv": ["/bin/sh", "-c", 'echo "$WARRENER_MAIN_EXIT" "$TONE"'], "decides": True}
+    after = {"argv": ["/bin/sh", "-c", 'echo "$WARRENER_MAIN_EXIT" "$TONE"'], "sets_result": True}
     assignment = worker.make_assignment("exit 3", after=after, env={"TONE": "calm"})
     assert await worker.executor.execute(assignment) == {"exit_code": 0}
     assert assignment.exit_summary == "main exit 3, masked by after"

@@ -136,7 +136,7 @@ async def test_config_version_increases_after_backup_is_restored(tmp_path: Path,
         async with open_store(url) as store:
             reader = ConfigurationReader(store, await store.migrate(shards=1))
             for _ in range(changes):
-                await store.transact(lambda tx: tx.configuration.set("keep_folders", "1h", datetime.now(UTC)))
+                await store.transact(lambda tx: tx.configuration.set("run_dir_retention", "1h", datetime.now(UTC)))
             return await reader.read()
 
     stored = await told_after(changes_before)
@@ -154,9 +154,9 @@ async def test_config_version_increases_after_backup_is_restored(tmp_path: Path,
 def test_invalid_value_does_not_block_other_values() -> None:
     settings = Settings()
     with capture_logs() as logs:
-        apply_dynamic_config(settings, {"keep_folders": "365d", "memory_full": "of a newer version"})
+        apply_dynamic_config(settings, {"run_dir_retention": "365d", "free_memory_critical": "of a newer version"})
     assert get_effective_settings(settings) == settings.model_copy(update={"run_dir_retention": timedelta(days=365)})
-    assert [entry["setting"] for entry in logs if "upgrade and restart" in entry["event"]] == ["memory_full"]
+    assert [entry["setting"] for entry in logs if "upgrade and restart" in entry["event"]] == ["free_memory_critical"]
     apply_dynamic_config(settings, {})
 
 

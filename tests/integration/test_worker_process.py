@@ -97,7 +97,7 @@ async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, t
         assert await process.wait() == 0
 
 
-@pytest.mark.parametrize("point", ["worker.direct-performed", "worker.direct-reported"])
+@pytest.mark.parametrize("point", ["worker.direct-executed", "worker.direct-reported"])
 async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with an_owner(amqp_url, tmp_path) as owner:
         async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
@@ -112,14 +112,14 @@ async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: s
             assert report.output == 8
 
 
-@pytest.mark.parametrize("point", ["worker.spooled", "worker.reported", "worker.receipt"])
+@pytest.mark.parametrize("point", ["worker.spooled", "worker.reported", "worker.receipt-received"])
 async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with an_owner(amqp_url, tmp_path) as owner:
         async with a_worker(amqp_url, tmp_path, owner, WARRENER_CRASH_AT=point) as process:
             await order(owner, 0, "double", 4, once=True)
             await owner.grant(await owner.next_claims())
             old = owner.instance_id
-            if point == "worker.receipt":
+            if point == "worker.receipt-received":
                 await owner.send_receipts(await owner.next_report())
             assert await process.wait() == 137
         async with a_worker(amqp_url, tmp_path, owner):

@@ -1,6 +1,6 @@
 """Compare a run that was disturbed by faults and commands with an undisturbed run of the same workflow.
 
-This covers the features that the reference interpreter lacks: `repeat`, `adds`, `awaits`, `approve` and `join: any`. A
+This covers the features that the reference interpreter lacks: `repeat`, `generates_tasks`, `awaits`, `approve` and `join: any`. A
 call's result, and whether it fails, depend only on its name, its arguments and the version of its task. The operator
 increments the version of a task and reruns from that task, as after repairing an input. The undisturbed run has the
 final versions from the start.
@@ -42,7 +42,10 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
         tasks["cleanup"] = call(cleanup={"of": rng.choice([*tasks])})
     inner = {
         "params": {"p": {"type": "string"}},
-        "tasks": {"w": call(args={"p": "{{ params.p }}", "adds": True}, adds=True), "v": call(needs=["w"])},
+        "tasks": {
+            "w": call(args={"p": "{{ params.p }}", "generates_tasks": True}, generates_tasks=True),
+            "v": call(needs=["w"]),
+        },
     }
     workflow: dict[str, Any] = {"tasks": tasks, "workflows": {"inner": inner}}
     if rng.random() < 0.25:
@@ -55,14 +58,14 @@ def _generate_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
     needed = rng.sample([*earlier], min(len(earlier), rng.choice([0, 1, 1, 2, 2])))
     needs = [{"task": name, "on": rng.choices(["succeeded", "done", "failed"], [6, 3, 1])[0]} for name in needed]
     for need in needs:
-        if earlier[need["task"]].get("adds") and rng.random() < 0.7:
-            need["with_added"] = True
+        if earlier[need["task"]].get("generates_tasks") and rng.random() < 0.7:
+            need["with_generated"] = True
     join = rng.choice(["all_succeeded", "none_failed", "any", "all_done"]) if len(needs) > 1 else "all_succeeded"
     read = [name for name in needed if join != "any" and "call" in earlier[name]]
     args: dict[str, Any] = {name: f"{{{{ tasks.{name}.output | default(0) }}}}" for name in read}
     task, kind = call(args=args), rng.random()
     if kind < 0.3:
-        args["adds"] = task["adds"] = True
+        args["generates_tasks"] = task["generates_tasks"] = True
     elif kind < 0.45:
         args |= _LOOP
         task["repeat"] = {"max": 3, "delay": "2s"}
@@ -75,7 +78,7 @@ def _generate_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
         args["may_fail"], task["allow_failure"] = True, rng.random() < 0.7
     if read and rng.random() < 0.25:
         task["when"] = f"tasks.{read[0]}.output.flag | default(true)"
-    options = {"approve": _APPROVE, "delay": "3s", "awaits": [{"event": "go", "look_back": "1d"}]}
+    options = {"approve": _APPROVE, "delay": "3s", "awaits": [{"event": "go", "lookback": "1d"}]}
     task |= {name: value for name, value in options.items() if rng.random() < 0.15}
     return task | {"needs": needs, "join": join}
 
@@ -86,7 +89,7 @@ def _generate_added(rng: Random, adder: str, value: int) -> dict[str, Any]:
         args = {"value": rng.choice([0, value])}
         forms = [call(args=args), call(args=args, for_each=[1, 2]), call(args=args | _LOOP, repeat={"max": 2})]
         if "-" not in adder:
-            forms.append(call(args=args | {"adds": True}, adds=True))
+            forms.append(call(args=args | {"generates_tasks": True}, generates_tasks=True))
         task = rng.choice(forms)
         if not adder.startswith(("w", "t0")) and rng.random() < 0.3:
             task |= {"needs": ["t0"], "join": rng.choice(["any", "all_done", "none_failed"])}
@@ -180,7 +183,7 @@ class Execution:
             self.log.append(f"{name} fails")
             return self.worker.report(proof, AttemptOutcome.FAILED, cause=FailureCause.ERROR)
         output: dict[str, Any] = {"value": rng.randrange(10**6), "flag": rng.random() < 0.5}
-        if args.get("adds"):
+        if args.get("generates_tasks"):
             output["tasks"] = _generate_added(rng, name, output["value"])
         self.log.append(f"{name} succeeds")
         return self.worker.report(proof, output=output)

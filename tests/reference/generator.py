@@ -192,7 +192,7 @@ class _Generator:
                     "succeeded" if "join" in task else "done" if len(names) > 1 else self.rng.choice(["done", "failed"])
                 )
                 task["needs"].append({"task": name, "on": on})
-                task |= {"recovers": True} if on != "succeeded" and self.rng.random() < 0.6 else {}
+                task |= {"handles_failure": True} if on != "succeeded" and self.rng.random() < 0.6 else {}
                 inputs[name] = f"{{{{ tasks.{name}.{'state' if on == 'failed' else 'output | default(0)'} }}}}"
             else:
                 each = exports[name].is_map and not _follows_items(task) and self._maybe("chain", 0.7)
@@ -270,7 +270,7 @@ class _Generator:
             name: value.replace(" }}", " | tojson }}") if "{{" in str(value) else json.dumps(value)
             for name, value in args.items()
         }
-        return {"job": {"argv": ["program"], "env": env, "checkpoint": {"signal": "USR1", "grace": "1s"}}}
+        return {"job": {"argv": ["program"], "env": env, "checkpoint": {"signal": "USR1", "stop_grace_period": "1s"}}}
 
 
 def _follows_items(task: dict[str, Any]) -> bool:

@@ -5,7 +5,7 @@ the file, and has no cache, checkpoints, retries or limits, because none of thes
 
 It supports the part of the language that `generator` uses: `call`, `job`, `workflow`, `switch`, `needs` (with `on`,
 `case` and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
-`allow_failure`, `recovers`, `cleanup` and `finally`. A task must come after its dependencies, and must name all of them
+`allow_failure`, `handles_failure`, `cleanup` and `finally`. A task must come after its dependencies, and must name all of them
 in `needs`.
 """
 
@@ -177,7 +177,7 @@ def _get_run_state(tasks: dict[str, Any], results: dict[str, Result]) -> str:
     recovered = {
         need["task"]
         for name, result in results.items()
-        if tasks[name].get("recovers") and result.state == SUCCEEDED
+        if tasks[name].get("handles_failure") and result.state == SUCCEEDED
         for need in get_needs(tasks[name])
         if need.get("on") in (FAILED, "done")
     }

@@ -98,7 +98,7 @@ def test_heartbeat_with_out_of_range_field_is_dropped(
 
 @pytest.mark.parametrize(
     "rule",
-    [{"timeout": 1e300}, {"deadline": 1e300}, {"grace": "1e300"}, {"retry": {"count": 1, "delay": 1e300}}],
+    [{"timeout": 1e300}, {"deadline": 1e300}, {"start_timeout": "1e300"}, {"retry": {"count": 1, "delay": 1e300}}],
     ids=str,
 )
 def test_huge_duration_is_rejected(harness: SchedulerHarness, call_worker: FakeWorker, rule: dict[str, Any]) -> None:

@@ -135,7 +135,7 @@ def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) 
 def test_generating_tasks_in_run_with_corrupt_row_fails_with_reason(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    run = harness.submit({"a": job(adds=True), "b": job(needs=["a"])})
+    run = harness.submit({"a": job(generates_tasks=True), "b": job(needs=["a"])})
     grant = harness.grant(worker, harness.last_dispatch("a"))
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '[1]' WHERE n = 1"))
     harness.deliver(worker.report(grant, output={"tasks": {"x": job()}}))

@@ -43,7 +43,7 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
         "every": _STEP.seconds,
         "from": format_timestamp(_START + _STEP),
         "until": format_timestamp(_START + (_OCCURRENCES + 1) * _STEP),
-        "late": 4,
+        "misfire_after": 4,
         "misfire": rng.choice(("skip", "latest", "all")),
         "jitter": rng.choice((0, 5)),
         "overlap": rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow")),

@@ -112,7 +112,7 @@ class WorkflowSemanticsChecker:
             self._violate(f"the task {name} ran, and a rescue file calls it done")
         if task.kind == "workflow":
             self._check_children(name, task)
-        if "adds" in task_spec and task.state is TaskState.SUCCEEDED:
+        if "generates_tasks" in task_spec and task.state is TaskState.SUCCEEDED:
             self._check_added(name, previous, task, own)
         if "abort_on" in task_spec and task.run not in self._reopened:
             self._check_abort(name, task, task_spec["abort_on"])
@@ -156,7 +156,7 @@ class WorkflowSemanticsChecker:
         there = {
             one
             for one, task_spec in self._get_definition(task.run)["tasks"].items()
-            if task_spec.get("added_by") == task.name
+            if task_spec.get("generated_by") == task.name
         }
         if wanted.keys() != there & own.keys():
             self._violate(f"the task {name} added {sorted(wanted)}, and its run has {sorted(there & own.keys())}")

@@ -65,12 +65,12 @@ class TaskSnapshot:
     @property
     def is_finally(self) -> bool:
         """Whether this is a `finally` task, which starts once all other tasks have finished."""
-        return '"closes"' in self.policy
+        return '"is_finally"' in self.policy
 
     @property
     def is_cleanup(self) -> bool:
         """Whether this is the cleanup task of another task."""
-        return '"cleans"' in self.policy
+        return '"is_cleanup"' in self.policy
 
     @property
     def is_item_reader(self) -> bool:

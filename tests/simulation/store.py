@@ -26,7 +26,7 @@ START_TIME = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 LIMITS = {"tape": 1, "seat:*": 3, "api": 9}
-_SCHEDULING = {"shares": {}, "classes": {"quick": {"priority": 8, "reserve": {"stage": 1}}}, "max_pass": "5s"}
+_SCHEDULING = {"shares": {}, "classes": {"quick": {"priority": 8, "reserve": {"stage": 1}}}, "starvation_timeout": "5s"}
 
 
 class SimDatabase:

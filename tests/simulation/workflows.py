@@ -85,7 +85,7 @@ def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any
         task = {"switch": {"cases": {rng.choice([*states, "run.id < 'h'"]): "one"}, "default": "two"}}
     if needs:
         task |= {"needs": needs, "join": rng.choice(["all_succeeded", "none_failed", "any", "all_done"])}
-        task["recovers"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
+        task["handles_failure"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
     if "for_each" in task and needs and rng.random() < 0.5:  # The name of the simulated file is its number of lines.
         lines = len(task["for_each"].pop("over"))
         task["for_each"] |= {"json_lines": str(lines), "made_by": rng.choice(needs)["task"]}
@@ -106,7 +106,7 @@ def _generate_work(rng: Random) -> dict[str, Any]:
     if rng.random() < 0.12:
         task["approve"] = rng.choice(_APPROVALS)
     if "call" in task and rng.random() < 0.3:
-        task["adds"] = task["call"]["args"]["adds"] = True
+        task["generates_tasks"] = task["call"]["args"]["generates_tasks"] = True
     elif rng.random() < 0.25:
         task["for_each"] = {
             "over": [*range(rng.choice((0, 1, 3, 2 if "workflow" in task else 7)))],
@@ -124,8 +124,8 @@ def _generate_work(rng: Random) -> dict[str, Any]:
 def _generate_edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, Any]:
     if "switch" in task and rng.random() < 0.8:
         return {"task": name, "case": rng.choice(("one", "two"))}
-    if "adds" in task and rng.random() < 0.6:
-        return {"task": name, "with_added": True}
+    if "generates_tasks" in task and rng.random() < 0.6:
+        return {"task": name, "with_generated": True}
     if rng.random() < 0.2:
         return {"task": name, "each": True}  # This is valid only for a map. Otherwise the workflow is generated again.
     return {"task": name, "on": rng.choice(("succeeded", "succeeded", "failed", "done", "skipped"))}
@@ -158,13 +158,13 @@ def _generate_policy(rng: Random) -> dict[str, Any]:
     if rng.random() < 0.2:
         task["lease"] = rng.choice(("9s", "40s"))
     if rng.random() < 0.2:
-        task["weight"] = 2
+        task["slots"] = 2
     if rng.random() < 0.3:
         task["priority"] = rng.randint(0, 9)
     if rng.random() < 0.2:
         task["on_lost"] = rng.choice(("hold", "fail"))
     if rng.random() < 0.1:
-        task["grace"] = "5s"
+        task["start_timeout"] = "5s"
     if rng.random() < 0.2:
         task["limits"] = rng.choice(("tape", "seat:a", ["tape", {"name": "seat:b", "weight": 2}]))
     elif rng.random() < 0.1:

@@ -25,7 +25,7 @@ def read_doc_example(language: str, begins: str = "") -> str:
 
 class ExternalJobHarness(EventsHarness):
     def __init__(self, directory: Path, name: str, options: Any) -> None:
-        (file := directory / "frameworks.yaml").write_text(json.dumps({"frameworks": {name: options}}))
+        (file := directory / "external.yaml").write_text(json.dumps({"systems": {name: options}}))
         settings = Settings(external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://mill")
         (self.executor,) = load_external_executors(settings)
         super().__init__()
@@ -33,7 +33,7 @@ class ExternalJobHarness(EventsHarness):
         self.add_workers(self.launcher)
 
     def submit_external(self, args: Any = None, **more: Any) -> Any:
-        return self.start_run({"a": {"framework": {"name": self.executor.name, "args": args or {}}, **more}})
+        return self.start_run({"a": {"external": {"name": self.executor.name, "args": args or {}}, **more}})
 
     def claim_assignment(self) -> Assignment:
         self.granted = self.grant(self.launcher, dispatch := self.last_dispatch())

@@ -78,14 +78,14 @@ def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, d
         task["for_each"] = _generate_item_source(rng, needed) | bounds
         task |= _sample_fields(rng, 0.2, when="item != 2")
     elif "call" in task and rng.random() < 0.2:
-        task["adds"] = task["call"]["args"]["adds"] = True
+        task["generates_tasks"] = task["call"]["args"]["generates_tasks"] = True
     elif "call" in task:
         task |= _sample_fields(rng, 0.1, repeat={"max": 2}, approve={"timeout": "4s", "default": "approve"})
     if "call" in task:
         task |= _sample_fields(rng, 0.15, abort_on={"exit": ABORTING_EXIT, "as": rng.choice(["failed", "succeeded"])})
     task |= _sample_fields(rng, 0.2, retry={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
     if any(isinstance(need, dict) and need.get("on") in ("failed", "done") for need in needs):
-        task |= _sample_fields(rng, 0.5, recovers=True)
+        task |= _sample_fields(rng, 0.5, handles_failure=True)
     if len(needs) > 1:
         task |= _sample_fields(rng, 0.6, join=rng.choice(["none_failed", "any", "all_done"]))
     return f"t{n}", {**task, "needs": needs}
@@ -100,8 +100,8 @@ def _generate_item_source(rng: Random, needed: list[str]) -> dict[str, Any]:
 
 
 def _generate_dependency(rng: Random, name: str, task: dict[str, Any]) -> str | dict[str, Any]:
-    if "adds" in task and rng.random() < 0.5:
-        return {"task": name, "with_added": True}
+    if "generates_tasks" in task and rng.random() < 0.5:
+        return {"task": name, "with_generated": True}
     if name.startswith("s"):
         return {"task": name, "case": rng.choice(["a", "b"])}
     on = rng.choices([None, "failed", "done", "skipped"], [60, 15, 20, 5])[0]

@@ -31,7 +31,7 @@ class Terminal:
     def create(cls, directory: Path, **settings: str) -> Self:
         """Create a terminal whose installation keeps its state in `directory`."""
         clean = {name: value for name, value in os.environ.items() if not name.startswith(_EXCLUDED_VARIABLES)}
-        ours = {"WARRENER_STATE": str(directory / "state"), "WARRENER_HONOUR_LOAD": "false", "TERM": "xterm"}
+        ours = {"WARRENER_STATE": str(directory / "state"), "WARRENER_LOAD_THROTTLE": "false", "TERM": "xterm"}
         return cls(directory, clean | ours | settings)
 
     def run(self, *args: str, **env: str) -> subprocess.CompletedProcess[str]:

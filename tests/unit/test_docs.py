@@ -49,8 +49,8 @@ def _examples(language: str) -> list[ParameterSet]:
 @pytest.mark.parametrize("text", _examples("yaml"))
 def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_path: Path) -> None:
     if text.startswith("pools:"):
-        (tmp_path / "elastic.yaml").write_text(text)
-        assert read_autoscaler_config(tmp_path / "elastic.yaml").pools
+        (tmp_path / "autoscaler.yaml").write_text(text)
+        assert read_autoscaler_config(tmp_path / "autoscaler.yaml").pools
         return
     if text.startswith("targets:"):
         (tmp_path / "targets.yaml").write_text(text)
@@ -64,9 +64,9 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         (tmp_path / "sources.yaml").write_text(text)
         assert load_config_file(tmp_path / "sources.yaml", parse_sources)
         return
-    if text.startswith("frameworks:"):
-        (tmp_path / "frameworks.yaml").write_text(text)
-        assert load_external_executors(Settings(external_systems=tmp_path / "frameworks.yaml"))
+    if text.startswith("systems:"):
+        (tmp_path / "external.yaml").write_text(text)
+        assert load_external_executors(Settings(external_systems=tmp_path / "external.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert load_workflow(Workflow.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
@@ -74,7 +74,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.name)
 def test_every_example_file_is_valid(path: Path) -> None:
-    assert read_autoscaler_config(path).pools if path.name == "elastic.yaml" else load_workflow(path).task_names
+    assert read_autoscaler_config(path).pools if path.name == "autoscaler.yaml" else load_workflow(path).task_names
 
 
 @pytest.mark.parametrize("text", _examples("python"))

@@ -28,15 +28,15 @@ PRESETS: Mapping[Preset, Mapping[str, str]] = MappingProxyType(
         # A few hosts that a group shares.
         "lab": {
             "lease": "1m",  # Tasks survive a restart of the broker or of a network switch.
-            "keep_runs": "90d",
+            "run_retention": "90d",
         },
         # Hundreds of hosts and several schedulers.
         "fleet": {
             "lease": "1m",
-            "keep_runs": "30d",
-            "keep_evidence": "30d",
+            "run_retention": "30d",
+            "dead_letter_retention": "30d",
             "backlog": "100000",
-            "workers_most": "20000",
+            "max_workers": "20000",
             "alert_backlog": "500000",
             "alert_window": "15m",
         },

@@ -14,9 +14,9 @@ from warrener.config.base import CommonSettings
 
 DYNAMIC_SETTINGS = frozenset(
     {
-        "log", "backlog", "workers_most", "order_timeout", "alert_window", "alert_backlog", "alert_stuck",
-        "keep_runs", "old_runs", "keep_archive", "keep_evidence", "keep_folders", "keep_logs",
-        "honour_load", "load_from", "load_full", "memory_from", "memory_full", "site_lost_after",
+        "log", "backlog", "max_workers", "dispatch_timeout", "alert_window", "alert_backlog", "alert_stuck",
+        "run_retention", "old_runs", "archive_retention", "dead_letter_retention", "run_dir_retention", "log_retention",
+        "load_throttle", "load_low", "load_high", "free_memory_low", "free_memory_critical", "site_lost_after",
     }
 )  # fmt: skip
 """The names of the settings that can be changed at run time."""

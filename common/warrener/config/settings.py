@@ -56,7 +56,7 @@ class WorkerSettings(CommonSettings):
     account: OptionalName = ""
     """The account that this worker uses on a target where each owner has a separate account.
 
-    The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_JOBS_AT` specifies another.
+    The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_TARGET_URL` specifies another.
     """
     target_url: str = ""
     """The SSH host and directory in which this worker runs its jobs, such as `ssh://hpc.example.org/scratch/warrener`.
@@ -64,7 +64,7 @@ class WorkerSettings(CommonSettings):
     To specify a user and a port, write `ssh://ada@hpc.example.org:2222/…`. By default, jobs run on the worker's host.
     """
     target_python: str = "python3"
-    """The name or path of Python 3.11 or newer on the host given by `WARRENER_JOBS_AT`."""
+    """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET_URL`."""
     other_sites: CommaList = ()
     """The SSH URLs through which this job worker reaches sites whose file system it does not share.
 
@@ -281,7 +281,7 @@ class SiteSettings(CommonSettings):
     A reference such as `secret://name` is resolved when the job is launched. The default is `<state>/secrets`.
     """
     external_systems: OptionalPath = None
-    """The file that configures the external job systems for `warrener serve frameworks` and `warrener up`.
+    """The file that configures the external job systems for `warrener serve external` and `warrener up`.
 
     The default is none.
     """
@@ -482,14 +482,14 @@ class SchedulerSettings(CommonSettings):
     A longer time allows runs to survive longer outages of a site.
     """
     autoscaler: OptionalPath = None
-    """The file of autoscaling rules by which `warrener serve elastic` starts and stops workers."""
+    """The file of autoscaling rules by which `warrener serve autoscaler` starts and stops workers."""
     run_retention: Retention = None
     """How long finished runs and their idempotency keys stay in the database, or `forever`.
 
     A longer period makes the database larger.
     """
     old_runs: Literal["archive", "purge"] = "archive"
-    """Whether finished runs are moved to archive files or deleted after `WARRENER_KEEP_RUNS`."""
+    """Whether finished runs are moved to archive files or deleted after `WARRENER_RUN_RETENTION`."""
     archive: OptionalPath = None
     """The archive directory on each scheduler's host. The default is `<state>/archive`."""
     archive_retention: Retention = None

@@ -85,7 +85,7 @@ def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: E
         value = body["value"]
         path = "/".join([value["dataset"], *value["segments"]])
         patterns = frozenset(n for n, pattern in enumerate(rule["datasets"]) if matches_partition(pattern, path))
-        if not patterns or not body["from"] < rank_version_state(rule["needs"]) <= body["to"]:
+        if not patterns or not body["from"] < rank_version_state(rule["quality"]) <= body["to"]:
             message = (
                 "a failed check blocks its version"
                 if body["state"] == "blocked"
@@ -101,7 +101,7 @@ def parse_entry(rule: Mapping[str, Json], entry: JournalEntryRow, eval_budget: E
         with wrap_template_errors("filter"):
             if "filter" in rule and not evaluate_condition(rule["filter"], context, budget):
                 return found._replace(outcome=DeliveryOutcome.FILTERED)
-        if system := rule.get("map", {}).get("framework"):
+        if system := rule.get("map", {}).get("external"):
             with wrap_plugin_errors(f"the filter of {system}"):
                 is_relevant = partial(get_adapter(system).filter, context["event"], context["headers"])
                 if not call_with_timeout(system, is_relevant, eval_budget.add_cost):
@@ -208,8 +208,8 @@ class ConsumerActions:
                 self._announce(
                     Announcement(by=actor, **render_announcement(fields["announce"], context, budget, "map.announce"))
                 )
-            elif "framework" in fields:
-                self._handle_notifications(fields["framework"], context["events"])
+            elif "external" in fields:
+                self._handle_notifications(fields["external"], context["events"])
             else:
                 with wrap_template_errors("map.key"):
                     key = (
@@ -341,6 +341,6 @@ def _collect_notifications(adapter: type[ExternalAdapter], event: Json) -> list[
 
 
 def publish_event(journal: EventJournal, project: str, name: str, key: str, event: Json) -> int:
-    """Store an event for the tasks that await it, now or within their `look_back` period. Return its offset."""
+    """Store an event for the tasks that await it, now or within their `lookback` period. Return its offset."""
     journal.changed_keys.add((format_topic("event", project, name), key))
     return journal.append(format_topic("event", project, name), key, dump_json(event))

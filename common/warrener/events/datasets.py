@@ -212,7 +212,7 @@ def _save_versions(
 
 
 def update_freshness(journal: EventJournal, old: DatasetRow, row: DatasetRow) -> DatasetRow:
-    """Return the data set with the time at which it becomes stale, after a new version or a change of `fresh`."""
+    """Return the data set with the time at which it becomes stale, after a new version or a change of `max_age`."""
     if (old.newest_at, old.fresh_s) == (row.newest_at, row.fresh_s):
         return row
     if old.fresh_s is not None and old.due_at is None:

@@ -133,7 +133,7 @@ def link_workflow(journal: EventJournal, deployed: DeploymentRow, definition: Ma
     for link in journal.rows.links.list_where_in("topic", fresh, role="fresh"):
         fresh.pop(link.topic, None)
     for dataset, fields in ((definition or {}).get("datasets") or {}).items():
-        fresh[format_topic("data", project, dataset)] = parse_duration(fields["fresh"])
+        fresh[format_topic("data", project, dataset)] = parse_duration(fields["max_age"])
     for dataset_topic, duration in fresh.items():
         row = journal.rows.datasets.get_one(dataset_topic) or DatasetRow(dataset_topic, project)
         journal.rows.datasets.put(

@@ -79,9 +79,9 @@ class HttpAdapter(ExternalAdapter):
         self._options = parsed = HttpOptions.model_validate(options)
         self._http = RestrictedHttpClient(settings.stage_hosts)
         if any(url and _ID_PLACEHOLDER not in url for url in (parsed.poll, parsed.cancel)):
-            raise ValueError(f"the look and end URLs must contain {_ID_PLACEHOLDER}, the placeholder for the job ID")
+            raise ValueError(f"the poll and cancel URLs must contain {_ID_PLACEHOLDER}, the placeholder for the job ID")
         if parsed.cancel and not parsed.poll:
-            raise ValueError("the option end requires the option look, which confirms that the job has ended")
+            raise ValueError("the option cancel requires the option poll, which confirms that the job has ended")
         for url in filter(None, (parsed.launch, parsed.poll, parsed.cancel)):
             parse_url(url)
 
@@ -208,14 +208,14 @@ class CommandAdapter(ExternalAdapter):
         return LaunchedJob(id=output.splitlines()[-1].strip())
 
     async def poll(self, job: LaunchedJob) -> SensorResult:
-        state, _, rest = (await self._run_script("look", {"JOB_ID": job.id})).partition("\n")
+        state, _, rest = (await self._run_script("poll", {"JOB_ID": job.id})).partition("\n")
         output: Json = rest or None
         with suppress(ValueError):
             output = from_json(rest, allow_inf_nan=False)
         return self._options.to_sensor_result(state.strip(), output, rest)
 
     async def cancel(self, job: LaunchedJob) -> None:
-        await self._run_script("end", {"JOB_ID": job.id})
+        await self._run_script("cancel", {"JOB_ID": job.id})
 
     async def _run_script(self, script: str, variables: Mapping[str, str], *, from_end: bool = False) -> str:
         """Run a script, and return the beginning of its output, or the end if `from_end` is true."""

@@ -1,6 +1,6 @@
 """The plug-in interfaces for external jobs: adapters for other systems, and converters between their data formats.
 
-A package registers a subclass of `ExternalAdapter` in the entry point group `warrener.frameworks`, and a
+A package registers a subclass of `ExternalAdapter` in the entry point group `warrener.external_adapters`, and a
 `FormatConverter` in the group `warrener.converters`. See docs/frameworks.md for an example.
 """
 
@@ -126,7 +126,7 @@ class ExternalAdapter(ABC):
         """Create the adapter.
 
         Args:
-            options: The options for this system, from the file that `WARRENER_FRAMEWORKS` names.
+            options: The options for this system, from the file that `WARRENER_EXTERNAL_SYSTEMS` names.
             settings: The settings of the service.
 
         Raises:

@@ -24,7 +24,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.validation import format_error_detail, format_location
 from warrener.external.base import ExternalAdapter, FormatConverter
 
-ADAPTER_GROUP, CONVERTER_GROUP = "warrener.frameworks", "warrener.converters"
+ADAPTER_GROUP, CONVERTER_GROUP = "warrener.external_adapters", "warrener.converters"
 _BUILT_IN_ADAPTERS = (
     EntryPoint("command", "warrener.external.adapters:CommandAdapter", ADAPTER_GROUP),
     EntryPoint("http", "warrener.external.adapters:HttpAdapter", ADAPTER_GROUP),

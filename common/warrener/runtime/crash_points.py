@@ -14,22 +14,22 @@ from warrener.core.errors import InvalidSettingsError
 CRASH_AT_VARIABLE = "WARRENER_CRASH_AT"
 
 CRASH_POINTS: dict[str, str] = {
-    "worker.ordered": "a dispatch was received and verified, but not acted on",
+    "worker.dispatch-received": "a dispatch was received and verified, but not acted on",
     "worker.claimed": "a claim was sent, but no reply has arrived",
     "worker.granted": "an attempt was granted, but its dispatch is not acknowledged",
-    "worker.settled-order": "the dispatch is acknowledged, but the work has not started",
-    "worker.filled": "a job's inputs are in its own directory, but the job has not started",
+    "worker.dispatch-acknowledged": "the dispatch is acknowledged, but the work has not started",
+    "worker.inputs-staged": "a job's inputs are in its own directory, but the job has not started",
     "worker.started": "a runner has the job, with `before`, `after` and its checkpoint, "
     "but the worker is not monitoring it yet",
     "worker.moved-output": "one output of a job is in the run directory, but others may not be",
-    "worker.performed": "a claimed attempt has ended, but its report is not in the spool",
+    "worker.executed": "a claimed attempt has ended, but its report is not in the spool",
     "worker.spooled": "the report is in the spool, but has not been sent",
     "worker.reported": "the broker has confirmed the report, but no receipt has arrived",
-    "worker.receipt": "the receipt has arrived, but the report is still in the spool",
+    "worker.receipt-received": "the receipt has arrived, but the report is still in the spool",
     "worker.unspooled": "the report was removed from the spool, but the executor has not cleaned up",
-    "worker.direct-performed": "a direct call has ended, but its report has not been sent",
+    "worker.direct-executed": "a direct call has ended, but its report has not been sent",
     "worker.direct-reported": "the report of a direct call is confirmed, but its dispatch is not acknowledged",
-    "worker.parked": "an unreadable dispatch was dead-lettered, but is not acknowledged",
+    "worker.dead-lettered": "an unreadable dispatch was dead-lettered, but is not acknowledged",
 }
 """All crash points in the library, each with a description of the state at that point."""
 

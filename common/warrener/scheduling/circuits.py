@@ -9,7 +9,7 @@ from warrener.core.task_queues import get_queue_app, get_queue_target
 
 FAULT_THRESHOLD = 5
 INITIAL_PROBE_DELAY, MAX_PROBE_DELAY = timedelta(seconds=5), timedelta(minutes=5)
-CIRCUIT_NAME_PATTERN = r"^(target|framework|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}$"
+CIRCUIT_NAME_PATTERN = r"^(target|external|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}$"
 
 
 class Circuit(NamedTuple):
@@ -63,7 +63,7 @@ class Circuit(NamedTuple):
 def get_circuit_name(task_queue: str) -> str | None:
     """Return the name of a task queue's circuit, or None for the `env` and `stage` queues.
 
-    The queue of any Python app has a `framework:` circuit.
+    The queue of any Python app has a `external:` circuit.
     """
     app, target = get_queue_app(task_queue), get_queue_target(task_queue)
-    return f"framework:{app}" if app else target and f"target:{target}"
+    return f"external:{app}" if app else target and f"target:{target}"

@@ -82,10 +82,10 @@ class QueueTimeAssigner:
                 self._queued_at, self._open_until, self._only_run = now, now + ARRIVAL_WINDOW, run
         return self._queued_at
 
-    def assign_lifo(self, now: datetime, max_pass: timedelta) -> datetime:
-        """Return the queue time of a task whose class runs the newest run first. Such a group lasts `max_pass`."""
+    def assign_lifo(self, now: datetime, starvation_timeout: timedelta) -> datetime:
+        """Return the queue time of a task whose class runs the newest run first. Such a group lasts `starvation_timeout`."""
         self._only_run = None
-        if not timedelta() <= now - self._lifo_queued_at < max_pass:
+        if not timedelta() <= now - self._lifo_queued_at < starvation_timeout:
             self._lifo_queued_at = now
         return self._lifo_queued_at
 
@@ -102,7 +102,7 @@ def get_aged_level(priority: int, waited: timedelta) -> int:
 
 @dataclass(frozen=True, slots=True)
 class StarvationGuard:
-    """Keeps the low priorities in a task queue from starving, as set by the policy's `floor`.
+    """Keeps the low priorities in a task queue from starving, as set by the policy's `low_priority_share`.
 
     In every `period` starts, one goes to the lowest waiting priority, and another goes to the intermediate priorities
     in rotation. Starts are counted only while several priorities are waiting. The scheduler passes `SchedulingKey.tier`

@@ -227,7 +227,7 @@ class AttemptManager:
             attempt = await self._claim(item)
             if attempt is not None:
                 await ack_finished_deliveries([item.batch])
-                crash_point("worker.settled-order")
+                crash_point("worker.dispatch-acknowledged")
                 await self._execute(attempt)
                 self._finish_claimed(attempt)
         finally:
@@ -324,7 +324,7 @@ class AttemptManager:
             self._log_sender.drop(attempt)
             self._spawn(clean_up_attempt(self._executor, attempt.ref))
             return
-        crash_point("worker.performed")
+        crash_point("worker.executed")
         report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
         self._spooled_reports.add(
             report, attempt.assignment.instance_id, attempt.result.size_bytes, self._log_sender.finish(attempt)
@@ -393,7 +393,7 @@ class AttemptManager:
         elif attempt.result is None or attempt.assignment.stop_reason == "not yours":
             self._drop_direct(attempt)
         else:
-            crash_point("worker.direct-performed")
+            crash_point("worker.direct-executed")
             attempt.log_chunks = self._log_sender.finish(attempt)
             self._direct_reports.add(attempt)
 

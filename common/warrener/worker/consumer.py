@@ -141,7 +141,7 @@ class DispatchConsumer:
         except (ForgedMessageError, InvalidMessageError) as error:
             self._instance.spawn(self._send_to_dead_letter(delivery, subscription, str(error)))
             return
-        crash_point("worker.ordered")
+        crash_point("worker.dispatch-received")
         report_shard = get_run_shard(message.orders[0].run) if message.home is None else message.home
         direct = self._is_direct(delivery, message)
         batch = DispatchDelivery(delivery, subscription, report_shard, direct, remaining=len(message.orders))

@@ -92,7 +92,7 @@ class WorkerPublisher:
         ):
             tries += 1
             await asyncio.sleep(compute_backoff_s(tries, self._rng, initial_s=1, max_s=30))
-        crash_point("worker.parked")
+        crash_point("worker.dead-lettered")
 
     async def retry_until_available(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Retry an operation that needs the broker until it succeeds.

@@ -140,7 +140,7 @@ class Edge(NamedTuple):
 class Task:
     """A task of a workflow.
 
-    A task has exactly one of `env`, `stage`, `job`, `call`, `framework`, `switch` and `workflow`, or it requests manual
+    A task has exactly one of `env`, `stage`, `job`, `call`, `external`, `switch` and `workflow`, or it requests manual
     approval with `approve`. The other fields are the same as in YAML, and None means that a field is omitted.
 
     Durations may be given as `timedelta` objects. `needs` and the `environment` of a job accept tasks or task names. A
@@ -170,7 +170,7 @@ class Task:
     cache: Mapping[str, Any] | bool | None = None
     defer: Mapping[str, Any] | bool | None = None
     generates_tasks: bool | None = None
-    added_by: str | None = None
+    generated_by: str | None = None
     repeat: Mapping[str, Any] | None = None
     cleanup: Mapping[str, Any] | None = None
     abort_on: Mapping[str, Any] | None = None
@@ -239,9 +239,9 @@ class Task:
         return Edge(self, {"each": True})
 
     @property
-    def with_added(self) -> Edge:
+    def with_generated(self) -> Edge:
         """A dependency on this task and on all tasks that it generates."""
-        return Edge(self, {"with_added": True})
+        return Edge(self, {"with_generated": True})
 
     def case(self, *names: str) -> Edge:
         """Return a dependency that is satisfied only if this switch task selects one of the given cases."""
@@ -257,12 +257,52 @@ class Task:
 
 
 _TASK_FIELDS = (
-    "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
-    "cleanup", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
-    "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
-    "grace_from", "deadline_at", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
-    "framework", "awaits", "produces", "cache", "defer",
-)  # fmt: skip
+    "description",
+    "join",
+    "when",
+    "handles_failure",
+    "allow_failure",
+    "for_each",
+    "delay",
+    "approve",
+    "generates_tasks",
+    "repeat",
+    "cleanup",
+    "abort_on",
+    "sets_result",
+    "group",
+    "priority",
+    "slots",
+    "timeout",
+    "lease",
+    "start_timeout",
+    "deadline",
+    "expected_duration",
+    "retry",
+    "on_lost",
+    "on_site_lost",
+    "limits",
+    "site",
+    "requires",
+    "prefer",
+    "spread",
+    "together",
+    "start_timeout_from",
+    "deadline_at",
+    "generated_by",
+    "env",
+    "stage",
+    "job",
+    "call",
+    "switch",
+    "workflow",
+    "params",
+    "external",
+    "awaits",
+    "produces",
+    "cache",
+    "defer",
+)
 
 
 class _ReferenceMap(Mapping[str, Reference]):

@@ -50,8 +50,8 @@ DEFAULT_CLASS = "default"
 """The class of tasks that have no other class. It applies only if the policy defines it."""
 _RULE_ATTRIBUTES = ("workflow", "owner", "project")
 _BUILT_IN_CLASSES: Mapping[str, dict[str, Json]] = {
-    "urgent": {"priority": 9, "grace": "1m", "retry": 0},
-    "batch": {"priority": 2, "grace": "7d", "retry": {"count": 3, "delay": "30m", "backoff": 1}},
+    "urgent": {"priority": 9, "start_timeout": "1m", "retry": 0},
+    "batch": {"priority": 2, "start_timeout": "7d", "retry": {"count": 3, "delay": "30m", "backoff": 1}},
 }
 _TASK_QUEUE_PATTERN = re.compile(r"env|stage|job(\.[a-z0-9-]{1,64})?|call\.[a-z0-9-]{1,64}")
 _MAX_LOW_PRIORITY_PERCENT = 25
@@ -71,7 +71,7 @@ class ReserveSpec(SpecModel):
 
     slots: dict[str, int]
     strict: bool = Field(default=False, strict=True)
-    """Whether the slots are also withheld from the guaranteed share of low-priority tasks (`floor`)."""
+    """Whether the slots are also withheld from the guaranteed share of low-priority tasks (`low_priority_share`)."""
     lend: bool = Field(default=False, strict=True)
     """Whether other classes may borrow the slots. The class gets them back as the borrowing tasks finish."""
 
@@ -169,7 +169,7 @@ class QuotaSpec(SpecModel):
 
 
 def _parse_low_priority_share(value: Json) -> int:
-    """Convert the `floor` percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables it."""
+    """Convert the `low_priority_share` percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables it."""
     found = re.fullmatch(r"([0-9]{1,2}(?:\.[0-9])?) ?%", value) if isinstance(value, str) else None
     if found is None or float(found[1]) > _MAX_LOW_PRIORITY_PERCENT:
         raise ValueError(f"expected a percentage from 0% to {_MAX_LOW_PRIORITY_PERCENT}%, got {describe_value(value)}")
@@ -198,7 +198,7 @@ class SchedulingPolicy(SpecModel):
     low_priority_share: Annotated[int, PlainValidator(_parse_low_priority_share)] = 20
     locality_wait: Duration = timedelta(seconds=3)
     """The maximum time that a task waits for a preferred worker while another worker is free."""
-    max_pass: Duration = timedelta(minutes=1)
+    starvation_timeout: Duration = timedelta(minutes=1)
     """How long smaller tasks may overtake a task that is waiting for a large part of a limit."""
 
     def get_max_priority(self, task_class: str) -> int:
@@ -415,8 +415,8 @@ def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]
     """
     if task.kind in WORKERLESS_KINDS:
         return {}
-    found: dict[str, Any] = {"within": fields.order}
-    for name, default in (("grace_s", fields.start_timeout), ("deadline_s", fields.deadline)):
+    found: dict[str, Any] = {"queue_order": fields.order}
+    for name, default in (("start_timeout_s", fields.start_timeout), ("deadline_s", fields.deadline)):
         if default is not None and getattr(task.policy, name) is None:
             found[name] = default.total_seconds()
     if task.policy.deadline_at is not None:

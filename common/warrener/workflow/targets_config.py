@@ -5,10 +5,10 @@ Users only refer to targets and applications by name.
     targets:
       hpc:
         defaults: {memory: 2GiB, time: 1h}
-        largest: {cpus: 128, memory: 500GiB, time: 2d}
+        max: {cpus: 128, memory: 500GiB, time: 2d}
         options: {partition: [batch, gpu]}                # jobs may choose only these values
         init: [source /etc/profile.d/modules.sh]
-    programs:
+    applications:
       gromacs:
         hpc: {modules: [gromacs/2024], argv: [gmx]}
         here: {argv: [/opt/gmx]}
@@ -81,7 +81,7 @@ MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The maximum size of the targets file as JSON."""
 
 _WORKER_SETTING_HINT = (
-    "belongs in the settings of this target's workers (WARRENER_JOBS_AT, WARRENER_BATCH_SYSTEM); remove it"
+    "belongs in the settings of this target's workers (WARRENER_TARGET_URL, WARRENER_BATCH_SYSTEM); remove it"
 )
 _UNSUPPORTED_HINT = "is not supported yet; remove it"
 _MISPLACED_FIELD_HINTS = {
@@ -171,12 +171,12 @@ class TargetSpec(SpecModel):
             maximum, default = getattr(self.max, name), getattr(self.defaults, name)
             if maximum is not None and default is None:
                 raise ValueError(
-                    f"largest.{name} requires defaults.{name}; otherwise a job that does not set it would have no limit"
+                    f"max.{name} requires defaults.{name}; otherwise a job that does not set it would have no limit"
                 )
         for name, maximum in (dict(self.max) | self.max_resources).items():
             default = getattr(self.defaults, name)
             if maximum is not None and default is not None and default > maximum:
-                raise ValueError(f"defaults.{name} is more than largest.{name}")
+                raise ValueError(f"defaults.{name} is more than max.{name}")
         return self
 
     @cached_property
@@ -262,7 +262,7 @@ def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format
         return EMPTY_TARGETS_CONFIG
     if not isinstance(value, Mapping):
         raise InvalidWorkflowError(
-            [f"{locate(())}: expected a mapping with targets: and programs:, got {describe_value(value)}"]
+            [f"{locate(())}: expected a mapping with targets: and applications:, got {describe_value(value)}"]
         )
     problems = list(find_non_json(dict(value)))
     if not problems and len(dump_json(dict(value))) > MAX_TARGETS_FILE_BYTES:
@@ -270,7 +270,7 @@ def parse_targets_config(value: Json, locate: Callable[[JsonPath], str] = format
     if problems:
         raise InvalidWorkflowError(format_problems(problems, locate))
     found = validate_model(TargetsConfig, _reject_misplaced_fields(value, problems), (), problems)
-    _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "programs"), problems)
+    _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "applications"), problems)
     for name, target in found.targets.items() if found is not None else ():
         if target.accounts and (name == LOCAL_TARGET or len(name) > _MAX_ACCOUNT_TARGET_LENGTH):
             message = f"a target with accounts needs its own name, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
@@ -288,11 +288,11 @@ def _validate_names(targets: Mapping[str, Json], applications: Mapping[str, Json
             )
             problems.append(Problem(("targets", name), message))
     for name, installations in applications.items():
-        validate_name(name, _APPLICATION_NAME_RULE, ("programs", name), problems)
+        validate_name(name, _APPLICATION_NAME_RULE, ("applications", name), problems)
         for target in installations if isinstance(installations, Mapping) else ():
             if target not in targets and target != LOCAL_TARGET:
                 message = f"there is no target '{format_name(target)}' in targets:"
-                problems.append(Problem(("programs", name, target), message, target, [*targets, LOCAL_TARGET]))
+                problems.append(Problem(("applications", name, target), message, target, [*targets, LOCAL_TARGET]))
 
 
 def _format_config_location(locate: Callable[[JsonPath], str], path: JsonPath) -> str:
@@ -426,7 +426,7 @@ def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig,
 def _requires_targets_config(task: TaskPlan) -> bool:
     """Return whether a job uses a field that only a targets file can resolve."""
     raw_spec = task.section.get("template", task.section)
-    return "program" in raw_spec or "options" in raw_spec
+    return "application" in raw_spec or "options" in raw_spec
 
 
 @dataclass(slots=True)
@@ -487,14 +487,16 @@ def _resolve_target_settings(
     """Return the settings of a job's target, and validate the job against them as far as its templates allow."""
     raw_spec: Mapping[str, Json] = task.section.get("template", task.section)
     path: JsonPath = ("tasks", task.name, "job")
-    name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("program")
+    name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("application")
     installations = targets_config.applications.get(application or "", {})
     if application is not None and application not in targets_config.applications:
         message = f"there is no application '{format_name(application)}' in this installation"
         hint = (
-            "" if targets_config.applications else "; an admin can define applications with `warrener admin targets apply`"
+            ""
+            if targets_config.applications
+            else "; an admin can define applications with `warrener admin targets apply`"
         )
-        problems.append(Problem((*path, "program"), message + hint, application, targets_config.applications))
+        problems.append(Problem((*path, "application"), message + hint, application, targets_config.applications))
     target = targets_config.get_target(name)
     if target is None:
         message = f"there is no target '{format_name(name)}' in this installation"
@@ -505,7 +507,7 @@ def _resolve_target_settings(
             f"{format_name(application)} is available on {' and '.join(sorted(installations))}, "
             f"not on {name}{_format_target_hint(name)}"
         )
-        problems.append(Problem((*path, "program"), message))
+        problems.append(Problem((*path, "application"), message))
     installation = installations.get(name)
     settings = TargetJobSettings(
         name, installation.argv if installation else (), target.init, installation.modules if installation else (),

@@ -83,7 +83,7 @@ def build_candidate(
     """Return the placement constraints of a task that depend neither on time nor on other tasks."""
     prefer = tuple([(parse_requirement(rule.condition), rule.weight) for rule in policy.prefer])
     present = [f"{rule.by} is defined" for rule in (policy.spread,) if rule is not None and rule.max]
-    present += [f"{rule.by} is defined" for rule in (policy.together,) if rule is not None and rule.must]
+    present += [f"{rule.by} is defined" for rule in (policy.together,) if rule is not None and rule.required]
     return PlacementCandidate(
         need, site, tuple(map(parse_requirement, (*policy.requires, *present))), prefer, selectors
     )

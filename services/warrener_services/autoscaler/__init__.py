@@ -1,4 +1,4 @@
-"""The autoscaler (`warrener serve elastic`), which starts and stops workers according to the task backlog.
+"""The autoscaler (`warrener serve autoscaler`), which starts and stops workers according to the task backlog.
 
 * `config` parses and validates the configuration file.
 * `metrics` derives each pool's backlog and capacity from scheduler and worker messages.

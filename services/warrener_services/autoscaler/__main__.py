@@ -26,14 +26,14 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     """
     if settings.autoscaler is None:
         raise InvalidSettingsError(
-            "WARRENER_ELASTIC is not set; set it to the autoscaler's configuration file (see docs/elastic.md "
+            "WARRENER_AUTOSCALER is not set; set it to the autoscaler's configuration file (see docs/elastic.md "
             "for an example)"
         )
     config = read_autoscaler_config(settings.autoscaler)
     drivers = {name: create_driver(name, pool, settings) for name, pool in config.pools.items()}
     rng = SystemRandom()
     instance_name = f"{settings.worker or settings.host}-{new_token(rng)}"
-    async with use_or_open_broker(broker, settings.broker, name=f"elastic-{instance_name}") as connection:
+    async with use_or_open_broker(broker, settings.broker, name=f"autoscaler-{instance_name}") as connection:
         service = AutoscalerService(
             config,
             drivers,
@@ -44,10 +44,10 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             rng=rng,
         )
         async with monitor_service(
-            settings, "elastic", f"elastic-{settings.worker or settings.host}", broker=connection
+            settings, "autoscaler", f"autoscaler-{settings.worker or settings.host}", broker=connection
         ):
             await service.run()
 
 
 if __name__ == "__main__":
-    sys.exit(run_service(run, name="elastic"))
+    sys.exit(run_service(run, name="autoscaler"))

@@ -88,7 +88,7 @@ class PoolConfig(_StrictModel):
     maximum: int = Field(ge=0, le=10_000)
     slots: int | None = Field(default=None, ge=1, le=100_000)
     """The number of slots per worker (default: `WARRENER_SLOTS`)."""
-    drain_within: PositiveDuration = timedelta(seconds=30)
+    clear_backlog_within: PositiveDuration = timedelta(seconds=30)
     """The target time for clearing the backlog. A shorter time starts more workers for a shorter period."""
     max_wait: PositiveDuration | None = None
     """If the oldest ready task has waited longer than this, one more worker is started."""
@@ -142,7 +142,7 @@ class PoolConfig(_StrictModel):
         """Build the pool's scaling policy. `slots` is the number of slots per worker if the pool does not set one."""
         return ScalingPolicy(
             minimum=self.minimum, maximum=self.maximum, slots=self.slots or slots,
-            drain_within_s=self.drain_within.total_seconds(),
+            clear_backlog_within_s=self.clear_backlog_within.total_seconds(),
             max_wait_s=None if self.max_wait is None else self.max_wait.total_seconds(),
             up_after_s=self.up_after.total_seconds(), down_after_s=self.down_after.total_seconds(),
         )  # fmt: skip
@@ -168,7 +168,7 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
         text = path.read_text(encoding="utf-8-sig")
     except OSError as error:
         raise InvalidSettingsError(
-            f"{path}: cannot be read: {error.strerror or error}; check WARRENER_ELASTIC"
+            f"{path}: cannot be read: {error.strerror or error}; check WARRENER_AUTOSCALER"
         ) from error
     except UnicodeDecodeError as error:
         raise InvalidSettingsError(f"{path}: is not valid UTF-8 text (byte {error.start})") from error

@@ -22,7 +22,7 @@ class ScalingPolicy:
     maximum: int
     slots: int
     """The number of slots per worker."""
-    drain_within_s: float
+    clear_backlog_within_s: float
     """The target time for clearing the backlog."""
     max_wait_s: float | None = None
     """If the oldest ready task has waited longer than this, one more worker is started."""
@@ -133,8 +133,8 @@ def record_scaling(history: ScalingHistory, running: int, count: int, now_s: flo
 def _compute_needed_slots(policy: ScalingPolicy, metrics: PoolMetrics, work: int) -> int:
     """Return the number of slots needed to finish the work in time, which is never more than the work can use."""
     # If the duration is unknown, assume that a task takes the whole target time.
-    mean_s = metrics.mean_s or policy.drain_within_s
-    return min(work, max(math.ceil(work * mean_s / policy.drain_within_s), min(work, 1)))
+    mean_s = metrics.mean_s or policy.clear_backlog_within_s
+    return min(work, max(math.ceil(work * mean_s / policy.clear_backlog_within_s), min(work, 1)))
 
 
 def _apply_scale_up_cooldown(
@@ -192,7 +192,7 @@ def _format_reason(policy: ScalingPolicy, metrics: PoolMetrics, work: int, slots
     other = f" (including {metrics.other_slots} outside this pool)" if metrics.other_slots else ""
     return (
         f"{metrics.queued} queued and {metrics.in_flight} in flight, {each}; finishing within "
-        f"{_format_seconds(policy.drain_within_s)} needs {slots} slot{_get_plural_suffix(slots)}{other}"
+        f"{_format_seconds(policy.clear_backlog_within_s)} needs {slots} slot{_get_plural_suffix(slots)}{other}"
     )
 
 

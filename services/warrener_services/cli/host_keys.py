@@ -67,6 +67,6 @@ def _resolve_host(settings: Settings, name: str) -> SshHost:
     found = _HOST_PATTERN.fullmatch((urlsplit(url).netloc if url else name).lower())
     if found is None or int(found[2] or 0) > _MAX_PORT:
         raise InvalidRequestError(
-            "specify a HOST, a HOST:PORT or a site from WARRENER_OTHER_SITES, or set WARRENER_JOBS_AT"
+            "specify a HOST, a HOST:PORT or a site from WARRENER_OTHER_SITES, or set WARRENER_TARGET_URL"
         )
     return found[1], int(found[2]) if found[2] else None

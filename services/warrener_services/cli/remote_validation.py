@@ -16,7 +16,7 @@ from warrener.workflow.spec.task import get_limit_family
 from warrener.workflow.targets_config import parse_targets_config, validate_jobs
 from warrener_services.cli.formatting.terminal import print_stderr
 
-_TARGET_FIELDS = ("target", "program", "options")
+_TARGET_FIELDS = ("target", "application", "options")
 
 
 def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Problem]:

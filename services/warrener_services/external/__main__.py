@@ -20,12 +20,12 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     """Run the service until it is cancelled."""
     if not (executors := load_external_executors(settings)):
         raise InvalidSettingsError(
-            "WARRENER_FRAMEWORKS is not set: set it to the file that lists the external systems to serve"
+            "WARRENER_EXTERNAL_SYSTEMS is not set: set it to the file that lists the external systems to serve"
         )
-    name = settings.worker or f"frameworks-{settings.host}"[:64].strip("-")
+    name = settings.worker or f"external-{settings.host}"[:64].strip("-")
     async with (
         use_or_open_broker(broker, settings.broker, name=name) as connection,
-        monitor_service(settings, "frameworks", name, broker=connection),
+        monitor_service(settings, "external", name, broker=connection),
         asyncio.TaskGroup() as workers,
     ):
         for executor in executors:
@@ -37,4 +37,4 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(run_service(run, name="frameworks"))
+    sys.exit(run_service(run, name="external"))

@@ -1,6 +1,6 @@
 """The task executor for one external system. It launches jobs as deferred calls, and polls and cancels them.
 
-The file that `WARRENER_FRAMEWORKS` names lists the external systems that this host serves.
+The file that `WARRENER_EXTERNAL_SYSTEMS` names lists the external systems that this host serves.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class ExternalJobExecutor:
             f"{assignment.dispatch.run}."
         ):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"{self.name} has no functions; write framework: {{name: {self.name}}}"
+                FailureCause.REFUSED, f"{self.name} has no functions; write external: {{name: {self.name}}}"
             )
         key = hashlib.sha256(f"launch {token}".encode()).hexdigest()[:32]
         callback = self._gateway and f"{self._gateway}{API_PREFIX}/callbacks/{token}"
@@ -127,12 +127,12 @@ def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
 
     def build_executors(file: Json, locate: Callable[[JsonPath], str]) -> None:
         problems: list[Problem] = []
-        for name, options in validate_to_dict(_ExternalSystemsSpec, file, (), problems).get("frameworks", {}).items():
+        for name, options in validate_to_dict(_ExternalSystemsSpec, file, (), problems).get("systems", {}).items():
             try:
                 with wrap_plugin_errors("invalid options"):
                     found.append(ExternalJobExecutor(name, get_adapter(name)(options, settings), gateway))
             except TaskFailedError as error:
-                problems.append(Problem(("frameworks", name), str(error)))
+                problems.append(Problem(("systems", name), str(error)))
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
 
@@ -141,6 +141,6 @@ def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
             load_config_file(settings.external_systems, build_executors)
         except InvalidWorkflowError as error:
             raise InvalidSettingsError(
-                "\n".join(f"WARRENER_FRAMEWORKS: {problem}" for problem in error.problems)
+                "\n".join(f"WARRENER_EXTERNAL_SYSTEMS: {problem}" for problem in error.problems)
             ) from error
     return found

@@ -30,7 +30,7 @@ _FIRST_POLL_S, _MAX_POLL_S = 0.02, 0.25
 
 register_crash_points(
     {
-        "gateway.intended": "a run command and its definition are committed; "
+        "gateway.command-stored": "a run command and its definition are committed; "
         "neither the scheduler nor the caller has been notified"
     }
 )
@@ -61,7 +61,7 @@ async def submit_run_command(
         )
 
     run, view, has_scheduler = await gateway.write(write)
-    crash_point("gateway.intended")
+    crash_point("gateway.command-stored")
     gateway.wake({run.shard})
     outcome = (await wait_for_outcomes(gateway, [run.id], ticket, has_scheduler=has_scheduler))[run.id]
     if outcome.problem:

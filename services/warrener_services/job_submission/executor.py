@@ -137,7 +137,7 @@ class JobExecutor:
             await self._stager.stage_inputs(
                 assignment.dispatch, spec.inputs, partial(report_wait, assignment), spec.code
             )
-            crash_point("worker.filled")
+            crash_point("worker.inputs-staged")
         elif assignment.ref not in self._handles:
             await self._stager.stage_code(assignment.dispatch, spec, partial(report_wait, assignment))
         self._redactors[assignment.ref] = redactor

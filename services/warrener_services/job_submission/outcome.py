@@ -6,7 +6,7 @@ If a job has several steps, one of them determines the outcome:
     `before` exits with skip_exit   success; nothing else runs
     the main command fails          the main command's cause, whatever `after` does
     `after` fails                   cause `after`
-    `after` has `decides`           its exit code replaces the main command's as that of the attempt
+    `after` has `sets_result`           its exit code replaces the main command's as that of the attempt
 """
 
 from __future__ import annotations

@@ -234,7 +234,9 @@ class SchedulerEngine:
         changes = tick.finalize(sent)
         posted = [message for _, message in tick.outbox.reliable]
         crash_points = (
-            [*tick.runs.crash_points, "scheduler.wished"] if changes.forwarded_commands else tick.runs.crash_points
+            [*tick.runs.crash_points, "scheduler.command-forwarded"]
+            if changes.forwarded_commands
+            else tick.runs.crash_points
         )
         return TickEffects(
             posted,

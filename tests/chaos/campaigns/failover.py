@@ -52,7 +52,7 @@ class FailoverGroup:
     """
 
     def __init__(self, directory: Path, size: int = 3, slurm: SlurmServer | None = None, sites: int = 1) -> None:
-        settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_ORDER_TIMEOUT": "15s"}
+        settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_DISPATCH_TIMEOUT": "15s"}
         settings["WARRENER_BATCH_SYSTEM"] = "slurm" if slurm else ""
         login: dict[str, Any] = {"SetEnv": f"SLURM_CONF={slurm.env['SLURM_CONF']}"} if slurm else {}
         self.remote_dir, self.size, self.sites = directory / "there", size, sites
@@ -99,9 +99,9 @@ class FailoverGroup:
         self.fleet.run(
             name, [*_UNSHARE_PREFIX, sys.executable, "-m", "warrener_services.job_submission"],
             WARRENER_WORKER=self.get_worker_name(n), WARRENER_TARGET="" if self.sites == 1 else self.get_worker_name(n),
-            WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_KEEP_INPUTS="20MB",
-            WARRENER_SSH=str(self.sshd.client), WARRENER_JOBS_PYTHON=sys.executable,
-            WARRENER_JOBS_AT=f"ssh://127.0.0.1:{self.proxies[n].port}{self.get_remote_dir(n)}",
+            WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_INPUT_CACHE_SIZE="20MB",
+            WARRENER_SSH=str(self.sshd.client), WARRENER_TARGET_PYTHON=sys.executable,
+            WARRENER_TARGET_URL=f"ssh://127.0.0.1:{self.proxies[n].port}{self.get_remote_dir(n)}",
         )  # fmt: skip
 
     def kill(self, n: int, *, wipe_disk: bool = False) -> None:

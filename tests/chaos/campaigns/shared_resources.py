@@ -33,14 +33,14 @@ _WORKERS = {"job_submission@1": "0,1", "job_submission@2": "2,3", "job_submissio
 _SETTINGS = {
     "WARRENER_LEASE": "15s",
     "WARRENER_SHARD_LEASE": "4s",
-    "WARRENER_ORDER_TIMEOUT": "15s",
+    "WARRENER_DISPATCH_TIMEOUT": "15s",
     "WARRENER_SLOTS": "4",
 }
 _SCHEDULING_POLICY: dict[str, Any] = {
-    "classes": {"urgent": {"grace": "1h", "reserve": {"job": 1, "strict": True}}, "batch": {"retry": 0}},
+    "classes": {"urgent": {"start_timeout": "1h", "reserve": {"job": 1, "strict": True}}, "batch": {"retry": 0}},
     "shares": {"weights": {"ada": 3, "bob": 2}},
     "quotas": {"eve": {"max_running": 3}},
-    "max_pass": "5s",
+    "starvation_timeout": "5s",
 }
 _END_TIMEOUT_S = 300.0
 
@@ -102,7 +102,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
                 tasks = {name: self._make_job("gpu-${CUDA_VISIBLE_DEVICES:?}", gpus=1) for name in "abcd"}
             case _:
                 top["concurrency"] = {"key": "one"}
-                tasks = {"a": self._make_job("key", weight=rng.choice((1, 3)), requires="gpu.count >= 2")}
+                tasks = {"a": self._make_job("key", slots=rng.choice((1, 3)), requires="gpu.count >= 2")}
         await self.submit(client, tasks, rng.choice(("ada", "bob", "eve")), **top)
 
     def _make_job(self, *locks: str, gpus: int = 0, **fields: Any) -> dict[str, Any]:

@@ -18,9 +18,9 @@ _ROOT = str(Path(__file__).parents[3])
 FAST_SETTINGS = {
     "WARRENER_SLOTS": "8",
     "WARRENER_LEASE": "6s",
-    "WARRENER_ORDER_TIMEOUT": "15s",
+    "WARRENER_DISPATCH_TIMEOUT": "15s",
     "WARRENER_SHARD_LEASE": "4s",
-    "WARRENER_HONOUR_LOAD": "false",  # the storm is the load
+    "WARRENER_LOAD_THROTTLE": "false",  # the storm is the load
 }
 """Short times, so that what is lost with a worker is placed anew within the storm."""
 

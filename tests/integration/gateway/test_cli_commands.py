@@ -96,22 +96,22 @@ async def test_autoscaler_pools_are_listed_with_reasons(
         part in text for part in ("0-9", "burst: the backlog is long.", "last action: started", "error: no room")
     )
     assert parsed(await run_cli("workers", "autoscaler", "--json"))[0]["wanted"] == 3
-    assert "is valid" in (await run_cli("workers", "autoscaler", "check", "examples/elastic.yaml")).stdout
-    assert parsed(await run_cli("workers", "autoscaler", "check", "examples/elastic.yaml", "--json"))["pools"]
+    assert "is valid" in (await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml")).stdout
+    assert parsed(await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml", "--json"))["pools"]
     assert "specify an autoscaler FILE" in str((await run_cli("workers", "autoscaler", "check")).exception)
 
 
 async def test_config_command_changes_live_settings(run_cli: Typed) -> None:
     assert "No overrides are set" in (await run_cli("config", "list")).stdout
     assert "backlog is 5000" in (await run_cli("config", "set", "BACKLOG", "5000")).stdout
-    assert parsed(await run_cli("config", "set", "keep_runs", "9d", "--json"))["version"] == 2
+    assert parsed(await run_cli("config", "set", "run_retention", "9d", "--json"))["version"] == 2
     listed = (await run_cli("config", "list")).stdout
     assert "backlog" in listed
     assert "5000" in listed
     assert "Running services use the override 5000 instead" in (await run_cli("config", "show", "backlog")).stdout
     assert parsed(await run_cli("config", "show", "backlog", "--json"))["configured"] == "5000"
     assert "no longer overridden" in (await run_cli("config", "unset", "backlog")).stdout
-    assert not parsed(await run_cli("config", "unset", "keep_runs", "--json"))["value"]
+    assert not parsed(await run_cli("config", "unset", "run_retention", "--json"))["value"]
     assert parsed(await run_cli("config", "list", "--json")) == []
 
 
@@ -137,8 +137,8 @@ async def test_settings_command_shows_values_sources_and_presets(
     everything = (await run_cli("config", "show")).stdout
     assert "the environment" in everything
     assert parsed(await run_cli("config", "show", "--json"))["slots"] == {"value": "7", "from": "the environment"}
-    one = (await run_cli("config", "show", "WARRENER_LOAD_FULL")).stdout
-    assert "warrener config set load_full" in one
+    one = (await run_cli("config", "show", "WARRENER_LOAD_HIGH")).stdout
+    assert "warrener config set load_high" in one
     assert parsed(await run_cli("config", "show", "lease", "--json"))["name"] == "lease"
     assert "did you mean 'lease'?" in str((await run_cli("config", "show", "leas")).exception)
     assert "WARRENER_" in (await run_cli("config", "show", "--preset", "fleet")).stdout
@@ -148,8 +148,8 @@ async def test_settings_command_shows_values_sources_and_presets(
 
 TARGETS = """
 targets:
-  hpc: {largest: {cpus: 8}, options: {partition: [batch, gpu]}}
-programs:
+  hpc: {max: {cpus: 8}, options: {partition: [batch, gpu]}}
+applications:
   plot: {hpc: {argv: [plot]}, here: {argv: [plot]}}
 """
 
@@ -164,7 +164,7 @@ async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: Typed, t
     assert "hpc cpus 8 partition batch, gpu plot here plot" in table
     assert parsed(await run_cli("admin", "targets", "list", "--json"))["version"] == 1
     assert "cpus: 8" in (await run_cli("admin", "targets", "show", "hpc")).stdout
-    assert parsed(await run_cli("admin", "targets", "show", "here", "--json"))["programs"] == {
+    assert parsed(await run_cli("admin", "targets", "show", "here", "--json"))["applications"] == {
         "plot": {"argv": ["plot"]}
     }
     assert "did you mean 'hpc'" in str((await run_cli("admin", "targets", "show", "hpcc")).exception)

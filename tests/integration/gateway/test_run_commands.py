@@ -194,7 +194,7 @@ async def test_rerun_with_revised_workflow_rejects_unknown_task(client: AsyncCli
 
 async def test_rescue_and_rerun_with_workflow_keep_generated_tasks(client: AsyncClient, store: Store) -> None:
     task = {"call": {"function": "demo.f"}}
-    workflow = {"workflow": "w", "tasks": {"a": {**task, "adds": True}}}
+    workflow = {"workflow": "w", "tasks": {"a": {**task, "generates_tasks": True}}}
     digest = compute_task_digests(WorkflowDefinition.parse(workflow).plan({}, run=RunContext("r", "me")))["a"]
     rescue = {"workflow": "w", "tasks": {"a": {"digest": digest, "output": {"tasks": {"x": task}}}}}
     run = (await client.submit(workflow, rescue=rescue)).id

@@ -12,7 +12,7 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundEr
 
 FILE: dict[str, Any] = {
     "targets": {"hpc": {"options": {"partition": ["batch"]}, "defaults": {"memory": "1GiB"}}},
-    "programs": {"sim": {"hpc": {"argv": ["sim"]}}},
+    "applications": {"sim": {"hpc": {"argv": ["sim"]}}},
 }
 
 
@@ -46,8 +46,8 @@ async def test_submission_is_validated_against_targets_file(client: AsyncClient,
     with pytest.raises(InvalidWorkflowError, match=r"tasks.t.job.target: there is no target 'hcp'.*did you mean 'hpc'"):
         await client.submit({**workflow(argv=["a"], target="hcp"), **more})
     with pytest.raises(InvalidWorkflowError, match="there is no application 'sin'"):
-        await client.submit({**workflow(program="sin", target="hpc"), **more})
-    await client.submit({**workflow(program="sim", target="hpc", options={"partition": "batch"}), **more})
+        await client.submit({**workflow(application="sin", target="hpc"), **more})
+    await client.submit({**workflow(application="sim", target="hpc", options={"partition": "batch"}), **more})
 
 
 async def test_repeated_submission_returns_its_run_after_target_is_removed(client: AsyncClient) -> None:

@@ -119,7 +119,7 @@ async def test_dispatch_with_pending_claim_is_requeued_when_worker_stops() -> No
     assert len(owner.get_queue("orders.job")) == 1
 
 
-_OF_JOBS = ("worker.filled", "worker.started", "worker.moved-output")
+_OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.moved-output")
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
         replies.cancel()
         done = {report.n for reports in _reports(owner) for report in reports.reports}
         # The scheduler requeues an attempt that was granted but did not finish. All other attempts were reported.
-        lost = {"worker.granted": 0, "worker.settled-order": 0, "worker.performed": 0}.get(point)
+        lost = {"worker.granted": 0, "worker.dispatch-acknowledged": 0, "worker.executed": 0}.get(point)
         assert done | {lost} >= {0, 1}
 
     def _reports(owner: FakeScheduler) -> list[ReportBatch]:

@@ -92,8 +92,8 @@ def classes(history: str) -> WorkflowDict:
     """Return a workflow with jobs of three classes that use placement rules: `requires`, slots and `together`."""
     short = _make_job(history, _RESULT)
     tasks = {
-        "urgent": {"class": "urgent", "grace": "1h", "requires": "slots >= 1", **short},
-        "batch": {"class": "batch", "weight": 2, "spread": {"by": "worker", "max": 1}, **short},
+        "urgent": {"class": "urgent", "start_timeout": "1h", "requires": "slots >= 1", **short},
+        "batch": {"class": "batch", "slots": 2, "spread": {"by": "worker", "max": 1}, **short},
         "last": {"needs": ["urgent", "batch"], "together": {"with": "urgent"}, **_make_last_job(history)},
     }
     return _make_workflow("classes", tasks) | {"concurrency": {"key": "{{ run.owner }}-{{ params.n % 8 }}", "max": 2}}
@@ -108,7 +108,7 @@ def branches(history: str) -> WorkflowDict:
         "even": {"needs": [{"task": "way", "case": "even"}], **short},
         "odd": {"needs": [{"task": "way", "case": "odd"}], **short},
         "fails": _make_job(history, "note end; exit 4"),
-        "mends": {"needs": [{"task": "fails", "on": "failed"}], "recovers": True, **short},
+        "mends": {"needs": [{"task": "fails", "on": "failed"}], "handles_failure": True, **short},
         "last": {"needs": ["even", "odd", "mends"], "join": "none_failed", **_make_last_job(history)},
     }
     return _make_workflow("branches", tasks)
@@ -146,8 +146,8 @@ def grows(history: str) -> WorkflowDict:
     """Return a workflow with a call that generates a map of child runs, and a job that waits for all of them."""
     more = {"each": {"for_each": [1, 2], "workflow": "inner"}}
     tasks = {
-        "adds": {"adds": True, "call": {"function": "load.add", "args": {"tasks": more}}},
-        "last": {"needs": [{"task": "adds", "with_added": True}], **_make_last_job(history)},
+        "adds": {"generates_tasks": True, "call": {"function": "load.add", "args": {"tasks": more}}},
+        "last": {"needs": [{"task": "adds", "with_generated": True}], **_make_last_job(history)},
     }
     return _make_workflow("grows", tasks) | {"workflows": {"inner": {"tasks": {"t1": _make_plain_call(1)}}}}
 
@@ -199,7 +199,7 @@ def calls(history: str) -> WorkflowDict:
 def timed(history: str) -> WorkflowDict:
     """Return a workflow with a job that fails once, and is retried after a delay and within a deadline."""
     job = _make_job(history, '[ "$WARRENER_ATTEMPT" -gt 1 ] || exit 3; ' + _RESULT)
-    again = {**job, "retry": {"count": 3, "delay": "2s"}, "grace": "10m", "deadline": "10m"}
+    again = {**job, "retry": {"count": 3, "delay": "2s"}, "start_timeout": "10m", "deadline": "10m"}
     return _make_workflow("timed", {"again": again})
 
 

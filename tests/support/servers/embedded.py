@@ -34,7 +34,7 @@ async def start_embedded(
     """Run the scheduler, the built-in workers and the workers in `apps` until the context exits."""
     settings = Settings.read(
         state=state, slots=slots, broker="memory://", store="", gossip="static://",
-        honour_load=False,  # The installation shares the machine with the code that observes it.
+        load_throttle=False,  # The installation shares the machine with the code that observes it.
     )  # fmt: skip
     state.mkdir(parents=True, exist_ok=True)
     create_keys(settings.keys_dir)

@@ -90,7 +90,7 @@ class LocalInstallation:
             "WARRENER_BROKER": self.rabbitmq.url,
             "WARRENER_STORE": self.store_url,
             # The workers share one machine with all the other processes.
-            "WARRENER_HONOUR_LOAD": os.environ.get("WARRENER_HONOUR_LOAD", "false"),
+            "WARRENER_LOAD_THROTTLE": os.environ.get("WARRENER_LOAD_THROTTLE", "false"),
             **self._settings,
         }
 

@@ -17,20 +17,20 @@ pools:
     serves: job
     maximum: 4
     slots: 2
-    drain_within: 1m
+    clear_backlog_within: 1m
     processes:
   images:
     serves: [call.images, call.text]
     site: east
     minimum: 1
     maximum: 3
-    wait_at_most: 10s
-    compose: {service: images, folder: /srv}
+    max_wait: 10s
+    compose: {service: images, directory: /srv}
 """
 
 
 def read(tmp_path: Path, text: str) -> AutoscalerConfig:
-    path = tmp_path / "elastic.yaml"
+    path = tmp_path / "autoscaler.yaml"
     path.write_text(text)
     return read_autoscaler_config(path)
 
@@ -42,19 +42,20 @@ def test_valid_config_is_parsed(tmp_path: Path) -> None:
     assert (jobs.serves, jobs.processes) == (("job",), ProcessDriverConfig())
     assert images.serves == ("call.images", "call.text")
     rule = images.build_policy(8)
-    assert (rule.minimum, rule.slots, rule.drain_within_s, rule.max_wait_s) == (1, 8, 30, 10)
+    assert (rule.minimum, rule.slots, rule.clear_backlog_within_s, rule.max_wait_s) == (1, 8, 30, 10)
 
 
 def test_example_config_is_valid() -> None:
-    assert read_autoscaler_config(Path(__file__).parents[3] / "examples" / "elastic.yaml").pools
+    assert read_autoscaler_config(Path(__file__).parents[3] / "examples" / "autoscaler.yaml").pools
 
 
 @pytest.mark.parametrize(
     ("old", "new", "description"),
     [
-        ("maximum: 4", "maximun: 4", "elastic.yaml:3: pools.jobs: the field 'maximum' is missing"),
+        ("maximum: 4", "maximun: 4", "autoscaler.yaml:3: pools.jobs: the field 'maximum' is missing"),
         ("maximum: 4", "maximun: 4", "unknown field 'maximun'; did you mean 'maximum'?"),
-        ("folder: /srv", "foldr: /srv", "pools.images.compose.foldr: unknown field 'foldr'; did you mean 'folder'?"),
+        ("directory: /srv", "directry: /srv", "pools.images.compose.directry: unknown field 'directry'; "
+"did you mean 'directory'?"),
         ("every: 500ms", "evry: 500ms", "unknown field 'evry'; did you mean 'every'?"),
         ("serves: job", "serves: jobs", "serves: there is no task queue 'jobs'; write env, stage, job, or call.APP"),
         ("serves: job", "serves: [job, job]", "serves: job is listed twice"),
@@ -63,12 +64,12 @@ def test_example_config_is_valid() -> None:
         ("processes:", "processes: {}\n    command: {argv: [x], count: [y]}", "it has processes and command"),
         ("processes:", "command: {argv: [x]}", "pools.jobs.command: count is missing: add a command that prints the"),
         ("minimum: 1", "minimum: 9", "minimum 9 is more than maximum 3; swap them"),
-        ("drain_within: 1m", "drain_within: soon", "'soon' is not a duration"),
+        ("clear_backlog_within: 1m", "clear_backlog_within: soon", "'soon' is not a duration"),
         ("serves: job", "serves: call.x", "a pool that serves calls needs argv"),
         ("  images:", "  Images:", "a pool's name must have 1 to 24 characters from a-z"),
         (
             "serves: [call.images, call.text]\n    site: east", "serves: job",
-            "elastic.yaml:10: pools.images.serves: the pool jobs already serves job at the same site",
+            "autoscaler.yaml:10: pools.images.serves: the pool jobs already serves job at the same site",
         ),
         ("pools:", "pools", "a colon or the space after it is missing"),
         (GOOD, "", "expected a mapping with the key pools"),

@@ -19,12 +19,12 @@ from warrener_services.autoscaler.policy import (
     record_scaling,
 )
 
-RULE = ScalingPolicy(minimum=0, maximum=4, slots=2, drain_within_s=30)
+RULE = ScalingPolicy(minimum=0, maximum=4, slots=2, clear_backlog_within_s=30)
 
 rules = st.builds(
     lambda least, more, **more_fields: ScalingPolicy(minimum=least, maximum=least + more, **more_fields),
-    st.integers(0, 5), st.integers(0, 20), slots=st.integers(1, 8), drain_within_s=st.floats(1, 120),
-    wait_at_most_s=st.none() | st.floats(1, 60), up_after_s=st.floats(0, 30), down_after_s=st.floats(1, 120),
+    st.integers(0, 5), st.integers(0, 20), slots=st.integers(1, 8), clear_backlog_within_s=st.floats(1, 120),
+    max_wait_s=st.none() | st.floats(1, 60), up_after_s=st.floats(0, 30), down_after_s=st.floats(1, 120),
 )  # fmt: skip
 pictures = st.builds(
     PoolMetrics, queued=st.integers(0, 5_000), in_flight=st.integers(0, 100), others=st.integers(0, 50),
@@ -186,11 +186,15 @@ def test_pool_size_stabilizes_under_periodic_load(rule: ScalingPolicy, round_of:
 
 @settings(max_examples=25)
 @given(
-    load=st.floats(1, 40), mean_s=st.floats(0.5, 20), slots=st.integers(1, 4), drain_within_s=st.floats(5, 60),
+    load=st.floats(1, 40), mean_s=st.floats(0.5, 20), slots=st.integers(1, 4), clear_backlog_within_s=st.floats(5, 60),
 )  # fmt: skip
-def test_constant_load_does_not_cause_flapping(load: float, mean_s: float, slots: int, drain_within_s: float) -> None:
+def test_constant_load_does_not_cause_flapping(
+    load: float, mean_s: float, slots: int, clear_backlog_within_s: float
+) -> None:
     """Tasks arrive at a constant rate, such that `load` of them run concurrently on average."""
-    rule = ScalingPolicy(minimum=0, maximum=400, slots=slots, drain_within_s=drain_within_s, down_after_s=30)
+    rule = ScalingPolicy(
+        minimum=0, maximum=400, slots=slots, clear_backlog_within_s=clear_backlog_within_s, down_after_s=30
+    )
     pool = Pool(rule)
     came, queued, ends_s = 0.0, 0, list[float]()
     for second in range(1_500):
@@ -201,6 +205,6 @@ def test_constant_load_does_not_cause_flapping(load: float, mean_s: float, slots
         queued -= begun
         ends_s += [second + mean_s] * begun
         pool.evaluate(PoolMetrics(queued=queued, in_flight=len(ends_s), busy=len(ends_s), mean_s=mean_s))
-    assert queued * mean_s <= 2 * drain_within_s * pool.running * slots
+    assert queued * mean_s <= 2 * clear_backlog_within_s * pool.running * slots
     late = [change for at_s, change in pool.changes if at_s > 1_000]
     assert len(late) <= 2, pool.changes[-8:]

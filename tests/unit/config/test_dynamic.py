@@ -29,16 +29,16 @@ def _as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 def test_overrides_take_precedence_over_local_settings_until_cleared() -> None:
     settings = Settings(run_retention="7d", load_low=5, state="/s")  # type: ignore[arg-type]
     assert get_effective_settings(settings) is settings
-    assert set_overrides({"keep_runs": "30d", "slots": "99", "burrow": "deep"})
+    assert set_overrides({"run_retention": "30d", "slots": "99", "burrow": "deep"})
     assert get_effective_settings(settings).run_retention == timedelta(days=30)
     assert get_effective_settings(settings).model_copy(update={"run_retention": settings.run_retention}) == settings
-    assert not set_overrides({"keep_runs": "30d"})
+    assert not set_overrides({"run_retention": "30d"})
     assert set_overrides({})
     assert get_effective_settings(settings) is settings
 
 
 def test_invalid_override_raises_when_settings_are_read() -> None:
-    set_overrides({"load_from": "much"})
+    set_overrides({"load_low": "much"})
     with pytest.raises(ValidationError):
         get_effective_settings(Settings())
 
@@ -57,9 +57,9 @@ def test_environment_overrides_preset(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_runs_can_be_kept_forever_under_a_preset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_PRESET", "lab")
-    set_overrides({"keep_runs": "forever"})
+    set_overrides({"run_retention": "forever"})
     assert get_effective_settings(Settings.read()).run_retention is None
-    monkeypatch.setenv("WARRENER_KEEP_RUNS", "forever")
+    monkeypatch.setenv("WARRENER_RUN_RETENTION", "forever")
     assert Settings.read().run_retention is None
 
 
@@ -71,7 +71,7 @@ def test_dynamic_settings_reject_numbers_too_large_for_database(name: str) -> No
 
 def test_dispatch_timeout_must_be_at_least_one_second() -> None:
     with pytest.raises(ValidationError, match="1s or more"):
-        Settings.model_validate({"order_timeout": "1ms"})
+        Settings.model_validate({"dispatch_timeout": "1ms"})
 
 
 def test_empty_path_variable_means_unset_not_current_directory(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,8 +92,8 @@ def test_empty_path_variable_means_unset_not_current_directory(monkeypatch: pyte
         ("store", "sqlite:////home/me@lab/w.db", "sqlite:////home/me@lab/w.db"),
         ("mail_servers", "smtp://u:can/ary@h:587,smtp://u@h", "smtp://u:***@h:587,smtp://u@h"),
         ("webhook", "https://hooks.example.org/T0/canary", "(secret)"),
-        ("keep_runs", "47h", "1d23h"),
-        ("keep_runs", "forever", "forever"),
+        ("run_retention", "47h", "1d23h"),
+        ("run_retention", "forever", "forever"),
     ],
 )
 def test_value_is_formatted_exactly_with_secrets_redacted(name: str, given: str, displayed: str) -> None:

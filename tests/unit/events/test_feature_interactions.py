@@ -148,7 +148,7 @@ def test_finally_tasks_do_not_wait_for_workflow_conditions(events_harness: Event
 
 
 def test_event_is_matched_after_clock_was_set_back(events_harness: EventsHarness) -> None:
-    run = events_harness.start_run({"a": call(awaits={"event": "x", "look_back": 0})})
+    run = events_harness.start_run({"a": call(awaits={"event": "x", "lookback": 0})})
     events_harness.advance_and_settle(seconds=-5)
     events_harness.client.signal("x")
     events_harness.advance_and_settle(seconds=6)

@@ -26,7 +26,7 @@ def counts(events_harness: EventsHarness) -> tuple[int, int, int]:
 def test_only_leader_runs_and_inherits_priority_of_followers(events_harness: EventsHarness) -> None:
     leader, follower, _ = (
         submit_cached(events_harness),
-        submit_cached(events_harness, priority=9, timeout=5, weight=2),
+        submit_cached(events_harness, priority=9, timeout=5, slots=2),
         submit_cached(events_harness, 1),
     )
     assert (len(events_harness.dispatches), events_harness.get_task(leader).priority) == (2, 9)

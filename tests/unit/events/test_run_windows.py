@@ -169,10 +169,10 @@ def test_wait_cycles_are_detected_among_workflows_and_among_runs(events_harness:
 
 def test_priority_is_inherited_transitively_until_waiting_task_is_cancelled(events_harness: EventsHarness) -> None:
     bulk = events_harness.start_run({"a": job(priority=5)}, "bulk")
-    first = events_harness.start_run({"a": job(priority=1, expect=10, produces="d/1")}, "first")
+    first = events_harness.start_run({"a": job(priority=1, expected_duration=10, produces="d/1")}, "first")
     other = events_harness.start_run({"a": job(priority=1, produces="d/2")}, "first")
     events_harness.start_run({"a": call(priority=0, awaits={"dataset": "d/1"})}, "up")
-    urgent = {"a": call(priority=8, deadline="1h", expect=60, awaits={"workflow": "up", "runs": "TODAY"})}
+    urgent = {"a": call(priority=8, deadline="1h", expected_duration=60, awaits={"workflow": "up", "runs": "TODAY"})}
     run, row = events_harness.start_run(urgent), events_harness.get_task(first)
     assert (row.priority, row.deadline_at, row.minus_path_s) == (8, events_harness.get_task(run).deadline_at, -70)
     events_harness.send_command(run, "cancel")

@@ -122,7 +122,7 @@ def test_all_pending_batches_are_processed_when_they_exceed_one_step(
 def test_version_triggers_once_when_checks_pass_and_never_if_retracted(
     events_harness: EventsHarness,
 ) -> None:
-    triggered(events_harness, datasets=["a", "b"], needs="checked")
+    triggered(events_harness, datasets=["a", "b"], quality="checked")
     announce(events_harness, "a/1", "b/1", "a/2", "b/2")
     for path, result in [("a/1", "warned"), ("b/1", "failed"), ("a/2", "passed")]:
         events_harness.client.check_dataset(path, {"range": result})
@@ -205,7 +205,7 @@ def test_trigger_cycle_is_rejected_with_its_path_until_link_is_removed(events_ha
 
 
 def test_stale_dataset_raises_one_alert(events_harness: EventsHarness) -> None:
-    events_harness.deploy_workflow("w", datasets={"a": {"fresh": "26h"}})
+    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})
     announce(events_harness, "a/1", "a/2", apart_s=25 * 3600)
     assert events_harness.list_alerts("data-stale") == []
     events_harness.client.announce("a/3", checks={"range": "failed"})
@@ -215,7 +215,7 @@ def test_stale_dataset_raises_one_alert(events_harness: EventsHarness) -> None:
 
 @pytest.mark.parametrize("sound", [0, 1])
 def test_retracted_versions_do_not_keep_dataset_fresh(events_harness: EventsHarness, sound: int) -> None:
-    events_harness.deploy_workflow("w", datasets={"a": {"fresh": "26h"}})
+    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})
     for day in range(2):
         events_harness.client.announce(f"a/{day}")
         if day >= sound:

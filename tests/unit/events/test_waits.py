@@ -45,7 +45,7 @@ def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHa
 @pytest.mark.parametrize(
     ("awaits", "got"),
     [
-        ({"event": "x"}, [1]), ({"event": "x", "look_back": "3h"}, [0]), ({"event": "x", "look_back": 0}, [2]),
+        ({"event": "x"}, [1]), ({"event": "x", "lookback": "3h"}, [0]), ({"event": "x", "lookback": 0}, [2]),
         ({"event": "x", "match": "event > params.n"}, [4]), ({"event": "x", "key": "k{{ params.n }}"}, [2]),
         ({"event": "x", "first": 2}, [[1, 2]]), ({"event": ["x", "y", "z"], "first": 2}, [{"x": 1, "y": 3}]),
         ([{"event": "x"}] * 3, [1, 2, 4]),
@@ -148,7 +148,7 @@ def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harne
 
 @pytest.mark.parametrize("state", ["cancelled", "failed"])
 def test_external_job_is_killed_repeatedly_until_confirmed_gone(events_harness: EventsHarness, state: str) -> None:
-    run = events_harness.start_run({"a": {"framework": {"name": "demo"}, "timeout": "1h"}})
+    run = events_harness.start_run({"a": {"external": {"name": "demo"}, "timeout": "1h"}})
     events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
     assert events_harness.answer_sensor_checks("running")[0].what == "job"
     events_harness.send_command(run, "cancel") if state == "cancelled" else events_harness.advance_and_settle(hours=1)
@@ -175,7 +175,7 @@ def test_open_circuit_allows_one_probe_and_uses_no_retries(events_harness: Event
         events_harness.finish_attempts(cause="target_down", message="503")
     assert probes == [6, 16, 36]
     assert (
-        "blocked: framework:demo down since 2026-03-01 12:00:00 UTC (503), next try 12:01:15"
+        "blocked: external:demo down since 2026-03-01 12:00:00 UTC (503), next try 12:01:15"
         in events_harness.explain(runs[0])
     )
     for seconds in (31, 1, 1):
@@ -218,7 +218,7 @@ def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness
         ({"awaits": {"workflow": "self", "runs": "TODAY+1", "timeout": 1}}, "later run of the same workflow"),
         ({"awaits": {"dataset": "{{ run.id }}"}}, "without templates"),
         ({"awaits": {"dataset": "a/{{ day }}"}}, "unknown name 'day'"),
-        ({"awaits": {"event": "x", "lookback": 1}}, "did you mean 'look_back'"),
+        ({"awaits": {"event": "x", "look_back": 1}}, "did you mean 'lookback'"),
         ({"args": GOT}, "unknown name 'awaited'"),
         ({"cache": "7d"}, "{ttl: 7d}"),
         ({"awaits": {"file": "/in/*.csv"}}, "does not support *"),

@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.messages.reports import AttemptOutcome
 from warrener_services.external import executor
 
-NAP = yaml.safe_load(read_doc_example("yaml", "frameworks:"))["frameworks"]["command-nap"]
+NAP = yaml.safe_load(read_doc_example("yaml", "systems:"))["systems"]["command-nap"]
 
 
 def naps(directory: Path, **options: Any) -> ExternalJobHarness:
@@ -112,11 +112,11 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
         ("command", {**NAP, "lok": ""}, "invalid options: lok"),
         (
             "http",
-            {"launch": "http://a", "look": "http://a"},
-            "invalid options: the look and end URLs must contain {id}",
+            {"launch": "http://a", "poll": "http://a"},
+            "invalid options: the poll and cancel URLs must contain {id}",
         ),
     ],
 )
 def test_invalid_config_is_rejected_with_location(tmp_path: Path, name: str, options: Any, description: str) -> None:
-    with pytest.raises(InvalidSettingsError, match=f"frameworks.yaml:1: frameworks.{name}: {description}"):
+    with pytest.raises(InvalidSettingsError, match=f"external.yaml:1: systems.{name}: {description}"):
         ExternalJobHarness(tmp_path, name, options)

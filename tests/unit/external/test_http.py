@@ -49,7 +49,7 @@ def service() -> Iterator[Any]:
 def served(directory: Path, service: Any, **more: Any) -> ExternalJobHarness:
     url = f"http://127.0.0.1:{service.server_port}/jobs"
     return ExternalJobHarness(
-        directory, "http-lab", {"launch": url, "look": url + "/{id}", "id_field": "job.id", **more}
+        directory, "http-lab", {"launch": url, "poll": url + "/{id}", "id_field": "job.id", **more}
     )
 
 
@@ -59,7 +59,7 @@ def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp
     for _ in range(5):
         events_harness.launch()
         events_harness.advance_and_settle(seconds=2)
-    assert "blocked: framework:http-lab down" in events_harness.explain(run)
+    assert "blocked: external:http-lab down" in events_harness.explain(run)
     service.status = 200
     events_harness.advance_and_settle(seconds=10)
     events_harness.advance_and_settle()
@@ -75,7 +75,7 @@ def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp
 
 
 def test_callback_completes_job_that_cannot_be_polled(tmp_path: Path, service: Any) -> None:
-    events_harness = served(tmp_path, service, look="")
+    events_harness = served(tmp_path, service, poll="")
     run = events_harness.submit_external()
     events_harness.launch()
     assert events_harness.poll(run) == "deferred"
@@ -96,7 +96,7 @@ def test_cancel_deletes_job(tmp_path: Path, service: Any, is_gone: bool) -> None
 
 def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: Any) -> None:
     events_harness = served(tmp_path, service)
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "http-lab"}}}})
+    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "http-lab"}}}})
     run = events_harness.submit_external()
     events_harness.client.ingest("s", ['{"id": 0, "state": "failed", "error": "spilt", "announce": "logs/0"}'])
     events_harness.advance_and_settle()

@@ -1,4 +1,4 @@
-"""Tests for the `framework` field, using the documentation's adapter and converter installed through entry points."""
+"""Tests for the `external` field, using the documentation's adapter and converter installed through entry points."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from warrener.external import registry
 from warrener.external.registry import get_adapter, get_entry_points
 from warrener.workflow.planning.definition import WorkflowDefinition
 
-SPOOL = {"framework": {"name": "spool"}}
-READER = {"framework": {"name": "spool", "args": {"of": "tasks.a.output is {{ tasks.a.output }}"}}}
+SPOOL = {"external": {"name": "spool"}}
+READER = {"external": {"name": "spool", "args": {"of": "tasks.a.output is {{ tasks.a.output }}"}}}
 
 
 @pytest.fixture(autouse=True)
@@ -85,14 +85,14 @@ def test_converters_are_inserted_in_sub_workflows() -> None:
 
 
 def test_no_converter_is_inserted_if_formats_match_or_no_data_is_passed() -> None:
-    b, c = ({"framework": {"name": "spool", "reads": reads}, "needs": ["a"]} for reads in ([], ["json", "csv"]))
+    b, c = ({"external": {"name": "spool", "reads": reads}, "needs": ["a"]} for reads in ([], ["json", "csv"]))
     assert len(parsed(a=SPOOL, b=b, c=c, d={**SPOOL, "needs": [{"task": "a", "on": "failed"}]}).task_templates) == 4
 
 
 def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
     stored, events_harness = parsed(a=SPOOL, b=READER), EventsHarness()
-    run = events_harness.start_run({"a": SPOOL, "more": call(adds=True)})
-    entry_points.write_text("[warrener.frameworks]\nspool = gone:Spool\n")
+    run = events_harness.start_run({"a": SPOOL, "more": call(generates_tasks=True)})
+    entry_points.write_text("[warrener.external_adapters]\nspool = gone:Spool\n")
     get_entry_points.cache_clear()
     with pytest.raises(InvalidWorkflowError, match="the adapter spool cannot be loaded"):
         WorkflowDefinition.parse(stored.definition)
@@ -105,14 +105,14 @@ def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
     ("task", "description"),
     [
         (
-            {"framework": {"name": "http-x", "reads": "avro"}, "needs": ["a"]},
-            ".framework: a (spool) writes csv, but b (http-x) reads avro",
+            {"external": {"name": "http-x", "reads": "avro"}, "needs": ["a"]},
+            ".external: a (spool) writes csv, but b (http-x) reads avro",
         ),
-        (READER, ".framework: the task name a-as-json is needed for a converter"),
-        ({"framework": {"name": "x", "args": {"n": "{{ params.no }}"}}}, ".framework.args.n: "),
-        ({"framework": "spool"}, ".framework: "),
-        ({**SPOOL, "defer": {"timeout": 1}}, ".defer: a framework task always defers"),
-        ({**SPOOL, "adds": True}, ".adds: cannot be combined with framework"),
+        (READER, ".external: the task name a-as-json is needed for a converter"),
+        ({"external": {"name": "x", "args": {"n": "{{ params.no }}"}}}, ".external.args.n: "),
+        ({"external": "spool"}, ".external: "),
+        ({**SPOOL, "defer": {"timeout": 1}}, ".defer: an external task always defers"),
+        ({**SPOOL, "generates_tasks": True}, ".generates_tasks: cannot be combined with external"),
         ({**SPOOL, **call()}, ": a task must have exactly one of"),
     ],
 )
@@ -128,7 +128,7 @@ def test_python_builder_preserves_external_job_and_data_fields() -> None:
 
 def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_path: Path) -> None:
     events_harness = ExternalJobHarness(tmp_path, "spool-2", {"folder": str(tmp_path)})
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "spool-2"}}}})
+    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool-2"}}}})
     run = events_harness.submit_external()
     event = {"type": "measured", "order": events_harness.launch(), "file": "x.csv"}
     for body, outcome, description in [
@@ -157,7 +157,7 @@ def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
     monkeypatch.setattr(registry, "ADAPTER_COOLDOWN_S", 0)
     monkeypatch.setattr(registry, "_cooldowns", {})
     monkeypatch.setattr(get_adapter("spool"), part, hanging := Mock(side_effect=lambda *_: free.wait(20) and []))
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "spool"}}}})
+    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool"}}}})
     events_harness.client.ingest("s", ['{"type": "measured"}'] * 3)
     events_harness.advance_and_settle()
     assert ([one.outcome for one in events_harness.client.list_deliveries("source", "s")], hanging.call_count) == (
@@ -174,7 +174,7 @@ def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
 def test_time_spent_in_adapter_ends_event_processor_step(monkeypatch: pytest.MonkeyPatch) -> None:
     events_harness = EventsHarness()
     monkeypatch.setattr(registry, "monotonic", count(0, 0.2).__next__)
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"framework": "spool"}}}})
+    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool"}}}})
     events_harness.client.ingest("s", ['{"type": "warm"}'] * 3)
     run_sync(events_harness.event_processor.step())
     assert len(events_harness.client.list_deliveries("source", "s")) == 1

@@ -160,7 +160,11 @@ def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any =
     return "".join(new.definition.task_names), "".join(new.done)
 
 
-ADDING = {"a": {**CALL, "adds": True}, "b": {**CALL, "needs": [{"task": "a", "with_added": True}]}, "c": CALL}
+ADDING = {
+    "a": {**CALL, "generates_tasks": True},
+    "b": {**CALL, "needs": [{"task": "a", "with_generated": True}]},
+    "c": CALL,
+}
 ADDED = {"a": {"tasks": {"x": {**CALL, "needs": ["c"]}, "y": ADDING["a"]}}, "y": {"tasks": {"z": CALL}}}
 
 
@@ -175,7 +179,7 @@ def test_generated_map_keeps_outputs_of_all_items() -> None:
 
 
 def test_generator_runs_again_if_it_changed_or_its_tasks_are_now_invalid() -> None:
-    mended = {**ADDING, "a": {"adds": True, "call": {"function": "demo.g"}}}
+    mended = {**ADDING, "a": {"generates_tasks": True, "call": {"function": "demo.g"}}}
     assert after(ADDING, "x", mended, ADDED) == ("abc", "c")
     assert after(ADDING, "x", {"a": ADDING["a"], "b": ADDING["b"]}, ADDED) == ("ab", "")
 
@@ -198,7 +202,7 @@ DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
         ({"a": job(), "z": {**DELIVERS, "needs": ["a"]}}, ""),
         ({"a": {"env": {}}, "b": job(environment="a"), "z": job("b", environment="a")}, "b"),
         ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "cleanup": {"of": "a"}}, "z": job("b")}, ""),
-        ({"a": {**WRITES, "adds": True}, "b": {**CALL, "needs": ["a"]}, "z": job("a")}, ""),
+        ({"a": {**WRITES, "generates_tasks": True}, "b": {**CALL, "needs": ["a"]}, "z": job("a")}, ""),
         ({"a": WRITES, "z": {**CALL, "needs": ["a"]}}, "a"),
         ({"a": WRITES, "z": job("a", outputs=["u"])}, "a"),
         ({"a": job(), "z": job("a")}, "a"),

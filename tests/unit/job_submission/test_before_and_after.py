@@ -12,9 +12,9 @@ from warrener_services.job_submission.outcome import DecidingStep, select_decidi
 LATE = "`after` ran longer than its timeout of 300 s and was stopped"
 
 
-def decided(*parts, always=False, decides=False):
+def decided(*parts, always=False, sets_result=False):
     """Return the result of a job whose steps ended as given. Each step has an exit code or an error message."""
-    after = {"argv": ["c"], "always": always, "decides": decides}
+    after = {"argv": ["c"], "always": always, "sets_result": sets_result}
     spec = JobSpec.model_validate({"argv": ["b"], "before": {"argv": ["a"], "skip_exit": 5}, "after": after})
     ends = [JobStepResult(name, -15, end) if isinstance(end, str) else JobStepResult(name, end) for name, end in parts]
     reported = next(one for one in reversed(ends) if one.part != "after")
@@ -31,9 +31,9 @@ def decided(*parts, always=False, decides=False):
         ([("main", 3), ("after", 0)], {}, (3, None, None, "main exit 3, after exit 0")),
         ([("main", 3), ("after", 4)], {}, (3, None, None, "main exit 3, after exit 4")),
         ([("main", 0), ("after", 4)], {}, (4, None, FailureCause.AFTER, "main exit 0, after exit 4")),
-        ([("main", 3), ("after", 0)], {"decides": True}, (0, None, None, "main exit 3, masked by after")),
-        ([("main", -9), ("after", 4)], {"decides": True}, (4, None, None, "main exit 137, after exit 4")),
-        ([("main", "timeout"), ("after", 0)], {"decides": True}, (0, None, None, "main timed out, masked by after")),
+        ([("main", 3), ("after", 0)], {"sets_result": True}, (0, None, None, "main exit 3, masked by after")),
+        ([("main", -9), ("after", 4)], {"sets_result": True}, (4, None, None, "main exit 137, after exit 4")),
+        ([("main", "timeout"), ("after", 0)], {"sets_result": True}, (0, None, None, "main timed out, masked by after")),
         ([("main", "timeout"), ("after", 0)], {}, (-15, "timeout", None, "main timed out, after exit 0")),
         ([("main", 0), ("after", "timeout")], {}, (-15, LATE, FailureCause.AFTER, "main exit 0, after timed out")),
         ([("before", 4)], {}, (4, None, FailureCause.BEFORE, "before exit 4")),
@@ -41,7 +41,7 @@ def decided(*parts, always=False, decides=False):
         ([("before", "none")], {}, (-15, "none", FailureCause.BEFORE, "before could not be started")),
         ([("before", 4), ("after", 0)], {"always": True}, (4, None, FailureCause.BEFORE, "before exit 4, after exit 0")),
         (
-            [("before", 4), ("after", 0)], {"always": True, "decides": True},
+            [("before", 4), ("after", 0)], {"always": True, "sets_result": True},
             (0, None, None, "before exit 4, masked by after"),
         ),
     ],

@@ -77,7 +77,7 @@ async def test_start_timeout_written_by_fast_clock_is_corrected_but_long_delay_i
     )
     due_at = harness.get_task(waits).due_at
     harness.now += timedelta(minutes=30)
-    run = harness.submit({"t": call(grace="1m")})
+    run = harness.submit({"t": call(start_timeout="1m")})
     await beats(harness)
     harness.now -= timedelta(minutes=30)
     await ownership(harness).acquire()

@@ -215,7 +215,7 @@ def test_submission_of_many_expensive_runs_takes_several_ticks(harness: Harness)
 
 
 def test_generated_tasks_are_parsed_within_cpu_limit(harness: Harness) -> None:
-    run = harness.start_run({"a": call(adds=True)})
+    run = harness.start_run({"a": call(generates_tasks=True)})
     harness.cost_s = 0.05
     harness.finish_attempts(run, output={"tasks": {f"t{n}": call(args={"x": f"{SLOW}{n}"}) for n in MANY}})
     assert "CPU time limit" in (harness.get_task(run).message or "")

@@ -68,7 +68,7 @@ class RandomRun:
             self._rig.deliver(
                 self._caller.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=code)
             )
-        elif "adds" in dispatch.body.get("args", ()):
+        elif "generates_tasks" in dispatch.body.get("args", ()):
             self._rig.deliver(
                 self._caller.report(
                     dispatch, output=random_workflows.generate_added_tasks(self._chance, dispatch.task_name)

@@ -131,7 +131,7 @@ def test_generated_tasks_can_use_only_secrets_named_by_workflow(
     events_harness: EventsHarness, added: dict[str, Any], declared: str
 ) -> None:
     run = events_harness.start_run(
-        {"a": call(adds=True)}, top={"params": {"key": {"type": "secret", "default": declared}}}
+        {"a": call(generates_tasks=True)}, top={"params": {"key": {"type": "secret", "default": declared}}}
     )
     events_harness.finish_attempts(run, output=added)
     if declared == DB:
@@ -151,7 +151,7 @@ def test_generated_tasks_can_use_only_secrets_named_by_workflow(
 def test_generated_tasks_that_could_never_run_are_rejected(
     events_harness: EventsHarness, task: dict[str, Any], description: str, is_inner: bool
 ) -> None:
-    run = events_harness.start_run({"a": call(adds=True)})
+    run = events_harness.start_run({"a": call(generates_tasks=True)})
     inner = {"tasks": {"b": {"workflow": "inner"}}, "workflows": {"inner": {"tasks": {"c": task}}}}
     events_harness.finish_attempts(run, output=inner if is_inner else {"tasks": {"b": task}})
     assert events_harness.get_run(run).state == RunState.FAILED

@@ -61,7 +61,7 @@ def test_cron_matches_minute_by_minute_scan_across_clock_changes(zone: str, day:
         expected += [instant] * any(one.hour in hours and one.minute in minutes for one in displayed)
     cron = f"{','.join(map(str, minutes))} {','.join(map(str, hours))} * * *"
     timetable = schedule(
-        format_timestamp(begins), format_timestamp(begins + 5 * DAY), cron=cron, zone=zone, clock=clock
+        format_timestamp(begins), format_timestamp(begins + 5 * DAY), cron=cron, zone=zone, dst=clock
     ).timetable
     assert [*timetable.iter_times(MIN_DATETIME)] == expected
     assert [*timetable.iter_times(MAX_DATETIME, SearchDirection.EARLIER)] == expected[::-1]

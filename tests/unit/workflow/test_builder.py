@@ -133,18 +133,18 @@ def test_any_path_into_output_resolves_to_its_value(steps):
 
 
 def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
-    wf = Workflow("w", defaults={"expect": timedelta(minutes=2)})
+    wf = Workflow("w", defaults={"expected_duration": timedelta(minutes=2)})
     wf.task("own", expected_duration="1.5s", job={"argv": ["a"]})
     wf.task("general", job={"argv": ["a"]})
     tasks = wf.parse().plan({}, run=RunContext(id="r", owner="me")).tasks
     assert [task.policy.expected_duration_s for task in tasks] == [1.5, 120]
 
 
-@pytest.mark.parametrize("expect", ["soon", -1, True])
-def test_invalid_expected_duration_is_rejected(expect: object) -> None:
+@pytest.mark.parametrize("expected_duration", ["soon", -1, True])
+def test_invalid_expected_duration_is_rejected(expected_duration: object) -> None:
     wf = Workflow("w")
-    wf.task("a", expected_duration=expect, job={"argv": ["a"]})
-    with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expect: "):
+    wf.task("a", expected_duration=expected_duration, job={"argv": ["a"]})
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expected_duration: "):
         wf.parse()
 
 
@@ -159,7 +159,7 @@ def test_branches_built_in_python_match_yaml() -> None:
     one = wf.call("x.y", name="one", needs=[kind.case("one")])
     rest = wf.call("x.y", name="rest", needs=[kind.case("two", "other")])
     wf.call("x.y", name="after", needs=[one, rest], task={"join": "none_failed"})
-    wf.call("x.y", name="mend", needs=[one.failed], task={"recovers": True, "when": one.state == "failed"})
+    wf.call("x.y", name="mend", needs=[one.failed], task={"handles_failure": True, "when": one.state == "failed"})
     wf.call("x.y", name="last", needs=[one.done, rest.skipped], task={"join": "any", "allow_failure": True})
     text = """
         workflow: branches
@@ -171,7 +171,7 @@ def test_branches_built_in_python_match_yaml() -> None:
           after: {needs: [one, rest], join: none_failed, call: {function: x.y}}
           mend:
             needs: [{task: one, on: failed}]
-            recovers: true
+            handles_failure: true
             when: "{{ (tasks.one.state == 'failed') }}"
             call: {function: x.y}
           last:
@@ -211,10 +211,15 @@ def test_attempt_number_can_be_referenced():
 
 def test_job_application_built_in_python_matches_yaml() -> None:
     flow = Workflow("w", params={"steps": 10})
-    job = {"program": "gromacs", "args": ["mdrun", flow.params["steps"]], "target": "hpc", "options": {"qos": "long"}}
+    job = {
+        "application": "gromacs",
+        "args": ["mdrun", flow.params["steps"]],
+        "target": "hpc",
+        "options": {"qos": "long"},
+    }
     flow.task("t", job=job)
     assert load_workflow(flow.to_yaml()).definition == flow.parse().definition
-    assert flow.parse().task_templates[0].section["program"] == "gromacs"
+    assert flow.parse().task_templates[0].section["application"] == "gromacs"
 
 
 def test_every_yaml_field_is_available_in_python() -> None:

@@ -36,7 +36,7 @@ def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPla
 
 
 def test_class_fills_only_unset_fields() -> None:
-    usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "grace": 5})
+    usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "start_timeout": 5})
     assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
     assert (own.priority, own.policy.retry.count, own.policy.start_timeout_s) == (4, 0, 5)
     assert planned({"class": "io", "limits": "tape"}).task_queue == "disk*2,tape@job"
@@ -83,7 +83,7 @@ def test_forbidden_or_unknown_class_and_excess_priority_are_rejected(fields: dic
         ({"classes": {"a": {"reserve": {"jobs": 1}}}}, "classes.a.reserve: 'jobs' is not a task queue"),
         ({"classes": {"a": {"preemptible": True}}}, "not supported yet"),
         ({"shares": {"weights": {"ada": 0}}}, "shares.weights.ada"),
-        ({"floor": "60%"}, "from 0% to 25%"),
+        ({"low_priority_share": "60%"}, "from 0% to 25%"),
     ],
 )
 def test_invalid_policy_is_rejected_with_location(file: dict[str, Any], description: str) -> None:

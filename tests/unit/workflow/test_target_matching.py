@@ -28,13 +28,13 @@ DESCRIBED = parse_targets_config(
         "targets": {
             "hpc": {
                 "defaults": {"memory": "2GiB", "time": "1h"},
-                "largest": {"cpus": 16, "memory": "64GiB", "time": "2d"},
+                "max": {"cpus": 16, "memory": "64GiB", "time": "2d"},
                 "options": {"partition": ["cpu", "gpu"]},
                 "init": ["source modules.sh"],
             },
             "plain": {},
         },
-        "programs": {
+        "applications": {
             "gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "here": {"argv": ["/opt/gmx", "-q"]}}
         },
     }
@@ -54,7 +54,7 @@ def refusals(job, described=DESCRIBED, **fields):
 
 
 def test_application_is_resolved_to_its_command_on_target():
-    task = planned({"program": "gromacs", "args": ["mdrun", 3], "target": "hpc", "options": {"partition": "gpu"}})
+    task = planned({"application": "gromacs", "args": ["mdrun", 3], "target": "hpc", "options": {"partition": "gpu"}})
     spec = JobSpec.model_validate(json.loads(task.spec_json))
     assert spec.argv == ("gmx", "mdrun", "3")
     assert spec.setup is not None
@@ -65,7 +65,7 @@ def test_application_is_resolved_to_its_command_on_target():
 
 @pytest.mark.parametrize("target", [{}, {"target": "here"}])
 def test_application_can_be_defined_for_default_target(target):
-    task = planned({"program": "gromacs", **target})
+    task = planned({"application": "gromacs", **target})
     assert task.section["argv"] == ["/opt/gmx", "-q"]
     assert task.task_queue == "job"
 
@@ -89,9 +89,10 @@ def test_plan_is_unchanged_without_targets_file():
     [
         ({"argv": ["a"], "target": "hcp"}, ("target: there is no target 'hcp' in this installation; "
 "did you mean 'hpc'?")),
-        ({"program": "gromax"}, ("program: there is no application 'gromax' in this installation; "
+        ({"application": "gromax"}, ("application: there is no application 'gromax' in this installation; "
 "did you mean 'gromacs'?")),
-        ({"program": "gromacs", "target": "plain"}, "program: gromacs is available on here and hpc, not on plain"),
+        ({"application": "gromacs", "target": "plain"}, "application: gromacs is available on here and hpc, "
+"not on plain"),
         (
             {"argv": ["a"], "target": "hpc", "options": {"partition": "gpuu"}},
             ("options.partition: jobs on hpc cannot use the partition 'gpuu'; allowed values: cpu, gpu; "
@@ -122,11 +123,17 @@ def test_timeout_over_time_limit_of_target_is_rejected():
 
 
 def test_time_limit_bounds_sum_of_all_job_steps():
-    job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "1d5m"}, "checkpoint": {"grace": "61m"}}
+    job = {
+        "argv": ["a"],
+        "target": "hpc",
+        "after": {"argv": ["b"], "timeout": "1d5m"},
+        "checkpoint": {"stop_grace_period": "61m"},
+    }
     assert planned(job, timeout="23h")
     assert refusals(job, timeout="1d") == (
         (
-            "tasks.t.job: timeout (1d), after.timeout and checkpoint.grace together are 1h over the time limit "
+            "tasks.t.job: timeout (1d), after.timeout and checkpoint.stop_grace_period together are 1h over the "
+            "time limit "
             "on hpc (2d); lower one of them"
         ),
     )
@@ -149,7 +156,7 @@ def test_timeout_growth_leaves_time_for_other_job_steps():
 
 
 def test_applications_and_options_are_rejected_without_targets_file():
-    (description,) = refusals({"program": "gromacs"}, EMPTY_TARGETS_CONFIG)
+    (description,) = refusals({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener admin targets apply`" in description
     (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
     assert description == "tasks.t.job.options.partition: jobs on hpcpartition cannot set ; it offers no options"
@@ -167,7 +174,7 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
         "first": {"job": {"argv": ["a"]}},
         "then": {
             "job": {
-                "program": "gromacs", "args": ["{{ tasks.first.output.x }}"], "target": "hpc",
+                "application": "gromacs", "args": ["{{ tasks.first.output.x }}"], "target": "hpc",
                 "resources": {"cpus": "{{ tasks.first.output.n }}"},
             }
         },
@@ -207,14 +214,14 @@ def test_retry_growth_stops_at_maximum_of_target():
 @pytest.mark.parametrize(
     ("job", "description"),
     [
-        ({"program": "a", "argv": ["b"]}, "has both program and a command (argv or shell); keep one of them"),
-        ({"argv": ["b"], "args": ["c"]}, "args requires program; otherwise put the arguments in argv"),
+        ({"application": "a", "argv": ["b"]}, "has both application and a command (argv or shell); keep one of them"),
+        ({"argv": ["b"], "args": ["c"]}, "args requires application; otherwise put the arguments in argv"),
         ({"argv": ["a"], "setup": {"init": ["id"]}}, "can be set only in the targets file"),
         ({"argv": ["a"], "options": {"partition": "--uid=0"}}, "is not a valid partition"),
         ({"argv": ["a"], "options": {"partition": "{{ run.id }}"}}, "is not a valid partition"),
         ({"argv": ["a"], "options": {"wrap": "id"}}, "there is no option 'wrap'"),
         ({"argv": ["a"], "options": "{{ run.id }}"}, "expected a mapping"),
-        ({"program": "{{ run.id }}"}, "program"),
+        ({"application": "{{ run.id }}"}, "application"),
         ({"argv": ["a"], "modules": ["x"]}, "'modules' is not supported yet"),
         ({"argv": ["a"], "conda": "x"}, "'conda' is not supported yet"),
     ],
@@ -225,12 +232,17 @@ def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):
 
 
 def test_jobs_can_be_validated_without_parameter_values():
-    job = {"program": "gromax", "args": ["{{ params.x }}"], "target": "hpc", "resources": {"cpus": "{{ params.x }}"}}
+    job = {
+        "application": "gromax",
+        "args": ["{{ params.x }}"],
+        "target": "hpc",
+        "resources": {"cpus": "{{ params.x }}"},
+    }
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": {"job": job}}}
     )
     (problem,) = validate_jobs(definition, DESCRIBED)
-    assert problem.path == ("tasks", "t", "job", "program")
+    assert problem.path == ("tasks", "t", "job", "application")
 
 
 def test_jobs_of_sub_workflows_are_validated():
@@ -262,9 +274,7 @@ def test_identical_jobs_share_one_resolved_spec():
     assert all(task.spec_json is first.spec_json for task in others)
 
 
-PARALLEL = parse_targets_config(
-    {"targets": {"hpc": {"largest": {"nodes": 4, "tasks": 64}, "options": {"gpu": ["a100"]}}}}
-)
+PARALLEL = parse_targets_config({"targets": {"hpc": {"max": {"nodes": 4, "tasks": 64}, "options": {"gpu": ["a100"]}}}})
 
 
 @pytest.mark.parametrize(("job", "description"), [
@@ -288,5 +298,5 @@ def test_parallel_job_is_accepted_within_limits_or_without_targets_file(describe
 
 @pytest.mark.parametrize(("resources", "description"), [({"tasks": 8}, "1 per node"), ({"tasks": 1}, "2 nodes need")])
 def test_task_count_of_job_is_checked_against_default_nodes(resources, description):
-    described = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "largest": {"nodes": 8}}}})
+    described = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "max": {"nodes": 8}}}})
     assert description in refusals({"argv": ["x"], "resources": resources}, described)[0]

@@ -9,7 +9,7 @@ from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, diff_configs,
 
 HPC = {
     "defaults": {"memory": "2GiB", "time": "1h"},
-    "largest": {"cpus": 128, "memory": "500GiB", "time": "2d"},
+    "max": {"cpus": 128, "memory": "500GiB", "time": "2d"},
     "options": {"partition": ["batch", "gpu"], "account": ["chem1"]},
     "init": ["source /etc/profile.d/modules.sh"],
 }
@@ -27,7 +27,7 @@ def hpc(**fields):
 
 
 def test_valid_file_is_parsed():
-    found = parse_targets_config({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
+    found = parse_targets_config({"targets": {"hpc": HPC}, "applications": {"gromacs": GROMACS}})
     assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
     assert found.targets["hpc"].default_resources == {"cpus": 1, "memory": 2 * 1024**3}
     assert found.applications["gromacs"]["here"].argv == ("/opt/gmx",)
@@ -42,7 +42,7 @@ def test_empty_file_gives_empty_config(value):
 def test_all_problems_are_reported_together_with_locations():
     wrong = {
         "targets": {"HPC": {}, "hpc": {"defualts": {}, "options": {"partition": ["a b"]}}},
-        "programs": {"gromacs": {"hcp": {"argv": []}}},
+        "applications": {"gromacs": {"hcp": {"argv": []}}},
         "more": 1,
     }
     text = "\n".join(refusals(wrong))
@@ -50,8 +50,8 @@ def test_all_problems_are_reported_together_with_locations():
         "targets.HPC: 'HPC' is not a valid target name",
         "targets.hpc.defualts: unknown field 'defualts'; did you mean 'defaults'?",
         "targets.hpc.options: 'a b' is not a valid partition",
-        "programs.gromacs.hcp: there is no target 'hcp' in targets:; did you mean 'hpc'?",
-        "programs.gromacs.hcp.argv: ",
+        "applications.gromacs.hcp: there is no target 'hcp' in targets:; did you mean 'hpc'?",
+        "applications.gromacs.hcp.argv: ",
         "more: unknown field 'more'",
     ):
         assert one in text
@@ -74,8 +74,8 @@ def test_only_known_options_can_be_offered():
 @pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
 def test_module_name_cannot_contain_shell_syntax(module):
     programs = {"p": {"here": {"argv": ["p"], "modules": [module]}}}
-    (description,) = refusals({"programs": programs})
-    assert description.startswith("programs.p.here.modules")
+    (description,) = refusals({"applications": programs})
+    assert description.startswith("applications.p.here.modules")
 
 
 @pytest.mark.parametrize("line", ["a\nb", "a\rb", "a\x1b[2Jb", "", " ", "x" * 501])
@@ -91,20 +91,18 @@ def test_unimplemented_fields_are_rejected_by_name(token):
 
 def test_connection_field_error_points_to_worker_setting():
     (description,) = hpc(reach={"ssh": "login.example.org"})
-    assert "WARRENER_JOBS_AT" in description
+    assert "WARRENER_TARGET_URL" in description
 
 
 def test_maximum_requires_default_that_does_not_exceed_it():
-    (description,) = hpc(largest={"memory": "4GiB"})
+    (description,) = hpc(max={"memory": "4GiB"})
     assert description == (
-        "targets.hpc: largest.memory requires defaults.memory; otherwise a job that does not set it would have no limit"
+        "targets.hpc: max.memory requires defaults.memory; otherwise a job that does not set it would have no limit"
     )
-    assert hpc(largest={"time": "1h"}, defaults={"time": "2h"}) == (
-        "targets.hpc: defaults.time is more than largest.time",
-    )
+    assert hpc(max={"time": "1h"}, defaults={"time": "2h"}) == ("targets.hpc: defaults.time is more than max.time",)
 
 
-@pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"programs": {"p": 1}}])
+@pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"applications": {"p": 1}}])
 def test_malformed_structure_is_rejected(value):
     assert refusals(value)
 
@@ -115,11 +113,11 @@ def test_file_size_is_limited():
 
 
 def test_diff_lists_each_changed_path():
-    before = {"targets": {"hpc": {"largest": {"cpus": 4, "gpus": 1}}, "old": {}}}
-    after = {"targets": {"hpc": {"largest": {"cpus": 8}, "init": ["a"]}}}
+    before = {"targets": {"hpc": {"max": {"cpus": 4, "gpus": 1}}, "old": {}}}
+    after = {"targets": {"hpc": {"max": {"cpus": 8}, "init": ["a"]}}}
     assert diff_configs(before, after) == [
-        "~ targets.hpc.largest.cpus: 4 → 8",
-        "- targets.hpc.largest.gpus: 1",
+        "~ targets.hpc.max.cpus: 4 → 8",
+        "- targets.hpc.max.gpus: 1",
         "- targets.old: {}",
         '+ targets.hpc.init: ["a"]',
     ]

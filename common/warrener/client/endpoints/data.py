@@ -256,7 +256,7 @@ class DataApi(ABC):
         return [parse_view(CircuitView, item) for item in self._send(_build_get(None, "circuits"))]
 
     def open_circuit(self, name: str, *, reason: str = "") -> AffectedCountResponse:
-        """Open a circuit breaker, whose name is `target:NAME`, `framework:NAME` or `host:NAME`."""
+        """Open a circuit breaker, whose name is `target:NAME`, `external:NAME` or `host:NAME`."""
         request = _build_post_with_actor(None, "circuits", name, "open", reason=reason)
         return parse_view(AffectedCountResponse, self._send(request))
 
@@ -542,7 +542,7 @@ class AsyncDataApi(ABC):
         return [parse_view(CircuitView, item) for item in await self._send(_build_get(None, "circuits"))]
 
     async def open_circuit(self, name: str, *, reason: str = "") -> AffectedCountResponse:
-        """Open a circuit breaker, whose name is `target:NAME`, `framework:NAME` or `host:NAME`."""
+        """Open a circuit breaker, whose name is `target:NAME`, `external:NAME` or `host:NAME`."""
         request = _build_post_with_actor(None, "circuits", name, "open", reason=reason)
         return parse_view(AffectedCountResponse, await self._send(request))
 

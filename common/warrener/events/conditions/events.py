@@ -1,6 +1,6 @@
 """The conditions that wait for events and for data set partitions.
 
-Events within a condition's `look_back` period count too, so an event may arrive before the task starts waiting for it.
+Events within a condition's `lookback` period count too, so an event may arrive before the task starts waiting for it.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ def _read_next_entries(
     """
     rows, since, key, pages = (
         check_context.journal.rows,
-        wait.at - condition["look_back"] * SECOND,
+        wait.at - condition["lookback"] * SECOND,
         condition.get("key"),
         [],
     )
@@ -180,6 +180,6 @@ def _evaluate_partitions(check_context: CheckContext, project: str, condition: J
 def _get_unusable_reason(version: DatasetVersionRow | None, condition: JsonObject, now: datetime) -> str | None:
     if version is None:
         return "not announced"
-    if rank_version_state(version.state) < rank_version_state(condition["needs"]):
+    if rank_version_state(version.state) < rank_version_state(condition["quality"]):
         return "not checked" if rank_version_state(version.state) else version.state
-    return "too old" if "fresh" in condition and now - version.at > condition["fresh"] * SECOND else None
+    return "too old" if "max_age" in condition and now - version.at > condition["max_age"] * SECOND else None

@@ -129,7 +129,7 @@ def check_deferred_result(
     """
     rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition["key"])]
     if "id" in condition:
-        subjects.append((format_topic("jobs", wait.project, condition["framework"]), condition["id"]))
+        subjects.append((format_topic("jobs", wait.project, condition["external_system"]), condition["id"]))
     found = (
         check_context.get_or_compute((name, key), partial(rows.entries.find, 1, backwards=True, topic=name, key=key))
         for name, key in subjects
@@ -162,8 +162,8 @@ def _check_external_job(
 ) -> ConditionResult:
     now, task_queue, job = (
         check_context.journal.now,
-        task_queues.get_app_queue(condition["framework"]),
-        f"the job {condition['id']} of {condition['framework']}",
+        task_queues.get_app_queue(condition["external_system"]),
+        f"the job {condition['id']} of {condition['external_system']}",
     )
     until = wait.at + condition["kill_after"] * SECOND if "kill_after" in condition else None
     if "ends" not in progress and until is not None and now >= until:
@@ -172,7 +172,7 @@ def _check_external_job(
     check = SensorCheck(
         what="end" if cancel_reason else "job",
         at=condition["id"],
-        framework=condition["framework"],
+        framework=condition["external_system"],
         job=condition["job"],
     )
     interval = _CANCEL_POLL_INTERVAL if cancel_reason else condition["every"] * SECOND

@@ -81,7 +81,7 @@ class RpcChannel:
                     status = await self._read_status()
         except Exception as error:
             self.close()
-            setting = options.get("python_setting", "WARRENER_JOBS_PYTHON")
+            setting = options.get("python_setting", "WARRENER_TARGET_PYTHON")
             raise UnavailableError(
                 f"cannot start Python 3.11 or newer on the remote host; set {setting} to its path"
             ) from error

@@ -38,7 +38,7 @@ from warrener.fs.safe_io import open_directory, open_for_append, open_regular_fi
 from warrener.targets.base import DiskFullError
 
 DEFAULT_CACHE_BYTES: Final = 10 * 10**9
-"""The maximum cache size, unless `WARRENER_KEEP_INPUTS` overrides it."""
+"""The maximum cache size, unless `WARRENER_INPUT_CACHE_SIZE` overrides it."""
 _WRITE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 

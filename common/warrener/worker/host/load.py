@@ -41,8 +41,8 @@ class LoadThresholds:
 
     load_low: float
     load_high: float
-    memory_from: float
-    memory_full: float
+    free_memory_low: float
+    free_memory_critical: float
     min_slots: int = 0
     """The number of slots that are never withheld. A single-machine installation has no other host for the work."""
 
@@ -60,7 +60,7 @@ class HostSample:
 def compute_withheld_fraction(load: float, memory_free: float, thresholds: LoadThresholds) -> float:
     """Return the fraction of its slots, from 0 to 1, that a worker should keep empty."""
     by_load = _interpolate(load, thresholds.load_low, thresholds.load_high)
-    by_memory = _interpolate(-memory_free, -thresholds.memory_from, -thresholds.memory_full)
+    by_memory = _interpolate(-memory_free, -thresholds.free_memory_low, -thresholds.free_memory_critical)
     return max(by_load, by_memory)
 
 

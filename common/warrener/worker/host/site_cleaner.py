@@ -59,7 +59,7 @@ log = structlog.get_logger("warrener.worker")
 class PeriodicSiteCleaner:
     """Cleans a worker's site at regular intervals. Only one worker at a site does so at a time.
 
-    `get_retention` returns the current value of `WARRENER_KEEP_FOLDERS`.
+    `get_retention` returns the current value of `WARRENER_RUN_DIR_RETENTION`.
     """
 
     def __init__(

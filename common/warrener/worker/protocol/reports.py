@@ -212,7 +212,7 @@ class SpooledReportSender:
     def handle_receipt(self, ref: AttemptRef) -> None:
         """Finish a report. Its receipt means that it has been committed or will never be applied."""
         if self._entries.pop(ref, None) is not None:
-            crash_point("worker.receipt")
+            crash_point("worker.receipt-received")
             self._acknowledged.append(ref)
             self._write_needed.set()
 

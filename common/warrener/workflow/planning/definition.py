@@ -159,7 +159,7 @@ class WorkflowDefinition:
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         text = dump_json_unicode(dict(definition))
-        if add_converters and '"framework"' in text and not fields.get_size_error(text):
+        if add_converters and '"external"' in text and not fields.get_size_error(text):
             from warrener.workflow.planning.converters import insert_converters
 
             text = dump_json_unicode(definition := insert_converters(json.loads(text), problems))

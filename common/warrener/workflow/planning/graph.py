@@ -372,7 +372,7 @@ def build_edges(
 
 def with_neutral_adder(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
     """Return a task's edges, adjusted so that the task that generated it cannot satisfy the join on its own."""
-    adder = numbers.get(task.added_by or "")
+    adder = numbers.get(task.generated_by or "")
     if (
         adder is None
         or adder not in edges

@@ -19,7 +19,7 @@ from warrener.workflow.spec.workflow import MAX_GENERATOR_TASKS
 
 _ADDABLE_FIELDS = frozenset({"workflow", "description", "tasks", "workflows"})
 _MAX_TOTAL_NEEDS = 1_000_000
-"""The maximum total number of dependencies of tasks that use `with_added`. A short output could create billions."""
+"""The maximum total number of dependencies of tasks that use `with_generated`. A short output could create billions."""
 
 
 def add_tasks(definition: Mapping[str, Any], additions: Mapping[str, Json]) -> dict[str, Json]:
@@ -74,7 +74,7 @@ def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping
 def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: Json) -> dict[str, Json]:
     """Return the definition with the tasks that `parent` has generated, replacing any that it generated earlier.
 
-    Each generated task depends on `parent`. Tasks that depend on `parent` with `with_added` also depend on the
+    Each generated task depends on `parent`. Tasks that depend on `parent` with `with_generated` also depend on the
     generated tasks.
 
     Raises:
@@ -94,15 +94,17 @@ def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: J
     replaced = _find_replaced_tasks(definition, parent, added)
     remaining = {name: task for name, task in definition["tasks"].items() if name not in replaced}
     if (
-        sum(len(_get_needs(task)) + len(added) for task in remaining.values() if _find_with_added_need(task, parent))
+        sum(
+            len(_get_needs(task)) + len(added) for task in remaining.values() if _find_with_generated_need(task, parent)
+        )
         > _MAX_TOTAL_NEEDS
     ):
         message = (
-            f"the tasks that depend on '{parent}' with with_added would have more than {_MAX_TOTAL_NEEDS:,} "
+            f"the tasks that depend on '{parent}' with with_generated would have more than {_MAX_TOTAL_NEEDS:,} "
             "dependencies in total"
         )
         raise InvalidWorkflowError(
-            [f"tasks: {message}; use with_added in one task, and make the others depend on that task"]
+            [f"tasks: {message}; use with_generated in one task, and make the others depend on that task"]
         )
     revised = {
         **definition,
@@ -206,12 +208,12 @@ def _attach_to_parent(task: Json, parent: str) -> Json:
         return task
     needs = task.get("needs", [])
     lacks = isinstance(needs, list) and parent not in needs
-    return {**task, "needs": [parent, *needs] if lacks else needs, "added_by": parent}
+    return {**task, "needs": [parent, *needs] if lacks else needs, "generated_by": parent}
 
 
 def _add_generated_needs(task: Json, parent: str, replaced: Collection[str], added: Collection[str]) -> Json:
-    """If a task depends on `parent` with `with_added`, make it depend on the generated tasks with the same `on`."""
-    if (need_spec := _find_with_added_need(task, parent)) is None:
+    """If a task depends on `parent` with `with_generated`, make it depend on the generated tasks with the same `on`."""
+    if (need_spec := _find_with_generated_need(task, parent)) is None:
         return task
     names = map(_get_need_name, task["needs"])
     others = (
@@ -230,10 +232,10 @@ def _get_need_name(need: Json) -> str:
     return str(need.get("task") if isinstance(need, dict) else need)
 
 
-def _find_with_added_need(task: Json, parent: str) -> dict[str, Json] | None:
-    """Return the task's dependency on `parent` that has `with_added` set, if there is one."""
+def _find_with_generated_need(task: Json, parent: str) -> dict[str, Json] | None:
+    """Return the task's dependency on `parent` that has `with_generated` set, if there is one."""
     long = (need for need in _get_needs(task) if isinstance(need, dict))
-    return next((need for need in long if need.get("task") == parent and need.get("with_added") is True), None)
+    return next((need for need in long if need.get("task") == parent and need.get("with_generated") is True), None)
 
 
 def _get_needs(task: Json) -> list[Json]:
@@ -242,19 +244,37 @@ def _get_needs(task: Json) -> list[Json]:
 
 
 def _is_generator(task: Json) -> bool:
-    return isinstance(task, dict) and task.get("adds") is True
+    return isinstance(task, dict) and task.get("generates_tasks") is True
 
 
 def _get_parent(task: Json) -> str | None:
-    parent = task.get("added_by") if isinstance(task, dict) else None
+    parent = task.get("generated_by") if isinstance(task, dict) else None
     return parent if isinstance(parent, str) else None
 
 
 _RESULT_NEUTRAL_FIELDS = {
-    "timeout_s", "lease_s", "grace_s", "deadline_s", "expect_s", "retry", "on_lost", "on_site_lost", "group", "groups",
-    "run_site", "portable", "task_class", "retry_class", "within", "requires", "prefer", "spread", "together",
-    "grace_from", "deadline_at",
-}  # fmt: skip
+    "timeout_s",
+    "lease_s",
+    "start_timeout_s",
+    "deadline_s",
+    "expected_duration_s",
+    "retry",
+    "on_lost",
+    "on_site_lost",
+    "group",
+    "groups",
+    "run_site",
+    "allows_cross_site",
+    "task_class",
+    "retry_class",
+    "queue_order",
+    "requires",
+    "prefer",
+    "spread",
+    "together",
+    "start_timeout_from",
+    "deadline_at",
+}
 _MAP_LIMIT_FIELDS = ("max_parallel", "tolerate", "on_failure")
 
 

@@ -23,7 +23,7 @@ _BYTE_RESOURCES = frozenset({"memory", "disk"})
 _DURATION_ADAPTER: TypeAdapter[timedelta] = TypeAdapter(PositiveDuration)
 _EXTRA_TIMES = (
     ("after", "timeout", AfterHookSpec.model_fields["timeout"].default),
-    ("checkpoint", "grace", CheckpointSpec.model_fields["grace"].default),
+    ("checkpoint", "stop_grace_period", CheckpointSpec.model_fields["stop_grace_period"].default),
 )
 
 
@@ -35,7 +35,7 @@ class TargetJobSettings(NamedTuple):
 
     target: str
     command: Sequence[str] = ()
-    """The command that runs the application named in the job's `program` field."""
+    """The command that runs the application named in the job's `application` field."""
     init: Sequence[str] = ()
     modules: Sequence[str] = ()
     defaults: Mapping[str, float] = {}
@@ -59,8 +59,8 @@ def apply_target_settings(
     """Return a job spec with the target's settings applied. Requests above its limits are added to `problems`."""
     if settings.rejection:
         problems.append(Problem(path, settings.rejection))
-    result = {name: value for name, value in body.items() if name not in ("program", "args")}
-    if "program" in body:
+    result = {name: value for name, value in body.items() if name not in ("application", "args")}
+    if "application" in body:
         result["argv"] = [*settings.command, *body.get("args", ())]
     resources = {**settings.defaults, **body.get("resources", {})}
     problems.extend(validate_resource_limits(resources, settings, path))
@@ -106,7 +106,7 @@ def _validate_task_count(
 def get_extra_time_s(spec: Mapping[str, Json]) -> float:
     """Return the number of seconds beyond a job's timeout that count towards its target's time limit.
 
-    The default values of `after.timeout` and `checkpoint.grace` are a fixed margin and do not count, so that a job can
+    The default values of `after.timeout` and `checkpoint.stop_grace_period` are a fixed margin and do not count, so that a job can
     request exactly the limit. Values that still contain templates do not count either.
 
     Args:
@@ -125,7 +125,7 @@ def validate_total_time(spec: Mapping[str, Json], settings: TargetJobSettings, p
     extra_s = get_extra_time_s(spec)
     if settings.max_time_s is not None and settings.timeout_s <= settings.max_time_s < settings.timeout_s + extra_s:
         message = (
-            f"timeout ({format_duration(settings.timeout_s)}), after.timeout and checkpoint.grace together "
+            f"timeout ({format_duration(settings.timeout_s)}), after.timeout and checkpoint.stop_grace_period together "
             f"are {format_duration(settings.timeout_s + extra_s - settings.max_time_s)} over the time limit on "
             f"{settings.target} ({format_duration(settings.max_time_s)}); lower one of them"
         )

@@ -150,13 +150,13 @@ class DependencySpec(SpecModel):
     """The long form of a dependency.
 
     `case` selects one or more cases of a switch. With `each`, the task follows the upstream task item by item. With
-    `with_added`, the task also depends on the tasks that the upstream task generates.
+    `with_generated`, the task also depends on the tasks that the upstream task generates.
     """
 
     task: str
     on: Literal["succeeded", "failed", "done", "skipped"] | None = None
     each: bool = Field(default=False, strict=True)
-    with_added: bool = Field(default=False, strict=True)
+    with_generated: bool = Field(default=False, strict=True)
     case: Annotated[tuple[str, ...] | None, Field(min_length=1), BeforeValidator(_normalize_cases)] = None
 
 

@@ -116,8 +116,8 @@ class DatasetConditionSpec(_WindowConditionSpec):
         | None
     ) = None
     step: int = Field(default=1, ge=1, le=10_000, strict=True)
-    needs: RequiredQuality = "announced"
-    fresh: PositiveDuration | None = None
+    quality: RequiredQuality = "announced"
+    max_age: PositiveDuration | None = None
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
@@ -313,9 +313,9 @@ def _enumerate_items(raw: Json, max_items: int, path: JsonPath, problems: list[P
 def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: TaskKind) -> Iterator[tuple[str, str]]:
     for name in ("cache", "defer"):
         if name in data and (
-            kind not in (TaskKind.JOB, TaskKind.CALL) or any(map(fields.get, ("repeat", "adds", "abort_on")))
+            kind not in (TaskKind.JOB, TaskKind.CALL) or any(map(fields.get, ("repeat", "generates_tasks", "abort_on")))
         ):
-            yield name, "allowed only for a job or a call, and not together with repeat, adds or abort_on"
+            yield name, "allowed only for a job or a call, and not together with repeat, generates_tasks or abort_on"
     if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
         yield "produces", "a switch or approval task cannot produce data"
     if "cache" in data and (found := _ATTEMPT_ENV_VAR_PATTERN.search(dump_json(fields.get(kind)))):

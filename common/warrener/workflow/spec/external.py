@@ -1,4 +1,4 @@
-"""The `framework` field of a task, which runs a job in an external system.
+"""The `external` field of a task, which runs a job in an external system.
 
 The field is shorthand for a deferred call of `NAME.launch`. It has the same meaning on every host.
 """
@@ -16,7 +16,7 @@ from warrener.messages.base import NameText
 from warrener.workflow.spec.base import SpecModel, ensure_list
 from warrener.workflow.spec.data import validate_to_dict
 
-EXTERNAL_FIELD, LAUNCH_FUNCTION = "framework", "launch"
+EXTERNAL_FIELD, LAUNCH_FUNCTION = "external", "launch"
 TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - an argument name, not a secret
 _FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), BeforeValidator(ensure_list)]
 
@@ -37,12 +37,12 @@ def convert_to_call(
     problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
-        message = "a framework task always defers until the task's timeout; only {every: …} is allowed here"
+        message = "an external task always defers until the task's timeout; only {every: …} is allowed here"
         problems.append(Problem((*path, "defer"), message))
-    conflicts: list[JsonPath] = [(name,) for name in ("repeat", "adds", "abort_on") if fields.get(name)]
+    conflicts: list[JsonPath] = [(name,) for name in ("repeat", "generates_tasks", "abort_on") if fields.get(name)]
     if isinstance(retry, dict) and "grow" in retry:
         conflicts.append(("retry", "grow"))
-    problems.extend(Problem((*path, *subpath), "cannot be combined with framework; remove it") for subpath in conflicts)
+    problems.extend(Problem((*path, *subpath), "cannot be combined with external; remove it") for subpath in conflicts)
     if len(problems) > problem_count:
         return None
     call = {

@@ -176,7 +176,7 @@ _DEFAULTS_PROPERTIES: Schema = {
         "default": 4,
         "description": "Tasks with a higher priority start first.",
     },
-    "weight": {
+    "slots": {
         "type": "integer",
         "minimum": 1,
         "maximum": 10_000,
@@ -187,13 +187,13 @@ _DEFAULTS_PROPERTIES: Schema = {
     "lease": _build_duration(
         "How long an attempt may go without a heartbeat. Use several minutes for work that should survive outages."
     ),
-    "grace": _build_duration("The start timeout. The task expires if it has not started by then."),
-    "grace_from": _build_string(
-        "The time from which `grace` is counted.", enum=["ready", "run", "logical"], default="ready"
+    "start_timeout": _build_duration("The start timeout. The task expires if it has not started by then."),
+    "start_timeout_from": _build_string(
+        "The time from which `start_timeout` is counted.", enum=["ready", "run", "logical"], default="ready"
     ),
     "deadline_at": _build_string("The time of day at which the result is due: 06:00, or 06:00 Europe/Berlin."),
     "deadline": _build_duration("When the result is due, counted from the start of the run."),
-    "expect": _build_duration("The expected run time. By default it is estimated from earlier runs."),
+    "expected_duration": _build_duration("The expected run time. By default it is estimated from earlier runs."),
     "retry": {"$ref": "#/$defs/retry"},
     "on_lost": {
         "enum": ["retry", "hold", "fail"],
@@ -245,7 +245,7 @@ _DEFAULTS_PROPERTIES: Schema = {
             },
             "by": _PLACEMENT_ATTRIBUTE,
             "weight": _build_weight(20, "The penalty in seconds for any other location."),
-            "must": {
+            "required": {
                 "type": "boolean",
                 "default": False,
                 "description": "Whether the same location is required, not just preferred.",
@@ -257,7 +257,7 @@ _DEFAULTS_PROPERTIES: Schema = {
 
 _KIND_PROPERTIES: Schema = {name: {"$ref": f"#/$defs/{name}"} for name in ("env", "stage", "job", "call", "switch")} | {
     "workflow": _build_string("The sub-workflow to run, from the top-level workflows:. Pass its parameters in params."),
-    "framework": EXTERNAL_JOB_SCHEMA,
+    "external": EXTERNAL_JOB_SCHEMA,
 }
 
 _TASK_PROPERTIES: Schema = {
@@ -276,10 +276,10 @@ _TASK_PROPERTIES: Schema = {
                             "description": "The required outcome of the upstream task. "
                             "`done` means that it succeeded or failed.",
                         },
-                        "with_added": {
+                        "with_generated": {
                             "type": "boolean",
                             "default": False,
-                            "description": "Whether to also depend on the tasks that the upstream task adds.",
+                            "description": "Whether to also depend on the tasks that the upstream task generates.",
                         },
                         "each": {
                             "type": "boolean",
@@ -356,12 +356,12 @@ _TASK_PROPERTIES: Schema = {
         ),
         "description": "Runs the task in a loop. Templates can use `iteration`, and `former` for the previous output.",
     },
-    "adds": {
+    "generates_tasks": {
         "type": "boolean",
         "default": False,
         "description": "Whether the task's output contains tasks to add to the run: {tasks: {…}}.",
     },
-    "added_by": _build_string("The name of the task that added this one. Warrener sets this field."),
+    "generated_by": _build_string("The name of the task that added this one. Warrener sets this field."),
     "cleanup": _build_cleanup(
         "Makes this a cleanup task, which runs after the named task and all its direct dependents have finished."
     ),
@@ -375,14 +375,14 @@ _TASK_PROPERTIES: Schema = {
         ),
         "description": "An exit code that immediately ends the whole run.",
     },
-    "decides": {
+    "sets_result": {
         "type": "boolean",
         "default": False,
         "description": "Whether the task's outcome becomes the run's outcome. Allowed only for finally tasks.",
     },
     "site": _build_string("The site where the task runs, if it differs from the run's site."),
     "group": _build_string("The task's group. The top-level groups: limits how many of its tasks run concurrently."),
-    "recovers": {
+    "handles_failure": {
         "type": "boolean",
         "default": False,
         "description": "Whether the task handles the upstream failures that it follows, "
@@ -409,7 +409,7 @@ _SCHEDULE_PROPERTIES: Schema = {
     "days": _build_string(
         "Whether a day must match either or both day fields of a cron expression.", enum=["either", "both"]
     ),
-    "clock": _build_object(
+    "dst": _build_object(
         {
             "missing": _build_string("How to treat a local time that is skipped.", enum=["after", "skip"]),
             "repeated": _build_string("How to treat a local time that occurs twice.", enum=["first", "both"]),
@@ -426,7 +426,7 @@ _SCHEDULE_PROPERTIES: Schema = {
     "from": _build_string("The date or time at which the schedule starts."),
     "until": _build_string("The last day of the schedule, or the time at which it ends."),
     "misfire": _build_string("Which missed occurrences still run.", enum=["latest", "skip", "all"]),
-    "late": _build_duration("An occurrence that is later than this counts as missed. Default: 5m."),
+    "misfire_after": _build_duration("An occurrence that is later than this counts as missed. Default: 5m."),
     "catch_up": _build_duration("Missed occurrences that are older than this never run."),
     "overlap": {
         "description": "What happens to an occurrence while an earlier run is active, "
@@ -573,7 +573,7 @@ _BEFORE = _build_command(
 _AFTER = _build_command(
     {
         "always": {"type": "boolean", "default": False, "description": "Whether it also runs if `before` failed."},
-        "decides": {
+        "sets_result": {
             "type": "boolean", "default": False,
             "description": "Whether its exit code becomes the attempt's exit code, regardless of the main command.",
         },
@@ -700,13 +700,13 @@ _DEFS: Schema = {
     },
     "job": _build_command(
         {
-            "program": {
+            "application": {
                 "type": "string",
                 "pattern": APPLICATION_NAME_REGEX,
                 "description": "An application from the targets file, instead of a command. "
                 "See `warrener admin targets list`.",
             },
-            "args": {"type": "array", "items": _PROCESS_TEXT, "description": "The arguments for `program`."},
+            "args": {"type": "array", "items": _PROCESS_TEXT, "description": "The arguments for `application`."},
             "env": _build_map(_PROCESS_TEXT, "Environment variables; secret://name is fetched at launch."),
             "environment": _build_string("The env task whose Python environment the job uses."),
             "files": _build_map(
@@ -737,7 +737,7 @@ _DEFS: Schema = {
                         "default": "USR1",
                         "description": "The signal that requests the command to save its state.",
                     },
-                    "grace": _build_duration(
+                    "stop_grace_period": _build_duration(
                         "How long the job may take to save its state after its timeout. Default: 1m."
                     ),
                     "every": _build_duration("The interval for periodic checkpoints."),
@@ -754,7 +754,7 @@ _DEFS: Schema = {
             "after": _AFTER,
         },
         "A command to run in the run directory.",
-        "program",
+        "application",
     ),
     "resources": _build_object(
         {

@@ -152,7 +152,7 @@ UNRENDERED_CONTEXT = {"unrendered": True}
 LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},
     TaskKind.STAGE: set[str](),
-    TaskKind.JOB: {"shell", "files", "target", "program", "options"},
+    TaskKind.JOB: {"shell", "files", "target", "application", "options"},
     TaskKind.CALL: set[str](),
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
@@ -441,15 +441,15 @@ class JobSpec(KindSpec):
     starts.
 
     Two fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
-    and in a dispatch it is that task's output. A workflow may name a `program` from the targets file instead of a
+    and in a dispatch it is that task's output. A workflow may name a `application` from the targets file instead of a
     command, and the dispatch then has that application's `argv` and `setup`.
     """
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
-    """The command and its arguments. With `program`, it holds the application's name until the run is planned."""
+    """The command and its arguments. With `application`, it holds the application's name until the run is planned."""
     application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
-    """The arguments for `program`."""
+    """The arguments for `application`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
     """Plain environment variables. A worker never resolves them as secrets, whatever they look like."""
     secrets: dict[EnvName, SecretReference] = Field(default_factory=dict)
@@ -474,8 +474,8 @@ class JobSpec(KindSpec):
     @model_validator(mode="before")
     @classmethod
     def _accept_shell(cls, value: Any) -> Any:
-        named = isinstance(value, dict) and "program" in value and not {"argv", "shell"} & value.keys()
-        return {**value, "argv": [value["program"]]} if named else _expand_shell(value)
+        named = isinstance(value, dict) and "application" in value and not {"argv", "shell"} & value.keys()
+        return {**value, "argv": [value["application"]]} if named else _expand_shell(value)
 
     @field_validator("files", mode="before")
     @classmethod
@@ -489,9 +489,9 @@ class JobSpec(KindSpec):
     @model_validator(mode="after")
     def _validate_single_command(self) -> Self:
         if self.application is not None and self.argv != (self.application,):
-            raise ValueError("has both program and a command (argv or shell); keep one of them")
+            raise ValueError("has both application and a command (argv or shell); keep one of them")
         if self.application is None and self.args:
-            raise ValueError("args requires program; otherwise put the arguments in argv")
+            raise ValueError("args requires application; otherwise put the arguments in argv")
         return self
 
     @property

@@ -94,7 +94,7 @@ class AffinitySpec(SpecModel):
     )
     by: AttributeName = "host"
     weight: int = Field(default=20, ge=0, le=100, strict=True)
-    must: bool = Field(default=False, strict=True)
+    required: bool = Field(default=False, strict=True)
 
 
 OnLost = Literal["retry", "hold", "fail"]
@@ -210,9 +210,24 @@ class TaskPolicy(BaseModel):
 
 
 _PolicyFlag = Literal[
-    "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated",
-    "outlives", "repeats", "continue_exit", "adds", "portable", "together", "dispatched", "own",
-]  # fmt: skip
+    "allow_failure",
+    "handles_failure",
+    "is_finally",
+    "sets_result",
+    "groups",
+    "abort_on",
+    "is_cleanup",
+    "has_cleanup",
+    "outdated",
+    "survives_worker",
+    "repeats",
+    "continue_exit",
+    "generates_tasks",
+    "allows_cross_site",
+    "together",
+    "uses_events",
+    "base_urgency",
+]
 
 
 @lru_cache(maxsize=4096)  # This is called many times for every task.
@@ -237,13 +252,13 @@ def is_teardown(policy: str) -> bool:
     Such a task runs to completion when its run is cancelled or halted. Only a second cancellation by an operator stops
     it.
     """
-    return has_flag(policy, "closes") or has_flag(policy, "cleans")
+    return has_flag(policy, "is_finally") or has_flag(policy, "is_cleanup")
 
 
 def may_use_events(policy: str) -> bool:
     """Return whether the event processor may hold state for a task. This is assumed if the policy is corrupt."""
     try:
-        return "dispatched" in policy or parse_policy(policy).uses_events
+        return "uses_events" in policy or parse_policy(policy).uses_events
     except ValueError:
         return True
 

@@ -73,7 +73,7 @@ MAX_CRON_LINES = 20
 MAX_OVERLAPPING_RUNS = 1_000
 MAX_DATES = 1_000
 NON_TIMING_FIELDS = frozenset(
-    {"misfire", "late", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"}
+    {"misfire", "misfire_after", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"}
 )
 """The schedule fields that do not affect the logical times."""
 
@@ -115,13 +115,13 @@ class ScheduleSpec(SpecModel):
     at: _StringList = Field(default=(), max_length=MAX_DATES)
     zone: str = "UTC"
     days: DayFields | None = None
-    clock: DstSpec = DstSpec()
+    dst: DstSpec = DstSpec()
     excluded: _StringList = Field(default=(), alias="except", max_length=MAX_DATES)
     shift: Literal["skip", "next", "previous"] = "skip"
     start: str | None = Field(default=None, alias="from")
     until: str | None = None
     misfire: MisfirePolicy = "latest"
-    late: _WholeSeconds = timedelta(minutes=5)
+    misfire_after: _WholeSeconds = timedelta(minutes=5)
     catch_up: PositiveDuration | None = None
     overlap: Annotated[OverlapPolicy | int, BeforeValidator(_validate_overlap)] = "queue"
     order: OccurrenceOrder = "oldest_first"
@@ -205,7 +205,7 @@ def _parse_date_range(text: str, names: Collection[str]) -> DaySet:
 _MAX_RULE_LENGTH = 32 * 1024
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _SHIFT_DIRECTIONS = {"next": SearchDirection.LATER, "previous": SearchDirection.EARLIER}
-_DEPENDENT_FIELDS = {"anchor": "every", "days": "cron", "clock": "cron", "shift": "except"}
+_DEPENDENT_FIELDS = {"anchor": "every", "days": "cron", "dst": "cron", "shift": "except"}
 
 
 def serialize_schedule(definition: Mapping[str, Json]) -> str | None:
@@ -324,7 +324,7 @@ class _ScheduleParser:
         if offset := re.fullmatch(r"Etc/GMT([+-][1-9]\d?)", fields.zone):
             self._warnings.append(f"{fields.zone} is UTC{-int(offset[1]):+}: these names have the opposite sign")
         return Schedule(
-            timetable, self._zone, fields.misfire, fields.late, fields.catch_up, fields.overlap, fields.order,
+            timetable, self._zone, fields.misfire, fields.misfire_after, fields.catch_up, fields.overlap, fields.order,
             fields.max_waiting, fields.jitter, fields.params, tuple(dict.fromkeys(self._warnings)),
         )  # fmt: skip
 
@@ -341,7 +341,8 @@ class _ScheduleParser:
             self._add_problem("only the occurrences of a cron expression can be shifted to another day", "shift")
         if "catch_up" in given and self._fields.misfire == "skip":
             self._add_problem(
-                "has no effect with `misfire: skip`; use `late` to set how late an occurrence may start", "catch_up"
+                "has no effect with `misfire: skip`; use `misfire_after` to set how late an occurrence may start",
+                "catch_up",
             )
 
     def _validate_queue_options(self) -> None:
@@ -362,8 +363,8 @@ class _ScheduleParser:
 
     def _parse_crons(self) -> Iterator[CronRecurrence]:
         fields = self._fields
-        clock = DstPolicy(twice=fields.clock.repeated == "both")
-        if fields.clock.missing == "skip":
+        clock = DstPolicy(twice=fields.dst.repeated == "both")
+        if fields.dst.missing == "skip":
             clock = clock._replace(max_gap=timedelta())
         for n, text in enumerate(fields.cron):
             with self._catch_errors("cron", *[n][: len(fields.cron) - 1]):

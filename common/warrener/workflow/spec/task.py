@@ -191,7 +191,7 @@ class TaskFieldsSpec(TaskDefaultsSpec):
     abort_on: AbortOnSpec | None = None
     sets_result: bool = Field(default=False, strict=True)
     generates_tasks: bool = Field(default=False, strict=True)
-    added_by: str | None = None
+    generated_by: str | None = None
     repeat: RepeatSpec | None = None
     cleanup: CleanupSpec | None = None
     group: str | None = Field(default=None, min_length=1, max_length=128)
@@ -236,7 +236,7 @@ class TaskSpec:
     """The task's limits whose names contain templates. The other limits are encoded in `task_queue`."""
     data: dict[str, Json] = field(default_factory=dict)
     """The task's data fields, as returned by `parse_task_data`."""
-    added_by: str | None = None
+    generated_by: str | None = None
     """The name of the task that generated this task."""
 
     @property
@@ -256,10 +256,10 @@ class TaskSpec:
 INHERITED_FIELD = "inherited"
 """The top-level field that the scheduler adds to the definition of a child run."""
 _WORKER_FIELDS = (
-    "weight",
+    "slots",
     "lease",
-    "grace",
-    "grace_from",
+    "start_timeout",
+    "start_timeout_from",
     "on_lost",
     "on_site_lost",
     "prefer",
@@ -267,7 +267,7 @@ _WORKER_FIELDS = (
     "together",
 )
 """The fields that apply only to tasks that run on a worker."""
-_DEFAULTS_ONLY_FIELDS = ("timeout", "expect")
+_DEFAULTS_ONLY_FIELDS = ("timeout", "expected_duration")
 """The fields that apply to the child run as a whole if the calling task sets them itself."""
 
 
@@ -361,7 +361,7 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
             f"{message}; remove keep, or limit the number of child runs with a group or for_each.max_parallel",
         )
     if task.generates_tasks:
-        yield "adds", f"the output of a sub-workflow cannot add tasks; {advice}"
+        yield "generates_tasks", f"the output of a sub-workflow cannot add tasks; {advice}"
     if task.abort_on is not None:
         yield "abort_on", f"a sub-workflow has no exit code; {advice}"
     if task.together is not None and task.together.tasks:

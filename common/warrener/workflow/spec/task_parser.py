@@ -63,7 +63,7 @@ from warrener.workflow.spec.task import (
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import check_cpu_limit
 
-_NON_TEMPLATE_FIELDS = {"function", "once", "manager", "lock", "time", "program", "target", "options"}
+_NON_TEMPLATE_FIELDS = {"function", "once", "manager", "lock", "time", "application", "target", "options"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,7 +259,7 @@ class TaskParser:
             ):  # A task with its own implicit group cannot be shared.
                 self._task_cache[text] = shared
         if shared.policy.handles_failure and all(need.condition not in _FAILURE_CONDITIONS for need in needs):
-            text = "recovers: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
+            text = "handles_failure: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
             self.problems.append(Problem(path, text))
         for other in shared.policy.together.tasks if shared.policy.together else ():
             if all(need.task != other for need in needs):
@@ -284,7 +284,8 @@ class TaskParser:
             or task.policy.generates_tasks
         ):
             message = (
-                f"the task runs for each item of '{name}', so it cannot have for_each, repeat or adds, or be a switch"
+                f"the task runs for each item of '{name}', so it cannot have for_each, "
+                "repeat or generates_tasks, or be a switch"
             )
         elif found is None:
             message = f"'{name}' has no for_each; remove each"
@@ -359,7 +360,7 @@ class TaskParser:
         if for_each is not None and for_each.max_parallel is not None:
             self.map_groups[name + MAP_GROUP_SUFFIX] = for_each.max_parallel
             groups += (name + MAP_GROUP_SUFFIX,)
-        updates = {"groups": groups, "group": None if task.group in groups else task.group, "dispatched": bool(data)}
+        updates = {"groups": groups, "group": None if task.group in groups else task.group, "uses_events": bool(data)}
         policy = _build_policy(task, spec, is_finally=is_finally).model_copy(
             update=updates | {"outer_workflows": self.inherited.workflows}
         )
@@ -383,7 +384,7 @@ class TaskParser:
             task.repeat,
             explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
             data=data,
-            added_by=task.added_by,
+            generated_by=task.generated_by,
             templated_limits=tuple(use for use in task.limits if TEMPLATE_OPEN in use.name),
         )
 
@@ -471,15 +472,15 @@ def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -
     if task.site and kind not in SITE_BOUND_KINDS:
         yield "site", "allowed only for env, stage and job tasks; a sub-workflow sets its site at its own top level"
     if task.sets_result and not is_finally:
-        yield "decides", "only a finally task can decide the outcome of the run"
+        yield "sets_result", "only a finally task can decide the outcome of the run"
     if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
         yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} runs only once; put for_each on a downstream task"
     if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
         yield "repeat", "allowed only for env, stage, job, call and workflow tasks, and not together with for_each"
     if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
-        yield "adds", "cannot be combined with for_each, repeat, a switch or an approval task"
+        yield "generates_tasks", "cannot be combined with for_each, repeat, a switch or an approval task"
     if task.generates_tasks and kind is TaskKind.WORKFLOW:
-        yield "adds", "a sub-workflow task cannot add tasks; use a downstream task"
+        yield "generates_tasks", "a sub-workflow task cannot add tasks; use a downstream task"
     if task.abort_on is not None and kind is TaskKind.WORKFLOW:
         yield "abort_on", "a sub-workflow task has no exit code; abort from a downstream task with on: failed"
     if task.cleanup and is_finally:

@@ -44,7 +44,7 @@ _TASK_FIELDS: FieldTree = {
     },
     **_mark_rendered("stage", "params", "when", "limits", "produces"),
     "switch": {"on": _RENDERED},
-    "framework": _mark_rendered("args"),
+    "external": _mark_rendered("args"),
     "for_each": _mark_rendered("over", "matrix", "include", "exclude", "key", "lines", "json_lines"),
     "awaits": _AWAITS_FIELDS,
     "cache": _mark_rendered("key"),
@@ -84,7 +84,7 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
         }
     elif not isinstance(for_each, dict):
         field_tree["for_each"] = _RENDERED
-    if task.get("adds"):  # The task's program generates tasks, which contain templates of their own.
+    if task.get("generates_tasks"):  # The task's program generates tasks, which contain templates of their own.
         field_tree["job"] = {**field_tree["job"], "files": _EXEMPT}
     return field_tree
 

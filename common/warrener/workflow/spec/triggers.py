@@ -45,7 +45,7 @@ MAX_SOURCES = 200
 MAX_EVENT_BYTES = 256 * 1024
 _MAX_RULE_LENGTH = 16 * 1024
 _QUORUM_PATTERN = re.compile(r"([1-9][0-9]?) of ([1-9][0-9]?)")
-_ACTIONS = ("announce", "run", "signal", "framework")
+_ACTIONS = ("announce", "run", "signal", "external")
 _DatasetPattern = Annotated[str, AfterValidator(partial(validate_partition_path, allow_wildcards=True))]
 
 
@@ -93,7 +93,7 @@ class TriggerSpec(_ConsumerSpec):
     datasets: Annotated[tuple[_DatasetPattern, ...], BeforeValidator(ensure_list)] = Field(min_length=1, max_length=20)
     when: str = "all"
     wait: PositiveDuration | None = None
-    needs: RequiredQuality = "announced"
+    quality: RequiredQuality = "announced"
     consume: Literal["each", "batch", "latest"] = "each"
     params: dict[str, Any] = Field(default={})
     logical_time: ShortText | None = None
@@ -153,9 +153,9 @@ class EventSourceSpec(_ConsumerSpec):
 
 
 class DatasetSpec(SpecModel):
-    """Alerts administrators if the data set has had no usable version for longer than `fresh`."""
+    """Alerts administrators if the data set has had no usable version for longer than `max_age`."""
 
-    fresh: PositiveDuration
+    max_age: PositiveDuration
 
 
 class _SourcesFileSpec(SpecModel):

@@ -32,7 +32,7 @@ def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver
             f"write slots: {len(pool.serves)} or more"
         )
     return ProcessDriver(
-        name, pool.processes.argv or build_worker_argv(pool.serves), settings.state / "elastic" / name,
+        name, pool.processes.argv or build_worker_argv(pool.serves), settings.state / "autoscaler" / name,
         host=settings.host, environment=build_worker_env(os.environ, settings, pool), drain_timeout_s=drain_timeout_s,
     )  # fmt: skip
 

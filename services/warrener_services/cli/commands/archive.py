@@ -27,7 +27,7 @@ _EPILOG = """
   warrener admin archive restore 1kz0c9x2m4n6p8q0
   zcat archive/2026-11-21.*.jsonl.gz    # the files are plain JSON Lines
 
-If WARRENER_KEEP_RUNS is set, each scheduler moves old finished runs to an archive on its own host.
+If WARRENER_RUN_RETENTION is set, each scheduler moves old finished runs to an archive on its own host.
 """
 
 ArchiveDirOption = Annotated[

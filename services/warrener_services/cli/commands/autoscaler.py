@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 _EPILOG = """
 [bold]Examples[/bold]
   warrener workers autoscaler
-  warrener workers autoscaler check elastic.yaml
-  WARRENER_ELASTIC=elastic.yaml warrener serve elastic
+  warrener workers autoscaler check autoscaler.yaml
+  WARRENER_AUTOSCALER=autoscaler.yaml warrener serve autoscaler
 """
 
 autoscaler = create_group("Show the autoscaler's worker pools, and validate its rules.", _EPILOG)
@@ -43,7 +43,8 @@ def status(*, as_json: JsonOption = False) -> None:
         print_json(pools)
     elif not pools:
         print_line(
-            "No autoscaler has reported a pool. To start one, set WARRENER_ELASTIC and run `warrener serve elastic`."
+            "No autoscaler has reported a pool. To start one, "
+            "set WARRENER_AUTOSCALER and run `warrener serve autoscaler`."
         )
     else:
         _print_pools(pools)
@@ -74,13 +75,13 @@ def _print_pools(pools: list[PoolView]) -> None:
 
 @autoscaler.command()
 def check(
-    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="Default: WARRENER_ELASTIC.")] = None,
+    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="Default: WARRENER_AUTOSCALER.")] = None,
     *,
     as_json: JsonOption = False,
 ) -> None:
     """Validate an autoscaler file, and report each problem with its line.
 
-    Example: warrener workers autoscaler check elastic.yaml
+    Example: warrener workers autoscaler check autoscaler.yaml
     """
     from warrener.config.settings import Settings
     from warrener.core.errors import InvalidRequestError
@@ -89,7 +90,7 @@ def check(
 
     path = file or Settings.read().autoscaler
     if path is None:
-        raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_ELASTIC")
+        raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_AUTOSCALER")
     rules = read_autoscaler_config(path)
     if as_json:
         print_json({"file": str(path), "pools": list(rules.pools)})

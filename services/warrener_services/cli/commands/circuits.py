@@ -18,7 +18,7 @@ without using up their retries.
   warrener admin circuits close target:hpc
 """
 _CircuitArgument = Annotated[
-    str, typer.Argument(metavar="CIRCUIT", help="target:NAME, framework:NAME (also an app), or host:NAME.")
+    str, typer.Argument(metavar="CIRCUIT", help="target:NAME, external:NAME (also an app), or host:NAME.")
 ]
 
 

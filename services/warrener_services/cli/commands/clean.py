@@ -27,7 +27,7 @@ _EPILOG = """
   warrener admin clean --max-size 200GB
 
 Files that an unfinished run needs are never deleted. A rerun may need the files of a failed or cancelled run, so for \
-30 days only --older-than deletes them. Workers also clean up automatically; see WARRENER_KEEP_FOLDERS.
+30 days only --older-than deletes them. Workers also clean up automatically; see WARRENER_RUN_DIR_RETENTION.
 """
 _DEFAULT_AGE = "7d"
 _MAX_LISTED_ITEMS = 40

@@ -26,8 +26,8 @@ class Service(StrEnum):
     GATEWAY = "gateway"
     AGENT = "agent"
     WORKER = "worker"
-    AUTOSCALER = "elastic"
-    EXTERNAL = "frameworks"
+    AUTOSCALER = "autoscaler"
+    EXTERNAL = "external"
 
 
 _UP_EPILOG = """
@@ -45,8 +45,8 @@ _SERVE_EPILOG = """
   warrener serve scheduler
   WARRENER_SITE=cluster-a WARRENER_SLOTS=32 warrener serve job_submission
   WARRENER_SLOTS=16 warrener serve worker --kinds env:1-4,stage,job:2
-  WARRENER_ELASTIC=elastic.yaml warrener serve elastic
-  WARRENER_FRAMEWORKS=frameworks.yaml warrener serve frameworks
+  WARRENER_AUTOSCALER=autoscaler.yaml warrener serve autoscaler
+  WARRENER_EXTERNAL_SYSTEMS=external.yaml warrener serve external
 
 `worker` runs several kinds of task in one process, and moves slots to the kind with a backlog. For example, `job:2-8` \
 gives jobs between 2 and 8 slots.

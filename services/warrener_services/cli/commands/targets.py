@@ -38,7 +38,7 @@ _EPILOG = """
   warrener admin targets check --job
   warrener admin targets clean --dry-run
 
-Workflows refer to the entries of the targets file: [bold]job: {program: gromacs, target: hpc}[/bold].
+Workflows refer to the entries of the targets file: [bold]job: {application: gromacs, target: hpc}[/bold].
 """
 
 targets = create_group("Manage the machines and clusters that run jobs.", _EPILOG)
@@ -138,9 +138,9 @@ def show(
     if name not in names:
         raise NotFoundError(f"there is no target {format_name(name)!r}{suggest_name(name, names)}")
     applications = {
-        application: places[name] for application, places in file.get("programs", {}).items() if name in places
+        application: places[name] for application, places in file.get("applications", {}).items() if name in places
     }
-    description = {"target": name, **file.get("targets", {}).get(name, {}), "programs": applications}
+    description = {"target": name, **file.get("targets", {}).get(name, {}), "applications": applications}
     if as_json:
         print_json(description)
     else:
@@ -265,7 +265,7 @@ def _load_target_settings(name: str | None) -> Settings:
     if name not in (None, own := settings.target or LOCAL_TARGET):
         raise InvalidRequestError(
             f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "
-            "host of that target's worker, with its WARRENER_TARGET, WARRENER_JOBS_AT and WARRENER_BATCH_SYSTEM"
+            "host of that target's worker, with its WARRENER_TARGET, WARRENER_TARGET_URL and WARRENER_BATCH_SYSTEM"
         )
     return settings
 
@@ -280,7 +280,7 @@ def _list_target_names(targets_config: TargetsConfig) -> list[str]:
 
 
 def _format_maximums(file: Mapping[str, Json], name: str) -> str:
-    largest = file.get("targets", {}).get(name, {}).get("largest", {})
+    largest = file.get("targets", {}).get(name, {}).get("max", {})
     return ", ".join(f"{resource} {maximum}" for resource, maximum in largest.items())
 
 

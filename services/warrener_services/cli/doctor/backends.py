@@ -45,10 +45,10 @@ async def check_broker(settings: Settings) -> list[Finding]:
 def _list_queue_owners(settings: Settings) -> list[str]:
     """Return the names under which this host's broker user may be allowed to create a queue.
 
-    A worker may use only its own name and the autoscaler only `elastic`. Other services may use any name.
+    A worker may use only its own name and the autoscaler only `autoscaler`. Other services may use any name.
     """
     workers = [get_worker_name(settings, kind) for kind in TaskKind if kind is not TaskKind.CALL]
-    return [*dict.fromkeys(workers), "elastic"]
+    return [*dict.fromkeys(workers), "autoscaler"]
 
 
 def evaluate_broker_nodes(nodes: Sequence[BrokerDiagnostics | BrokerUnavailableError]) -> Iterator[Finding]:

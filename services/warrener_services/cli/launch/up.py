@@ -87,7 +87,9 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
     settings = _load_local_settings(slots, state, verbose=verbose)
     apps, external_systems = load_apps(app), load_external_executors(settings)
     for name in {item.app for item in apps} & {item.name for item in external_systems}:
-        raise InvalidSettingsError(f"WARRENER_FRAMEWORKS: {name} is also the name of an app; rename one of the two")
+        raise InvalidSettingsError(
+            f"WARRENER_EXTERNAL_SYSTEMS: {name} is also the name of an app; rename one of the two"
+        )
     with _lock_state_dir(settings.state) as was_clean_shutdown:
         if not was_clean_shutdown:
             for line in describe_unclean_shutdown(get_site(settings)):
@@ -248,7 +250,7 @@ def format_banner(settings: Settings, apps: Sequence[Worker], external_systems: 
         f"  state       {settings.state}",
         f"  staging     {' '.join(str(root) for root in settings.stage_roots) or 'no local directories'}",
         *(f"  app         {app.app}: {_format_functions(app)}" for app in apps),
-        *(f"  framework   {name}" for name in external_systems),
+        *(f"  external    {name}" for name in external_systems),
         "",
         "In another terminal:",
         "",

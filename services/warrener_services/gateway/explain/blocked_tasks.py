@@ -83,7 +83,7 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
     waits = tx.events.waits.get(
         f"{format_task_key(item.ref)}/{wait_type}"
         for item in tasks
-        if has_flag(item.policy, "dispatched")
+        if has_flag(item.policy, "uses_events")
         for wait_type in WAIT_TYPES
     )
     circuits = tx.events.circuits.get(
@@ -125,7 +125,7 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
 
 
 def _explain_finally(task: TaskRow, run: RunRow) -> str:
-    if run.closing is None or not has_flag(task.policy, "closes"):
+    if run.closing is None or not has_flag(task.policy, "is_finally"):
         return ""
     remaining = run.unfinished - run.closing
     others = (

@@ -300,7 +300,7 @@ class PlacementExplainer:
             yield f"{format_list(closing)}, so tasks that would still be running by then do not start there"
         if policy.spread is not None and policy.spread.max:
             yield f"`spread` limits its run's active tasks to {policy.spread.max} per {policy.spread.by}"
-        if policy.together is not None and policy.together.must:
+        if policy.together is not None and policy.together.required:
             yield (
                 f"`together` requires the same {policy.together.by} as "
                 f"{format_list(policy.together.tasks or ['its run'])}"

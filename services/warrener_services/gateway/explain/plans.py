@@ -78,7 +78,8 @@ def build_plan_view(
     bound = f"The run will take at least {format_duration(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
     if unknown := [task.name for task in plan.tasks if durations_s[task.n] == math.inf]:
         lacking = (
-            f"The run's duration is unknown: there is no `expect` value and no run history for {format_list(unknown)}."
+            "The run's duration is unknown: "
+            f"there is no `expected_duration` value and no run history for {format_list(unknown)}."
         )
         bound = f"{lacking} {bound}" if seconds else lacking
     others = [message for task in visible for message in _describe_external_waits(task, "cache", "defer")]
@@ -262,7 +263,8 @@ def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) ->
         for name, reserve in explainer.policy.reserves.get(task_queue, {}).items():
             if reserve.strict:
                 yield (
-                    f"`floor` does not apply to the slots of task queue {task_queue} that are strictly reserved "
+                    f"`low_priority_share` does not apply to the slots of task queue {task_queue} that are "
+                    "strictly reserved "
                     f"for class {name}"
                 )
     others = explainer.tx.runs.list_by_concurrency_key(run.concurrency, run.most_runs or 1) if run.concurrency else ()

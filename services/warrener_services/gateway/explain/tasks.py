@@ -370,7 +370,7 @@ def _suggest_worker_start(task: TaskRow) -> str:
         settings = f"WARRENER_TARGET={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
     if app and f'"{app}.launch"' in task.section:
-        return f"add {app} to the WARRENER_FRAMEWORKS file of `warrener serve frameworks` or `warrener up`"
+        return f"add {app} to the WARRENER_EXTERNAL_SYSTEMS file of `warrener serve external` or `warrener up`"
     if app:
         return f"start the Python program that defines `Worker({app!r})`, or pass its module to `warrener up --app`"
     return f"start one with `warrener serve {SERVICE_BY_KIND[task.kind]}`"
@@ -393,7 +393,7 @@ def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     then = "will be dispatched again" + (
         ""
         if parse_policy(task.policy).start_timeout_s is None
-        else ", or expire if its start timeout (`grace`) has passed"
+        else ", or expire if its start timeout (`start_timeout`) has passed"
     )
     requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
     return (

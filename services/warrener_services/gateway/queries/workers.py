@@ -79,7 +79,7 @@ def _apply_restrictions(
     if worker.withheld:
         withheld = "1 slot" if worker.withheld == 1 else f"{worker.withheld} slots"
         return worker.model_copy(
-            update={"note": f"{withheld} withheld because of high host load (WARRENER_HONOUR_LOAD)"}
+            update={"note": f"{withheld} withheld because of high host load (WARRENER_LOAD_THROTTLE)"}
         )
     return worker
 

@@ -51,5 +51,5 @@ async def close_circuit(name: str, request: CircuitActionRequest, gateway: Gatew
 def _validate_name(name: str) -> None:
     if not re.fullmatch(CIRCUIT_NAME_PATTERN, name):
         raise InvalidRequestError(
-            f"'{format_name(name)}' is not a valid circuit name; use target:NAME, framework:NAME or host:NAME"
+            f"'{format_name(name)}' is not a valid circuit name; use target:NAME, external:NAME or host:NAME"
         )

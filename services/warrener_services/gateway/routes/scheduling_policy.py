@@ -60,7 +60,7 @@ async def apply_scheduling_policy(request: ApplyFileRequest, gateway: GatewayDep
     """Replace the scheduling policy.
 
     The response is sent once the policy is committed and the schedulers have had time to read it. Classes and rules
-    apply only to runs that are planned afterwards. Fair shares, reserves and `floor` apply to all runs.
+    apply only to runs that are planned afterwards. Fair shares, reserves and `low_priority_share` apply to all runs.
     """
     bounds, now = (file := parse_scheduling_policy(request.file)).quota_limits, gateway.clock.now()
 

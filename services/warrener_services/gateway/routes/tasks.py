@@ -153,7 +153,7 @@ async def get_full_log_page(
 ) -> FullLogPageView:
     """Return one page of a job's complete log, for logs that are too long for the database.
 
-    The log is read from the job's site, which keeps it for the period set in `WARRENER_KEEP_LOGS`.
+    The log is read from the job's site, which keeps it for the period set in `WARRENER_LOG_RETENTION`.
     """
     return await fetch_full_log_page(gateway, run, name, attempt, start)
 

@@ -88,8 +88,8 @@ class RetryingStore:
 
 CRASH_POINTS = {
     "gossip.received": "received alerts are in the database, but their messages are not acknowledged",
-    "gossip.taken": "a notification is claimed, but has not been sent",
-    "gossip.handed-over": "a notification was sent, but this is not recorded in the database",
+    "gossip.claimed": "a notification is claimed, but has not been sent",
+    "gossip.sent-unrecorded": "a notification was sent, but this is not recorded in the database",
     "gossip.sent": "a notification was sent, and this is recorded in the database",
 }
 """The crash points of the alert processor, which lie between its commits and its external effects."""
@@ -180,7 +180,7 @@ class NotificationSender:
         taken = await self._store.write(lambda tx: tx.notifications.claim(seen, self._process_id))
         if taken is None:
             return
-        crash_point("gossip.taken")
+        crash_point("gossip.claimed")
         task = tasks.create_task(self._send_and_record(taken))
         self._send_tasks[taken.id] = task
         task.add_done_callback(lambda _: self._on_send_done(taken.id))
@@ -191,7 +191,7 @@ class NotificationSender:
 
     async def _send_and_record(self, notification: NotificationRow) -> None:
         loaded, result = await self._try_send(notification)
-        crash_point("gossip.handed-over")
+        crash_point("gossip.sent-unrecorded")
         now = self._clock.now()
         await self._store.write(lambda tx: self._write_outcome(tx, loaded, result, now))
         crash_point("gossip.sent")

@@ -44,7 +44,7 @@ def send_dispatches(
     has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
         if _is_light(row) and row.level != TOP_LEVEL and not row.templated and (seconds is None or seconds < long_s):
-            light[not (row.limits or "grace_s" in row.policy) or is_direct(tick, row)].append(row)
+            light[not (row.limits or "start_timeout_s" in row.policy) or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
         tick.current_row = row.ref

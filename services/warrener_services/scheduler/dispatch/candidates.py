@@ -75,7 +75,7 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
             spread.by, tuple((value, None if n >= maximum else n * spread.weight * 1000) for value, n in counts.items())
         )
     if (together := policy.together) is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
-        yield AffinityCost(together.by, ((anchor, 0),), None if together.must else together.weight * 1000)
+        yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
 
 
 def _find_affinity_anchor(tick: Tick, row: TaskRow, together: AffinitySpec) -> AttributeValue | None:

@@ -394,7 +394,7 @@ class _QueueDispatcher:
         self._steps += 1 + (
             0 if ready_queue.skipped else candidate.evaluation_cost * len(self._workers) // _COST_PER_STEP
         )
-        is_overdue = tick.now - (row.ready_at or tick.now) >= self._state.scheduling.policy.max_pass
+        is_overdue = tick.now - (row.ready_at or tick.now) >= self._state.scheduling.policy.starvation_timeout
         if (
             failure.condition == BLOCKED_BY_CAPACITY
             and not ready_queue.skipped

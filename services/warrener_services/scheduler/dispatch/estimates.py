@@ -80,7 +80,7 @@ def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
 def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     """Return the run time that decides whether a task may backfill reserved capacity.
 
-    A declared `expect` without a timeout counts as infinite, because nothing enforces it.
+    A declared `expected_duration` without a timeout counts as infinite, because nothing enforces it.
     """
     policy = parse_policy(row.policy)
     return (

@@ -58,7 +58,7 @@ def run_periodic_checks(tick: Tick) -> None:
     limits.update_overdue(
         partial(_is_waiting_for_limits, state),
         partial(_has_matching_worker, tick),
-        tick.now - state.scheduling.policy.max_pass,
+        tick.now - state.scheduling.policy.starvation_timeout,
     )
     for entry in limits.overdue.values():
         state.ready_queues.edit_window(entry.ready_queue)

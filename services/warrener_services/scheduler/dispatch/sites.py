@@ -22,7 +22,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def uses_run_directory(row: TaskRow) -> bool:
     """Return whether a task may use its run's directory."""
-    return row.lane in SITE_BOUND_QUEUES or has_flag(row.policy, "portable")
+    return row.lane in SITE_BOUND_QUEUES or has_flag(row.policy, "allows_cross_site")
 
 
 def get_required_location(tick: Tick, row: TaskRow) -> str | None:
@@ -34,7 +34,9 @@ def get_required_location(tick: Tick, row: TaskRow) -> str | None:
     if row.site == parse_site_name(location) or (not row.site and row.lane in SITE_BOUND_QUEUES):
         return location
     return (
-        location if has_flag(row.policy, "portable") and _must_stay_at_site(tick, row, location) else row.site or None
+        location
+        if has_flag(row.policy, "allows_cross_site") and _must_stay_at_site(tick, row, location)
+        else row.site or None
     )
 
 
@@ -99,7 +101,7 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | 
     Two site names that refer to the same directory count as one site.
     """
     bound = tick.state.sites.get(row.run)
-    if bound is None or bound == location or not has_flag(row.policy, "portable"):
+    if bound is None or bound == location or not has_flag(row.policy, "allows_cross_site"):
         return None
     run_dir, worker_dir = map(tick.state.fleet.site_directories.get_directory_suffix, (bound, location))
     if run_dir and run_dir == worker_dir:

@@ -198,6 +198,6 @@ def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
     tick.state.fleet.mark_responsive(message.worker)
     worker = tick.state.fleet.get(message.worker)
     outlives = worker is not None and worker.jobs_outlive_worker
-    if outlives != has_flag(row.policy, "outlives"):
-        tick.set_flag(row, "outlives", outlives)
+    if outlives != has_flag(row.policy, "survives_worker"):
+        tick.set_flag(row, "survives_worker", outlives)
     tick.transition(row, Transition.GRANT, worker=message.worker, boot=message.boot, started_at=tick.now, due_at=due_at)

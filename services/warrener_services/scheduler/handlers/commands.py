@@ -268,7 +268,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
         # Even a second cancellation spares `finally` tasks that are still waiting for the other tasks.
-        waits = run.closing is not None and has_flag(row.policy, "closes")
+        waits = run.closing is not None and has_flag(row.policy, "is_finally")
         if waits or (is_teardown(row.policy) and not cancel_all):
             release_task(tick, row)  # The pause may have held this task.
         else:
@@ -457,7 +457,7 @@ def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         if (
             row is not None
             and row.state in (TaskState.WAITING, TaskState.DEFERRED)
-            and not has_flag(row.policy, "closes")
+            and not has_flag(row.policy, "is_finally")
         ):
             _skip_task(tick, row, {"output": dump_json(output), "message": None})
     return resume_run(tick, run)
@@ -500,7 +500,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         if revision is not None:
             tick.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
             revise_run(tick, run, load_run_graph(tick, run), revision)
-        if run.closing is not None and has_flag(row.policy, "closes"):
+        if run.closing is not None and has_flag(row.policy, "is_finally"):
             run.closing = run.closing - 1 or None
         _skip_task(tick, row, as_succeeded)
     return True

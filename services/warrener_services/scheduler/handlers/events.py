@@ -169,7 +169,7 @@ def refresh_event_state(tick: Tick) -> None:
     events, rows = tick.state.events, tick.tx.events
     if events.read_at is None or not events.read_at <= tick.now < events.read_at + SECOND:
         events.read_at, events.has_wakeups, subscriptions = tick.now, True, []
-        # Load the `framework:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
+        # Load the `external:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
         # can create any number of those.
         external_circuits = rows.circuits.find(_MAX_CIRCUITS, after="h", backwards=True)
         events.circuits = {

@@ -76,8 +76,7 @@ def _alert_fleet_full(tick: Tick) -> None:
         else "the number of workers is below the maximum again"
     )
     cause = (
-        "there are more workers than WARRENER_WORKERS_MOST allows, "
-        "or an unauthorized client is publishing to the broker"
+        "there are more workers than WARRENER_MAX_WORKERS allows, or an unauthorized client is publishing to the broker"
     )
     tick.alert(
         Alert(

@@ -86,7 +86,7 @@ def poll_database(tick: Tick) -> None:
             tick.changes.done_commands.append(command.id)
         else:
             in_progress.add(command.run)
-            tick.runs.crash_points.append("scheduler.intent-begun")
+            tick.runs.crash_points.append("scheduler.command-started")
     due_limit = _DUE_BATCH_SIZE + len(state.quarantined_rows)
     due = tick.tx.tasks.list_due(state.epochs, tick.now, due_limit)
     _handle_due(tick, due, due_limit)

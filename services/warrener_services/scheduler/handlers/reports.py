@@ -47,7 +47,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
         row = tick.state.in_flight.get(report.task)
         if row is None or row.attempt != report.attempt or not verify_attempt_token(tick, row, message.worker, report):
             unmatched.append(report)
-        elif not row.templated and not has_flag(row.policy, "adds"):
+        elif not row.templated and not has_flag(row.policy, "generates_tasks"):
             _accept(tick, message, row, report)
         elif tick.cpu.allows(row):
             with tick.cpu.step(row):
@@ -150,11 +150,11 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     """Mark a task as succeeded, unless it repeats, defers, or generates tasks that cannot be added."""
     if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):
         return
-    if has_flag(row.policy, "adds") and row.state is TaskState.CANCELLING:
+    if has_flag(row.policy, "generates_tasks") and row.state is TaskState.CANCELLING:
         # Its generated tasks are not added, so it must not count as succeeded. A retry would then omit them.
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    if has_flag(row.policy, "adds") and (problem := insert_generated_tasks(tick, row, output)):
+    if has_flag(row.policy, "generates_tasks") and (problem := insert_generated_tasks(tick, row, output)):
         fail_attempt(tick, row, FailureCause.ERROR, problem)
         return
     code = 0 if row.kind == TaskKind.JOB else report.exit_code
@@ -172,7 +172,7 @@ def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> 
     if abort_on is None or run is None:
         return False
     # If two tasks abort the run, a `failed` outcome wins.
-    if run.outcome != RunState.FAILED or has_flag(row.policy, "closes"):
+    if run.outcome != RunState.FAILED or has_flag(row.policy, "is_finally"):
         run.outcome = abort_on.outcome
     tick.set_flag(row, "aborted")
     request_halt(tick, run, f"{row.name} aborted the run with exit code {code}", include_running=True)

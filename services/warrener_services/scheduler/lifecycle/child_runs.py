@@ -260,7 +260,7 @@ def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
 
     Many child runs can finish at the same time, so the CPU budget may postpone this to `on_parent_due`.
     """
-    has_templates = has_flag(row.policy, "repeats") or has_flag(row.policy, "dispatched")
+    has_templates = has_flag(row.policy, "repeats") or has_flag(row.policy, "uses_events")
     if has_templates and not tick.cpu.allows(row):
         tick.mark_dirty(row)
         row.due_at = tick.now

@@ -57,7 +57,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
     """Request an update of a run's inherited urgency after its tasks were reopened or changed, if it may have any."""
     names = [ancestor.id for ancestor in list_run_ancestry(tick, run.id)]
     if any(
-        has_flag(row.policy, "own") or has_flag(row.policy, "dispatched") for row in rows
+        has_flag(row.policy, "base_urgency") or has_flag(row.policy, "uses_events") for row in rows
     ) or tick.tx.events.inherited_urgencies.get(names):
         tick.changes.forwarded_commands.append(NewRunCommand(run.id, "lend", tick.now))
         tick.state.schedule_poll(tick.now)

@@ -108,17 +108,18 @@ class RunGraph:
 
     @property
     def result_setters(self) -> set[int]:
-        """The tasks with `decides` or `abort_on`, which can set the run's result even if no task failed."""
+        """The tasks with `sets_result` or `abort_on`, which can set the run's result even if no task failed."""
         return {
             n
             for n, row in self.rows.items()
-            if row.parent is None and (has_flag(row.policy, "decides") or parse_policy(row.policy).abort_on is not None)
+            if row.parent is None
+            and (has_flag(row.policy, "sets_result") or parse_policy(row.policy).abort_on is not None)
         }
 
     @property
     def final_tasks(self) -> set[int]:
         """The `finally` tasks, which start after all other tasks have finished."""
-        return {n for n, row in self.rows.items() if row.parent is None and has_flag(row.policy, "closes")}
+        return {n for n, row in self.rows.items() if row.parent is None and has_flag(row.policy, "is_finally")}
 
     @property
     def started_cleanups(self) -> set[int]:
@@ -140,7 +141,7 @@ class RunGraph:
 
     def are_all_final_tasks(self, tasks: Iterable[int]) -> bool:
         """Return whether all of these tasks are `finally` tasks or items of one."""
-        return all(has_flag(self.rows[n].policy, "closes") for n in tasks)
+        return all(has_flag(self.rows[n].policy, "is_finally") for n in tasks)
 
     def collect_downstream(self, tasks: Iterable[int]) -> set[int]:
         """Return these tasks and everything downstream of them, including the `finally` tasks."""
@@ -218,7 +219,7 @@ def _is_stopping(row: TaskRow) -> bool:
 
 def is_cleanup(row: TaskRow) -> bool:
     """Return whether a task is a cleanup task."""
-    return has_flag(row.policy, "cleans")
+    return has_flag(row.policy, "is_cleanup")
 
 
 def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for it to finish") -> None:
@@ -407,7 +408,7 @@ def reopen_tasks(
 
 def _outdate_additions(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
     """Mark the tasks that reopened tasks had generated for `remove_outdated_tasks`, and return their names."""
-    adders = {graph.rows[n].name for n in rerun if has_flag(graph.rows[n].policy, "adds")}
+    adders = {graph.rows[n].name for n in rerun if has_flag(graph.rows[n].policy, "generates_tasks")}
     is_in_parts = run.id in tick.state.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
     text = tick.runs.get_definition(run.digest) if adders and not is_in_parts else None
     added = {} if text is None else group_generated_tasks(json.loads(text))

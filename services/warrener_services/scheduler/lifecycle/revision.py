@@ -2,7 +2,7 @@
 
 Tasks that have not started get their new spec. Tasks that have started keep their work, unless they are rerun.
 
-Generated tasks use the same mechanism. The output of a task with `adds` defines more tasks, which are added to the run
+Generated tasks use the same mechanism. The output of a task with `generates_tasks` defines more tasks, which are added to the run
 as a revision.
 """
 
@@ -441,11 +441,11 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
     tick.revised_edges[run.id] = followers
     for n, row in after.rows.items():
         # A started task keeps its spec, but a newly added cleanup task must still be notified when it finishes.
-        cleaned = not has_flag(row.policy, "cleaned") and any(
-            has_flag(entry.policy, "cleans") for _, entry in followers[n]
+        cleaned = not has_flag(row.policy, "has_cleanup") and any(
+            has_flag(entry.policy, "is_cleanup") for _, entry in followers[n]
         )
         if cleaned:
-            tick.set_flag(row, "cleaned")
+            tick.set_flag(row, "has_cleanup")
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
             tick.replace_spec(row, row.section, templated=row.templated)
@@ -458,7 +458,7 @@ def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
     elif is_idle(row):
         tick.transition(row, Transition.UNDEFER)
     if row.state is TaskState.WAITING:
-        if run.closing is not None and has_flag(row.policy, "closes"):
+        if run.closing is not None and has_flag(row.policy, "is_finally"):
             run.closing = run.closing - 1 or None
         tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message=TAKEN_OUT)
 
@@ -483,7 +483,7 @@ def insert_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
     except ValueError as error:  # A task row is corrupt.
         return f"cannot add tasks to its run: {error}"
     try:
-        definition = _with_added(tick, run, text, row.name, json.loads(output))
+        definition = _with_generated(tick, run, text, row.name, json.loads(output))
         tick.runs.save_definition(definition)
         revise_run(tick, run, graph, {"digest": definition.digest})
     except (InvalidWorkflowError, InvalidStateError) as error:
@@ -519,19 +519,19 @@ def build_generated_revision(tick: Tick, run: RunRow, row: TaskRow, output: Json
     Raises:
         InvalidStateError: If the output defines invalid tasks, or the run is too large to be revised.
     """
-    text = tick.runs.get_definition(run.digest) if has_flag(row.policy, "adds") else None
+    text = tick.runs.get_definition(run.digest) if has_flag(row.policy, "generates_tasks") else None
     if text is None or not (has_tasks(output) or row.name in group_generated_tasks(json.loads(text))):
         return None
     reject_large_run(run)
     try:
-        extended = _with_added(tick, run, text, row.name, output if has_tasks(output) else {"tasks": {}})
+        extended = _with_generated(tick, run, text, row.name, output if has_tasks(output) else {"tasks": {}})
     except InvalidWorkflowError as error:
         raise InvalidStateError(f"the tasks in this output of {row.name} are invalid: {error}") from error
     tick.runs.save_definition(extended)
     return {"digest": extended.digest}
 
 
-def _with_added(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> WorkflowDefinition:
+def _with_generated(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> WorkflowDefinition:
     """Return a run's definition extended by the tasks in an output, which are validated like a submission.
 
     Raises:

@@ -32,7 +32,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def reads_run_outcome(row: TaskRow) -> bool:
     """Return whether a task is a `finally` task that reads its run's outcome or the results of other tasks."""
-    return row.templated and has_flag(row.policy, "closes") and "so_far" in json.loads(row.section)
+    return row.templated and has_flag(row.policy, "is_finally") and "so_far" in json.loads(row.section)
 
 
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
@@ -46,7 +46,7 @@ def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[T
 
     The run's counts cannot be used for this, because they include the results of the `finally` tasks.
     """
-    work = [row for row in rows if not has_flag(row.policy, "closes")]
+    work = [row for row in rows if not has_flag(row.policy, "is_finally")]
     if not rerun or any(row.state not in FINAL_TASK_STATES for row in work):
         return  # The `finally` tasks get the outcome later, when the other tasks have finished.
     outcome = compute_interim_result(
@@ -59,17 +59,17 @@ def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[T
 
 
 def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun: Collection[int]) -> None:
-    """Clear the outcome that `abort_on` or `decides` set for a run, because these tasks are being rerun.
+    """Clear the outcome that `abort_on` or `sets_result` set for a run, because these tasks are being rerun.
 
-    If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a `decides`
+    If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a `sets_result`
     task is not rerun.
     """
-    final_tasks = [row for row in rows if has_flag(row.policy, "closes")]
+    final_tasks = [row for row in rows if has_flag(row.policy, "is_finally")]
     is_only_final = {row.n for row in final_tasks}.issuperset(rerun)
     for row in filter(_get_task_abort_outcome, rows):
         if row.n in rerun or not is_only_final:
             tick.set_flag(row, "aborted", value=False)
-    if not any(has_flag(row.policy, "decides") and row.n not in rerun for row in rows):
+    if not any(has_flag(row.policy, "sets_result") and row.n not in rerun for row in rows):
         run.outcome = _get_abort_outcome(final_tasks) or _get_abort_outcome(rows)
 
 
@@ -162,4 +162,4 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
 
 
 def _is_waiting_final_task(row: TaskRow) -> bool:
-    return is_joining(row) and (has_flag(row.policy, "closes") or find_row_fault(row) is not None)
+    return is_joining(row) and (has_flag(row.policy, "is_finally") or find_row_fault(row) is not None)

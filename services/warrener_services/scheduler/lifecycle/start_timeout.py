@@ -1,4 +1,4 @@
-"""Enforces the start timeout (`grace`): a task that has not started by its start deadline expires, in any state."""
+"""Enforces the start timeout (`start_timeout`): a task that has not started by its start deadline expires, in any state."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_PAUSED = timedelta(seconds=5)
 _TIME_TO_CLAIM = timedelta(seconds=1)
-"""The minimum time after becoming ready during which a task can be claimed. Without it, `grace: 0` could never run."""
+"""The minimum time after becoming ready during which a task can be claimed. Without it, `start_timeout: 0` could never run."""
 
 
 def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
     """Return when a task expires unless it starts, or None if it has no start timeout or has already started."""
-    if "grace_s" not in row.policy or row.ready_at is None:
+    if "start_timeout_s" not in row.policy or row.ready_at is None:
         return None
     ends_at = tick.runs.get_start_deadline(row, _get_timeout_origin(tick, row, row.ready_at))
     if ends_at is None or _has_started(tick, row):

@@ -132,16 +132,16 @@ def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
     A corrupt task may be a cleanup task that the cancellation has spared. A corrupt `finally` task is cancelled like
     any other task, although other `finally` tasks may be waiting for it.
     """
-    if cancelled.parent is not None or has_flag(row.policy, "cleans") or find_row_fault(row) is not None:
+    if cancelled.parent is not None or has_flag(row.policy, "is_cleanup") or find_row_fault(row) is not None:
         return True
-    return has_flag(row.policy, "closes") and find_row_fault(cancelled) is not None
+    return has_flag(row.policy, "is_finally") and find_row_fault(cancelled) is not None
 
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
     """Apply the effects of a finished task on its map, its child run, handled failures and stale outputs."""
     if row.parent is not None:
         record_item_end(tick, row)
-    if row.state is TaskState.SUCCEEDED and has_flag(row.policy, "recovers"):
+    if row.state is TaskState.SUCCEEDED and has_flag(row.policy, "handles_failure"):
         _excuse_handled_failures(tick, row)
     active_map = tick.state.maps.get(row.ref)
     if active_map is not None:
@@ -158,7 +158,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
 
 def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
     """Return whether a task's success excuses the failure of a dependency with this edge condition."""
-    return condition in _FAILURE_CONDITIONS and has_flag(row.policy, "recovers")
+    return condition in _FAILURE_CONDITIONS and has_flag(row.policy, "handles_failure")
 
 
 def is_joining(row: TaskRow) -> bool:
@@ -254,7 +254,11 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def start_task(tick: Tick, row: TaskRow) -> None:
     """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
-    if has_flag(row.policy, "cleans") and row.parent is None and tick.runs.read_many({row.run})[row.run].rerun_pending:
+    if (
+        has_flag(row.policy, "is_cleanup")
+        and row.parent is None
+        and tick.runs.read_many({row.run})[row.run].rerun_pending
+    ):
         # Wait, because the task that this one cleans up after may have been stopped only to be rerun.
         tick.mark_dirty(row)
         row.due_at = tick.now + _CLEANUP_RECHECK

@@ -68,7 +68,7 @@ def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
         "for_each" in old
         and get_item_source(old) == get_item_source(new)
         and new["ends"].items() <= old["ends"].items()  # Any other dependency may not have finished yet.
-        and all(has_flag(row.policy, flag) == has_flag(source.policy, flag) for flag in ("closes", "cleans"))
+        and all(has_flag(row.policy, flag) == has_flag(source.policy, flag) for flag in ("is_finally", "is_cleanup"))
     )
 
 

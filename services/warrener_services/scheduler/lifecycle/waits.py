@@ -49,13 +49,13 @@ def is_blocked(row: TaskRow) -> bool:
 
 def is_unstarted(row: TaskRow) -> bool:
     """Return whether a task is unstarted, with conditions or a cache key that an upstream rerun would invalidate."""
-    is_queued = row.state is TaskState.READY and has_flag(row.policy, "dispatched")
+    is_queued = row.state is TaskState.READY and has_flag(row.policy, "uses_events")
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Any]:
     """Return the unresolved spec of a task that awaits, produces, defers or is cached, and an empty one otherwise."""
-    unresolved_spec = json.loads(row.section) if row.templated and has_flag(row.policy, "dispatched") else {}
+    unresolved_spec = json.loads(row.section) if row.templated and has_flag(row.policy, "uses_events") else {}
     return {"data": {}, "passed": {}, **unresolved_spec}
 
 

@@ -49,7 +49,7 @@ _FIRST_SHARD = 0
 _MAX_COMPACTION_STEPS = 200
 _DEFINITION_PURGE_INTERVAL_S = 3600.0
 _UNUSED_PACKAGE_RETENTION = timedelta(days=7)
-_POLICY_SETTINGS = frozenset({"keep_runs", "old_runs", "keep_evidence", "keep_archive"})
+_POLICY_SETTINGS = frozenset({"run_retention", "old_runs", "dead_letter_retention", "archive_retention"})
 
 
 @dataclass(frozen=True, slots=True)

@@ -142,7 +142,7 @@ class SchedulerService:
 
     async def _run_session(self) -> None:
         epochs = await self._wait_for_shards()
-        crash_point("scheduler.taken")
+        crash_point("scheduler.shards-acquired")
         self._rebalancing, self._wakeup = asyncio.Event(), asyncio.Event()
         # Renew the leases from now on, however long loading takes. Otherwise other schedulers would take the shards.
         async with asyncio.TaskGroup() as tasks:
@@ -236,7 +236,7 @@ class SchedulerService:
                 deadline.reschedule(asyncio.get_running_loop().time() + _FLUSH_TIMEOUT_S)
         except TimeoutError:
             log.warning("timed out waiting for broker confirmations, outbox messages will be resent")
-        crash_point("scheduler.leaving")
+        crash_point("scheduler.releasing-shards")
         sent = publisher.take_confirmed(force=True)
         await self._store.apply(lambda _: (None, ChangeSet(sent_message_ids=sent)))
         log.info("rebalancing shards")

@@ -175,10 +175,10 @@ class TickLoop:
 
     async def _ack(self, arrived: list[Delivery], submissions: list[Delivery]) -> None:
         if arrived or submissions:
-            crash_point("scheduler.before-settle")
+            crash_point("scheduler.before-ack")
             await self._reports.ack(arrived)
             await self._submissions.ack(self._filter_handled(submissions))
-            crash_point("scheduler.after-settle")
+            crash_point("scheduler.after-ack")
 
     def _filter_handled(self, submissions: list[Delivery]) -> list[Delivery]:
         """Return the submissions that were handled, and put the postponed ones back in the buffer."""

@@ -45,17 +45,17 @@ class ScheduleEvaluator:
         return min(filter(None, (due_at, recheck_at)), default=None)
 
     def _alert_if_held_too_long(self) -> datetime | None:
-        """Raise an alert if `max_waiting` has delayed the next occurrence beyond `late`, or return when it will."""
+        """Raise an alert if `max_waiting` has delayed the next occurrence beyond `misfire_after`, or return when it will."""
         late_at = self._get_next_late_time()
         if late_at is not None and late_at <= self._now:
             self._alert_lagging(
-                "is falling behind: `max_waiting` has delayed its next occurrence for longer than `late`"
+                "is falling behind: `max_waiting` has delayed its next occurrence for longer than `misfire_after`"
             )
             return None
         return late_at
 
     def _get_next_late_time(self) -> datetime | None:
-        """Return the first time at which the next occurrence, which has no row yet, is more than `late` overdue."""
+        """Return the first time at which the next occurrence, which has no row yet, is more than `misfire_after` overdue."""
         logical_time, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
         return (
             None

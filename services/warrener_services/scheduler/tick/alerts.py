@@ -85,7 +85,7 @@ def _build_failure_alert(kind: AlertKind, row: TaskRow, run: RunRow) -> Alert:
     outcome = "expired" if kind is AlertKind.START_TIMEOUT else f"failed{tried}"
     if kind is AlertKind.START_TIMEOUT:
         cause = (
-            "All workers were busy or unavailable until the task's start timeout (`grace`) passed, "
+            "All workers were busy or unavailable until the task's start timeout (`start_timeout`) passed, "
             "or its dependencies took too long."
         )
     else:

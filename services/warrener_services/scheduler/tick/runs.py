@@ -232,7 +232,7 @@ class TickRuns:
             run = counted[row.run] = self[row.run]
             run.unfinished -= 1
             run.failed += row.has_failed and not row.excused
-            if has_flag(row.policy, "decides") and row.state is not TaskState.SKIPPED:
+            if has_flag(row.policy, "sets_result") and row.state is not TaskState.SKIPPED:
                 run.outcome = RunState.SUCCEEDED if row.state is TaskState.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED
         for run in [*counted.values()]:

@@ -247,8 +247,8 @@ class Tick:
     def _assign_queue_time(self, row: TaskRow) -> datetime:
         arrivals = self.state.queue_loads[row.lane].arrivals
         # Avoid parsing here. A corrupt policy is detected when the task reaches the front of its queue.
-        if '"within":"lifo"' in row.policy:
-            return arrivals.assign_lifo(self.now, self.state.scheduling.policy.max_pass)
+        if '"queue_order":"lifo"' in row.policy:
+            return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)
         return arrivals.assign(row.run, self.now)
 
     def update_task(self, row: TaskRow, **fields: Any) -> None:

@@ -79,7 +79,9 @@ async def test_repeating_task_explanation_names_next_iteration(
 async def test_explanation_names_generated_tasks_that_task_waits_for(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
-    run = submit_run(harness, {"a": call(adds=True), "b": call(needs=[{"task": "a", "with_added": True}])})
+    run = submit_run(
+        harness, {"a": call(generates_tasks=True), "b": call(needs=[{"task": "a", "with_generated": True}])}
+    )
     finish_call(harness, call_worker, "a", output={"tasks": {"more": call()}})
     assert "more (" in (await explain_task(run, "b", gateway)).why
 

@@ -39,25 +39,33 @@ def minutes(view: PlanView) -> list[tuple[float, float]]:
     ("fields", "top", "end"),
     [
         ({}, {}, 10),
-        ({"weight": 2}, {}, 20),
+        ({"slots": 2}, {}, 20),
         ({"for_each": {"over": ITEMS, "max_parallel": 4}}, {}, 15),
         ({}, {"max_parallel": 2}, 30),
         ({"for_each": []}, {}, 0),
     ],
 )
 def test_map_duration_covers_all_items(harness: SchedulerHarness, fields: Any, top: Any, end: int) -> None:
-    tasks = {"map": job(**{"for_each": ITEMS, "expect": "1m", **fields}), "merge": job(needs=["map"], expect="1m")}
+    tasks = {
+        "map": job(**{"for_each": ITEMS, "expected_duration": "1m", **fields}),
+        "merge": job(needs=["map"], expected_duration="1m"),
+    }
     assert minutes(planned(harness, tasks, **top)) == [(0, end), (end, end + 1)]
 
 
 def test_per_item_successor_overlaps_with_its_map(harness: SchedulerHarness) -> None:
-    tasks = {"b": job(needs=[{"task": "a", "each": True}], expect="2m"), "a": job(for_each=ITEMS, expect="1m")}
+    tasks = {
+        "b": job(needs=[{"task": "a", "each": True}], expected_duration="2m"),
+        "a": job(for_each=ITEMS, expected_duration="1m"),
+    }
     view = planned(harness, tasks)
     assert minutes(view) == [(1, 21), (0, 10)]
     assert "30 min, because of the 6 slots" in view.bound
 
 
 def test_slot_bound_is_reported_despite_tasks_of_unknown_duration(harness: SchedulerHarness) -> None:
-    view = planned(harness, {"map": job(for_each=ITEMS, expect="1m"), "new": job(for_each="tasks.map.output")})
+    view = planned(
+        harness, {"map": job(for_each=ITEMS, expected_duration="1m"), "new": job(for_each="tasks.map.output")}
+    )
     assert "history for new. The run will take at least 10 min, because of the 6 slots" in view.bound
     assert "new is counted as one item, because its item list is not known until the run starts" in view.warnings

@@ -188,7 +188,7 @@ def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
 
 
 def test_explanation_shows_when_start_timeout_expires() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy='{"grace_s":60}')
+    row = task(state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy='{"start_timeout_s":60}')
     row.due_at = NOW + timedelta(seconds=50)
     assert "(it expires at 12:00:50 UTC)" in get_explanation(row, workers=[worker()])
 
@@ -217,7 +217,7 @@ def test_unreachable_task_explains_what_happens_if_worker_does_not_return(on_los
 
 
 def test_unmonitored_remote_job_shows_last_heartbeat_time() -> None:
-    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"outlives":true}')
+    row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"survives_worker":true}')
     silent = worker("hpc", state="silent", heard_at=NOW - timedelta(hours=2))
     assert "no worker has monitored it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
     assert "no worker has monitored it. Start its worker hpc on the same or another host" in get_explanation(row)

@@ -14,10 +14,10 @@ from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.dispatch import estimates
 
 PATHS = {  # The first task has the shortest path, so definition order would give the wrong result.
-    "short": call(expect=2),
-    "chain": call(expect=1),
-    "middle": call(expect=3),
-    "end": call(needs=["chain"], expect="9s"),
+    "short": call(expected_duration=2),
+    "chain": call(expected_duration=1),
+    "middle": call(expected_duration=3),
+    "end": call(needs=["chain"], expected_duration="9s"),
 }
 
 
@@ -45,7 +45,7 @@ def test_task_with_longest_path_is_dispatched_first(harness: SchedulerHarness) -
 
 def test_longest_path_is_dispatched_first_after_reload_from_database(harness: SchedulerHarness) -> None:
     harness.submit(PATHS)
-    harness.submit({"longest": call(expect=20), "least": call(expect=0)})
+    harness.submit({"longest": call(expected_duration=20), "least": call(expected_duration=0)})
     harness.crash()
     assert harness.engine.state.ready == {}
     harness.add_workers(FakeWorker("call-a", slots=1))
@@ -55,7 +55,11 @@ def test_longest_path_is_dispatched_first_after_reload_from_database(harness: Sc
 
 def test_priority_and_deadline_take_precedence_over_path_length(harness: SchedulerHarness) -> None:
     harness.submit(
-        {"long": call(expect="1h"), "soon": call(deadline="1h", expect=1), "high": call(priority=5, expect=1)}
+        {
+            "long": call(expected_duration="1h"),
+            "soon": call(deadline="1h", expected_duration=1),
+            "high": call(priority=5, expected_duration=1),
+        }
     )
     harness.add_workers(FakeWorker("call-a", slots=1))
     assert finished_one_by_one(harness) == ["high", "soon", "long"]
@@ -73,12 +77,12 @@ def test_older_task_is_dispatched_first_when_paths_are_equal(harness: SchedulerH
 
 
 def test_task_without_estimate_is_expected_to_take_one_second(harness: SchedulerHarness) -> None:
-    assert paths_of(harness, harness.submit({"a": call(), "b": call(needs=["a"]), "c": call(expect=5)})) == {
+    assert paths_of(harness, harness.submit({"a": call(), "b": call(needs=["a"]), "c": call(expected_duration=5)})) == {
         "a": 2, "b": 1, "c": 5,
     }  # fmt: skip
 
 
-UNSAID: dict[str, Any] = {"a": call(), "b": call(), "said": call(expect=7)}
+UNSAID: dict[str, Any] = {"a": call(), "b": call(), "said": call(expected_duration=7)}
 
 
 def learned(harness: SchedulerHarness, **seconds: float) -> None:
@@ -146,7 +150,7 @@ def test_paths_are_recomputed_only_when_estimates_change(
 
 def test_task_expected_to_be_long_is_not_batched(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=100))
-    harness.submit({f"t{n}": call(expect="50ms" if n < 40 else "49ms") for n in range(100)})
+    harness.submit({f"t{n}": call(expected_duration="50ms" if n < 40 else "49ms") for n in range(100)})
     sizes = {name: len(names) for _, names, _ in harness.routes for name in names}
     assert {sizes[f"t{n}"] for n in range(40)} == {1}
     assert {sizes[f"t{n}"] for n in range(40, 100)} == {30}
@@ -174,12 +178,12 @@ def test_long_task_is_dispatched_only_when_slot_is_free(harness: SchedulerHarnes
     worker = FakeWorker("worker", kind, slots=2)
     harness.add_workers(worker)
     make = call if kind is TaskKind.CALL else job
-    harness.submit({f"t{n}": make(expect="1h") for n in range(9)})
+    harness.submit({f"t{n}": make(expected_duration="1h") for n in range(9)})
     for done in range(3):
         assert len(harness.dispatches) == 2 + done
         dispatch = harness.dispatches[done]
         harness.deliver(worker.report(harness.grant(worker, dispatch), seconds=3600))
-    harness.submit({"urgent": make(priority=9, expect="1h")})
+    harness.submit({"urgent": make(priority=9, expected_duration="1h")})
     harness.deliver(worker.report(harness.grant(worker, harness.dispatches[3]), seconds=3600))
     assert harness.dispatches[-1].task_name == "urgent"
 
@@ -189,7 +193,7 @@ def test_long_task_is_dispatched_early_when_another_is_about_to_finish(
     harness: SchedulerHarness, after_s: float, ahead: int
 ) -> None:
     harness.add_workers(FakeWorker("call-a", slots=2))
-    harness.submit({f"t{n}": call(expect=1) for n in range(9)})
+    harness.submit({f"t{n}": call(expected_duration=1) for n in range(9)})
     harness.now += timedelta(seconds=after_s)
     harness.deliver(harness.workers["call-a"].report(harness.dispatches[0], seconds=after_s))
     assert len(harness.dispatches) == 3 + ahead

@@ -21,7 +21,7 @@ def test_nothing_is_dispatched_without_workers(harness: SchedulerHarness) -> Non
 
 
 def test_task_expires_if_not_started_within_start_timeout(harness: SchedulerHarness) -> None:
-    run = harness.submit({"a": call(grace="10s"), "b": call(needs=["a"])})
+    run = harness.submit({"a": call(start_timeout="10s"), "b": call(needs=["a"])})
     harness.advance(seconds=9)
     assert harness.get_states(run)["a"] is TaskState.READY
     harness.advance(seconds=1)
@@ -63,7 +63,7 @@ def test_dispatches_are_limited_by_worker_slots(harness: SchedulerHarness, worke
 
 def test_multi_slot_task_is_sent_to_worker_with_enough_free_slots(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("small", TaskKind.JOB, slots=2), FakeWorker("large", TaskKind.JOB, slots=8))
-    harness.submit({"heavy": job(weight=5)})
+    harness.submit({"heavy": job(slots=5)})
     assert harness.routes == [("worker.large", ["heavy"], True)]
     dispatch = harness.last_dispatch()
     small, large = harness.workers["small"], harness.workers["large"]
@@ -72,12 +72,12 @@ def test_multi_slot_task_is_sent_to_worker_with_enough_free_slots(harness: Sched
     assert harness.engine.state.used_slots["large"] == 5
     harness.grant(large, dispatch)
     assert harness.engine.state.used_slots["large"] == 5
-    harness.submit({"other": job(weight=4)})
+    harness.submit({"other": job(slots=4)})
     assert harness.last_dispatch() is dispatch
 
 
 def test_task_too_large_for_any_worker_does_not_block_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    harness.submit({"giant": job(weight=100, priority=9), "light": job(priority=0)})
+    harness.submit({"giant": job(slots=100, priority=9), "light": job(priority=0)})
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["light"]
 
 
@@ -112,7 +112,7 @@ def test_task_with_start_timeout_is_not_dispatched_before_slot_is_free(
     for _ in range(worker.slots - 1):
         harness.submit({"more": job()})
         harness.grant(worker, harness.last_dispatch("more"))
-    late = harness.submit({"late": job(grace="1s")})
+    late = harness.submit({"late": job(start_timeout="1s")})
     harness.advance(seconds=2)
     assert harness.get_task(late).state is TaskState.EXPIRED
 
@@ -132,7 +132,7 @@ def test_error_in_one_task_does_not_drop_others_from_ready_queue(harness: Schedu
 def test_worker_that_leaves_dispatches_unclaimed_is_chosen_last(harness: SchedulerHarness) -> None:
     zombie, other = make_job_worker("zombie", slots=9), make_job_worker("other", slots=2)
     harness.add_workers(zombie, other)
-    harness.submit({"a": job(weight=2)})
+    harness.submit({"a": job(slots=2)})
     assert harness.routes[-1][0] == "worker.zombie"
     for _ in range(7):
         harness.advance(seconds=10)

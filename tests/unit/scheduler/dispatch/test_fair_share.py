@@ -30,7 +30,7 @@ def test_every_priority_gets_minimum_share_of_starts_under_urgent_load() -> None
 
 
 def test_priorities_are_strict_without_low_priority_share() -> None:
-    cluster = ClusterHarness(floor="0%")
+    cluster = ClusterHarness(low_priority_share="0%")
     low, _ = cluster.submit(sleep_jobs(1, 1), priority=0), cluster.submit(sleep_jobs(60, 1), priority=9)
     cluster.add_worker("a", 10)
     cluster.run_for(10)
@@ -65,13 +65,13 @@ def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> N
     cluster.first_scheduler.drain("owner", "bob")
     cluster.run_for(1)
     for owner in ["ada", "bob"][: 1 + was_paused]:
-        cluster.submit(sleep_jobs(400, 1, expect=1), owner)
+        cluster.submit(sleep_jobs(400, 1, expected_duration=1), owner)
     cluster.add_worker("a", 8)
     cluster.run_for(20)
     assert slot_seconds(cluster) == {"ada": 1}
     cluster.first_scheduler.transact(lambda tx: tx.host_restrictions.delete_drain("owner", "bob"))
     cluster.run_for(1)
-    cluster.submit(sleep_jobs(100, 1, expect=1), "bob")
+    cluster.submit(sleep_jobs(100, 1, expected_duration=1), "bob")
     since_s = cluster.now_s + 1
     cluster.run_for(11)
     assert slot_seconds(cluster, since_s)["bob"] == pytest.approx(0.5, abs=0.06)
@@ -80,7 +80,7 @@ def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> N
 def test_huge_estimate_of_one_owner_is_not_charged_to_next_owner() -> None:
     cluster = ClusterHarness(shares={})
     cluster.add_worker("a", 2)
-    cluster.submit(sleep_jobs(2, 2, expect="300d"), "eve")
+    cluster.submit(sleep_jobs(2, 2, expected_duration="300d"), "eve")
     for owner in ("eve", "ada"):
         cluster.submit(sleep_jobs(40, 2), owner)
     cluster.run_for(30)
@@ -112,7 +112,7 @@ def test_shares_apply_to_tasks_queued_before_they_were_configured() -> None:
 @pytest.mark.parametrize("seed", sample(range(100), 4))
 def test_urgent_tasks_start_in_reserved_slots_and_excess_tasks_expire(seed: int) -> None:
     cluster = ClusterHarness(
-        1 + seed % 2, seed=seed, classes={"urgent": {"grace": "5s", "reserve": {"job": 3, "strict": True}}}
+        1 + seed % 2, seed=seed, classes={"urgent": {"start_timeout": "5s", "reserve": {"job": 3, "strict": True}}}
     )
     for name in "abc":
         cluster.add_worker(name)
@@ -149,7 +149,7 @@ def test_other_classes_cannot_use_strictly_reserved_slots(taker: str) -> None:
         cluster.submit(sleep_jobs(30, 1), priority=6)
     if "dedicated" in taker:
         cluster.add_worker("d", dedicated=["owner=ada"])
-    cluster.submit(sleep_jobs(9, 999, weight={"the floor": 4, "the heaviest": 8}.get(taker, 1)), priority=1)
+    cluster.submit(sleep_jobs(9, 999, slots={"the floor": 4, "the heaviest": 8}.get(taker, 1)), priority=1)
     cluster.add_worker("a", 8)
     cluster.run_for(25)
     urgent = cluster.submit(sleep_jobs(3, 99), task_class="urgent")
@@ -162,7 +162,7 @@ def test_backfill_leaves_strict_reserve_free() -> None:
     cluster.add_worker("a", 8)
     # The first task runs, the second gets a reservation, and the third would fit into the remaining slots.
     for weight, timeout, priority in [(4, "1h", 5), (5, "1h", 5), (4, "1m", 4)]:
-        cluster.submit(sleep_jobs(1, 50, weight=weight, timeout=timeout), priority=priority)
+        cluster.submit(sleep_jobs(1, 50, slots=weight, timeout=timeout), priority=priority)
         cluster.run_for(3)
     assert len(cluster.starts) == 1
 
@@ -183,7 +183,7 @@ def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None
     cluster, (what, name) = ClusterHarness(), paused.split("=")
     cluster.set_limit("tape")
     fields = {"class": {"class": "batch"}, "limit": {"limits": "tape"}}.get(what, {})
-    held = cluster.submit(sleep_jobs(300, 1, grace="10s", priority=4, **fields))
+    held = cluster.submit(sleep_jobs(300, 1, start_timeout="10s", priority=4, **fields))
     other = cluster.submit(sleep_jobs(1, 1), "you", {"workflow": "other"})
     cluster.first_scheduler.drain(what, name)
     cluster.run_for(1)
@@ -197,8 +197,8 @@ def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None
 
 @pytest.mark.parametrize(("within", "order"), [("path", [1, 2, 0]), ("fifo", [0, 1, 2]), ("lifo", [2, 1, 0])])
 def test_class_sets_order_of_its_tasks(within: str, order: list[int]) -> None:
-    cluster = ClusterHarness(classes={"default": {"within": within}})
-    runs = [cluster.submit(sleep_jobs(1, 1, expect=seconds)) for seconds in (1, 9, 5)]
+    cluster = ClusterHarness(classes={"default": {"order": within}})
+    runs = [cluster.submit(sleep_jobs(1, 1, expected_duration=seconds)) for seconds in (1, 9, 5)]
     cluster.add_worker("a", 1)
     cluster.run_for(5)
     assert [runs.index(one.dispatch.run) for one in cluster.starts] == order
@@ -228,7 +228,7 @@ def test_tasks_of_any_size_all_start_and_leave_strict_reserve_free(seed: int) ->
 
     for _ in range(6):
         cluster.submit(
-            sleep_jobs(3, pick((1, 3)), weight=pick((1, 2, 4, 5)), timeout=pick(("5s", "1h"))), priority=pick((3, 4))
+            sleep_jobs(3, pick((1, 3)), slots=pick((1, 2, 4, 5)), timeout=pick(("5s", "1h"))), priority=pick((3, 4))
         )
         cluster.run_for(pick((0, 0, 0.3, 2)), have_all_started)
     cluster.run_for(200, have_all_started)
@@ -238,14 +238,14 @@ def test_tasks_of_any_size_all_start_and_leave_strict_reserve_free(seed: int) ->
 def test_schedulers_share_task_queue_by_slots_that_their_tasks_need() -> None:
     cluster = ClusterHarness(2, classes={"urgent": {"reserve": {"job": 2, "strict": True}}})
     cluster.add_worker("a", 16)
-    cluster.submit(sleep_jobs(3, 99, weight=4))
+    cluster.submit(sleep_jobs(3, 99, slots=4))
     cluster.run_for(4)
     assert len(cluster.running) == 3
 
 
 def test_very_short_tasks_alternate_between_owners_one_quantum_at_a_time() -> None:
     cluster = ClusterHarness(shares={})
-    ada, bob = (cluster.submit(sleep_jobs(9, 1, expect=0.04), owner) for owner in ("ada", "bob"))
+    ada, bob = (cluster.submit(sleep_jobs(9, 1, expected_duration=0.04), owner) for owner in ("ada", "bob"))
     cluster.add_worker("a", 9)
     cluster.run_for(1)
     assert [one.dispatch.run for one in cluster.starts] == [ada] * 3 + [bob] * 3 + [ada] * 3

@@ -155,7 +155,7 @@ def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     set_limit(harness, "writer:*", 1)
-    harness.submit({f"a{n}": job(limits=[f"writer:{n}"], weight=50) for n in range(300)})
+    harness.submit({f"a{n}": job(limits=[f"writer:{n}"], slots=50) for n in range(300)})
     harness.crash()
     left = []
     for _ in range(3):

@@ -123,9 +123,9 @@ def test_spread_limits_tasks_of_each_run_per_rack(cluster: ClusterHarness) -> No
 
 @pytest.mark.parametrize("names", [{}, {"with": "first"}])
 def test_required_affinity_holds_across_scheduler_restart(cluster: ClusterHarness, names: dict[str, str]) -> None:
-    first = sleep_job(1, requires="rack == 'a'", together={"must": True})
+    first = sleep_job(1, requires="rack == 'a'", together={"required": True})
     run = cluster.submit(
-        {"first": first, **sleep_jobs(12, 1, needs=["first"], delay=3, together={"must": True, **names})}
+        {"first": first, **sleep_jobs(12, 1, needs=["first"], delay=3, together={"required": True, **names})}
     )
     cluster.run_for(3)
     cluster.first_scheduler.crash()
@@ -148,7 +148,7 @@ def test_only_tasks_that_finish_in_time_start_before_planned_drain() -> None:
     drain = DrainRow("host", "a", "anna", "", now, now + timedelta(seconds=10), now + timedelta(seconds=20))
     cluster.first_scheduler.transact(lambda tx: tx.host_restrictions.set_drain(drain))
     cluster.run_for(1)
-    cluster.submit({"long": sleep_job(30, expect=30), "short": sleep_job(3, expect=3)})
+    cluster.submit({"long": sleep_job(30, expected_duration=30), "short": sleep_job(3, expected_duration=3)})
     cluster.run_for(25)
     assert [(one.dispatch.task_name, one.at_s) for one in cluster.starts] == [("short", 2), ("long", 20)]
 
@@ -168,7 +168,10 @@ def test_worker_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -
     cluster.run_for(50)
     speeds = {one.name: one.speed for one in cluster.first_scheduler.engine.state.fleet}
     assert speeds["cpu"] / speeds["gpu"] == pytest.approx(3, rel=0.2)
-    plain, slow = cluster.submit(sleep_jobs(2, 2, expect=2)), cluster.submit(sleep_jobs(1, 2, requires="speed < 1"))
+    plain, slow = (
+        cluster.submit(sleep_jobs(2, 2, expected_duration=2)),
+        cluster.submit(sleep_jobs(1, 2, requires="speed < 1")),
+    )
     cluster.run_for(1)
     assert (workers(cluster, plain), workers(cluster, slow)) == ({"cpu": 2}, {"gpu": 1})
 

@@ -44,8 +44,8 @@ def test_limit_name_can_come_from_parameters(cluster: ClusterHarness) -> None:
     assert "is not a valid limit name" in cluster.try_submit(tasks, top=top, params={"tile": "a@call.b"}).problems[0]
 
 
-def test_small_tasks_overtake_large_task_only_until_max_pass(cluster: ClusterHarness) -> None:
-    cluster.apply_policy(max_pass="10s")
+def test_small_tasks_overtake_large_task_only_until_starvation_timeout(cluster: ClusterHarness) -> None:
+    cluster.apply_policy(starvation_timeout="10s")
     cluster.set_limit("tape", 3)
     cluster.submit({f"t{n}": sleep_job(3 if n > 2 else n + 1, limits="tape") for n in range(99)})
     heavy = cluster.submit(sleep_jobs(1, 1, limits={"name": "tape", "weight": 3}))
@@ -54,7 +54,7 @@ def test_small_tasks_overtake_large_task_only_until_max_pass(cluster: ClusterHar
 
 
 def test_task_acquires_two_limits_that_are_never_free_simultaneously(cluster: ClusterHarness) -> None:
-    cluster.apply_policy(max_pass="5s")
+    cluster.apply_policy(starvation_timeout="5s")
     for name in ("tape", "writer:x"):
         cluster.submit(sleep_jobs(20, 4, limits=name))
         cluster.run_for(2)
@@ -64,11 +64,11 @@ def test_task_acquires_two_limits_that_are_never_free_simultaneously(cluster: Cl
 
 
 def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: ClusterHarness) -> None:
-    cluster.apply_policy(max_pass="5s")
+    cluster.apply_policy(starvation_timeout="5s")
     cluster.add_worker("b", 1)
     cluster.submit(sleep_jobs(20, 5, limits="tape", requires="worker == 'b'"))
     cluster.submit({f"t{n}": sleep_job(10 + n % 7, requires="worker == 'a'") for n in range(99)})
-    heavy = cluster.submit(sleep_jobs(1, 1, weight=20, limits="tape", delay=3), priority=9)
+    heavy = cluster.submit(sleep_jobs(1, 1, slots=20, limits="tape", delay=3), priority=9)
     cluster.run_for(40)
     assert cluster.list_starts(heavy)
 
@@ -80,7 +80,7 @@ def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: Cluste
 def test_limit_is_not_reserved_needlessly(
     cluster: ClusterHarness, heavy: dict[str, Any], also: list[str], is_kept: bool
 ) -> None:
-    cluster.apply_policy(max_pass="3s")
+    cluster.apply_policy(starvation_timeout="3s")
     cluster.set_limit("tape", 2)
     cluster.submit(sleep_jobs(1, 999, limits=["tape", "writer:x"]))
     cluster.run_for(2)

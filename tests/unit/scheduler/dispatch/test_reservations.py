@@ -39,7 +39,7 @@ def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> Cluste
 @pytest.mark.parametrize("seed", sample(range(100), case_count(5)))
 def test_largest_task_starts_within_stated_bound(seed: int) -> None:
     cluster = busy(seed)
-    heavy = cluster.submit({"heavy": sleep_job(1, weight=4, priority=cluster.rng.choice((0, 9)))})
+    heavy = cluster.submit({"heavy": sleep_job(1, slots=4, priority=cluster.rng.choice((0, 9)))})
     cluster.run_for(30, lambda: stated(cluster) or cluster.list_starts(heavy))
     bound_s = cluster.now_s + max(stated(cluster), default=0)
     assert bound_s - cluster.now_s <= 11
@@ -51,8 +51,8 @@ def test_largest_task_starts_within_stated_bound(seed: int) -> None:
 def test_large_tasks_start_without_time_estimates_while_small_tasks_continue(schedulers: int) -> None:
     cluster = busy(schedulers=schedulers, timeouts=False)
     before = len(cluster.starts)
-    cluster.submit({"giant": sleep_job(1, weight=5, priority=9)})
-    heavy = cluster.submit(sleep_jobs(3, 1, weight=4, priority=8))
+    cluster.submit({"giant": sleep_job(1, slots=5, priority=9)})
+    heavy = cluster.submit(sleep_jobs(3, 1, slots=4, priority=8))
     cluster.run_for(40)
     assert len(cluster.list_starts(heavy)) == 3
     assert len(cluster.starts) - before > 60
@@ -73,7 +73,7 @@ def names(cluster: ClusterHarness) -> list[str]:
 
 
 def test_only_tasks_that_finish_in_time_backfill_reserved_slots(cluster: ClusterHarness) -> None:
-    cluster.submit({"heavy": sleep_job(1, weight=4)})
+    cluster.submit({"heavy": sleep_job(1, slots=4)})
     cluster.submit(
         {"long": sleep_job(1, timeout=60), "unknown": sleep_job(1), "short": sleep_job(1, timeout=10)}, priority=9
     )
@@ -82,7 +82,7 @@ def test_only_tasks_that_finish_in_time_backfill_reserved_slots(cluster: Cluster
 
 
 def test_other_tasks_can_use_slots_that_reservation_does_not_need(cluster: ClusterHarness) -> None:
-    cluster.submit({"heavy": sleep_job(1, weight=2, resources={"gpus": 1})})
+    cluster.submit({"heavy": sleep_job(1, slots=2, resources={"gpus": 1})})
     cluster.submit(sleep_jobs(3, 99))
     cluster.run_for(29)
     assert names(cluster) == ["t0", "t1", "heavy"]
@@ -90,7 +90,7 @@ def test_other_tasks_can_use_slots_that_reservation_does_not_need(cluster: Clust
 
 def test_task_with_reservation_holds_no_limit_and_cancel_frees_its_slots(cluster: ClusterHarness) -> None:
     cluster.set_limit("tape", 1)
-    heavy = cluster.submit({"heavy": sleep_job(1, weight=4, limits="tape")})
+    heavy = cluster.submit({"heavy": sleep_job(1, slots=4, limits="tape")})
     cluster.submit({"light": sleep_job(99)})
     cluster.run_for(2)
     assert (names(cluster), cluster.first_scheduler.engine.state.limits.used) == ([], {})
@@ -100,7 +100,7 @@ def test_task_with_reservation_holds_no_limit_and_cancel_frees_its_slots(cluster
 
 
 def test_reservation_ends_when_its_worker_dies(cluster: ClusterHarness) -> None:
-    cluster.submit({"heavy": sleep_job(1, weight=4)})
+    cluster.submit({"heavy": sleep_job(1, slots=4)})
     cluster.kill("a")
     cluster.add_worker("b")
     cluster.run_for(2)
@@ -118,8 +118,8 @@ def test_schedulers_share_workers_that_tasks_of_both_require() -> None:
 
 
 def test_expected_duration_alone_does_not_allow_backfill(cluster: ClusterHarness) -> None:
-    cluster.submit({"heavy": sleep_job(1, weight=4)})
-    cluster.submit({"liar": sleep_job(999, expect=1)})
+    cluster.submit({"heavy": sleep_job(1, slots=4)})
+    cluster.submit({"liar": sleep_job(999, expected_duration=1)})
     cluster.run_for(32)
     assert names(cluster) == ["heavy", "liar"]
 
@@ -129,10 +129,10 @@ def test_reservations_use_at_most_half_of_workers_except_for_higher_priority() -
     for name in "abcd":
         cluster.add_worker(name)
         cluster.submit(sleep_jobs(1, 999, requires=f"worker == '{name}'"))
-    cluster.submit({f"t{n}": sleep_job(1, weight=4, requires=f"slots > {n}") for n in range(4)}, priority=0)
+    cluster.submit({f"t{n}": sleep_job(1, slots=4, requires=f"slots > {n}") for n in range(4)}, priority=0)
     cluster.run_for(2)
     assert len(stated(cluster)) == 2
-    cluster.submit(sleep_jobs(1, 1, weight=4, requires="slots > 0"), priority=9)
+    cluster.submit(sleep_jobs(1, 1, slots=4, requires="slots > 0"), priority=9)
     cluster.run_for(2)
     assert len(stated(cluster)) == 3
 

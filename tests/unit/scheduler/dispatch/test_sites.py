@@ -108,7 +108,7 @@ def test_full_site_does_not_leave_other_site_idle(
     harness: SchedulerHarness, named: dict[str, str], weight: int
 ) -> None:
     east, west = hired(harness, "east"), hired(harness, "west")
-    harness.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], weight=weight, **named) for n in range(250)})
+    harness.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], slots=weight, **named) for n in range(250)})
     done(harness, west, "a")
     for _ in range(4):
         harness.advance(seconds=1)
@@ -119,7 +119,7 @@ def test_full_site_does_not_leave_other_site_idle(
 
 def test_generated_tasks_cannot_move_run_directory(harness: SchedulerHarness) -> None:
     east, _ = hired(harness, "east"), hired(harness, "west", TaskKind.STAGE)
-    run = harness.submit({"a": job(adds=True)})
+    run = harness.submit({"a": job(generates_tasks=True)})
     harness.deliver(
         east.report(harness.grant(east, harness.last_dispatch("a")), output={"tasks": {"b": STAGE | {"site": "west"}}})
     )

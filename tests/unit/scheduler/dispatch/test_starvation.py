@@ -49,18 +49,20 @@ def wait_under_load(cluster: ClusterHarness, task: dict[str, Any], load: dict[st
 def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(weight: int, schedulers: int) -> None:
     cluster = two_workers(schedulers=schedulers)
     assert cluster.list_starts(
-        wait_under_load(cluster, sleep_job(1, weight=weight, expect="100ms"), {"expect": 2, "timeout": 20}, 15)
+        wait_under_load(
+            cluster, sleep_job(1, slots=weight, expected_duration="100ms"), {"expected_duration": 2, "timeout": 20}, 15
+        )
     )
 
 
 @pytest.mark.parametrize("weight", [1, 3])
 def test_task_without_deadline_is_not_starved_by_tasks_with_deadlines(weight: int) -> None:
     cluster = two_workers()
-    assert cluster.list_starts(wait_under_load(cluster, sleep_job(1, weight=weight), {"deadline": "1h"}, 20))
+    assert cluster.list_starts(wait_under_load(cluster, sleep_job(1, slots=weight), {"deadline": "1h"}, 20))
 
 
-def test_lifo_class_overtakes_task_only_until_max_pass() -> None:
-    cluster = two_workers(classes={"default": {"within": "lifo"}}, max_pass="6s")
+def test_lifo_class_overtakes_task_only_until_starvation_timeout() -> None:
+    cluster = two_workers(classes={"default": {"order": "lifo"}}, starvation_timeout="6s")
     assert cluster.list_starts(wait_under_load(cluster, sleep_job(1), {}, 18))
 
 
@@ -75,7 +77,9 @@ def test_no_task_is_overtaken_by_newer_task_of_another_run(seed: int) -> None:
         run = {}
         for n in range(pick((1, 1, 3))):
             needs = ["t0"] if n and pick((False, True)) else []
-            run[f"t{n}"] = sleep_job(pick((1, 2, 3)), weight=pick((1, 1, 4)), expect=pick((0.1, 5, 900)), needs=needs)
+            run[f"t{n}"] = sleep_job(
+                pick((1, 2, 3)), slots=pick((1, 1, 4)), expected_duration=pick((0.1, 5, 900)), needs=needs
+            )
         cluster.submit(run)
         tasks += len(run)
         cluster.run_for(pick((0, 1, 2)))
@@ -91,16 +95,22 @@ def test_no_task_is_overtaken_by_newer_task_of_another_run(seed: int) -> None:
 def test_single_run_follows_longest_path_regardless_of_task_age(harness: SchedulerHarness) -> None:
     worker = FakeWorker("call-a", slots=1)
     harness.add_workers(worker)
-    harness.submit({"leaf": call(expect=1), "first": call(expect=9), "second": call(expect=9, needs=["first"])})
+    harness.submit(
+        {
+            "leaf": call(expected_duration=1),
+            "first": call(expected_duration=9),
+            "second": call(expected_duration=9, needs=["first"]),
+        }
+    )
     harness.now += timedelta(seconds=50)
     harness.deliver(worker.heartbeat(), worker.report(harness.last_dispatch("first"), seconds=50))
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["first", "second"]
 
 
 def test_older_run_is_dispatched_first_after_restart(harness: SchedulerHarness) -> None:
-    harness.submit({"old": job(expect=1)})
+    harness.submit({"old": job(expected_duration=1)})
     harness.advance(seconds=2)
-    harness.submit({"young": job(expect="1h")})
+    harness.submit({"young": job(expected_duration="1h")})
     harness.crash()
     harness.add_workers(make_job_worker("a"))
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["old"]
@@ -112,10 +122,14 @@ def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(weight
     cluster.add_worker("a", 8)
     cluster.submit({"first": sleep_job(19, timeout=20)})
     cluster.run_for(2)
-    heavy = cluster.submit({"heavy": sleep_job(1, weight=weight)})
+    heavy = cluster.submit({"heavy": sleep_job(1, slots=weight)})
     cluster.run_for(2)
     cluster.submit(
-        {"long": sleep_job(99, timeout="1h", expect="1h"), "unknown": sleep_job(99), **sleep_jobs(40, 3, timeout=5)}
+        {
+            "long": sleep_job(99, timeout="1h", expected_duration="1h"),
+            "unknown": sleep_job(99),
+            **sleep_jobs(40, 3, timeout=5),
+        }
     )
     cluster.run_for(2)
     assert len(cluster.running) == 6
@@ -128,11 +142,11 @@ def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(weight
 
 def test_why_counts_tasks_ahead_in_all_queues_served_by_same_workers() -> None:
     events_harness = EventsHarness()
-    first = events_harness.submit({"heavy": job(weight=3), "other_workers": call()})
+    first = events_harness.submit({"heavy": job(slots=3), "other_workers": call()})
     events_harness.advance(seconds=2)
     events_harness.submit({"urgent": job(priority=9), "low": job(priority=0), "plain": job()})
     events_harness.advance(seconds=2)
-    last = events_harness.submit({"a": job(weight=2)})
+    last = events_harness.submit({"a": job(slots=2)})
     assert "3 ready tasks are ahead of it, starting with urgent of run" in events_harness.explain(last)
     assert "1 ready task is ahead of it: urgent of run" in events_harness.explain(first, "heavy")
 
@@ -141,7 +155,7 @@ def test_why_names_task_that_holds_reservation(harness: SchedulerHarness) -> Non
     worker, roll = make_job_worker("a", slots=2), WorkerDirectory()
     harness.add_workers(worker)
     harness.start_job(worker)
-    heavy = harness.submit({"heavy": job(weight=2)})
+    heavy = harness.submit({"heavy": job(slots=2)})
     light = harness.submit({"light": job()})
     harness.advance(seconds=1)
     roll.record_heartbeat(worker.heartbeat(), harness.now)

@@ -79,7 +79,7 @@ def test_claim_of_drained_worker_is_refused_and_another_worker_gets_task(harness
 def test_dispatch_addressed_to_drained_worker_is_redirected_immediately(harness: SchedulerHarness) -> None:
     one, two = make_job_worker("one", slots=2), make_job_worker("two", slots=2)
     harness.add_workers(one)
-    harness.submit({"a": job(weight=2)})
+    harness.submit({"a": job(slots=2)})
     assert harness.routes[-1][0] == "worker.one"
     harness.drain("worker", "one")
     harness.deliver(two.heartbeat())
@@ -128,14 +128,14 @@ def test_host_withholding_all_slots_gets_no_dispatch_in_any_queue(harness: Sched
     one = make_job_worker("one", slots=4)
     harness.add_workers(one)
     harness.deliver(one.heartbeat(withheld=4))
-    harness.submit({"a": job(), "b": job(weight=2)})
+    harness.submit({"a": job(), "b": job(slots=2)})
     assert not harness.dispatches
 
 
 def test_dispatch_is_redirected_even_if_drained_worker_sends_heartbeat(harness: SchedulerHarness) -> None:
     one, two = make_job_worker("one", slots=2), make_job_worker("two", slots=2)
     harness.add_workers(one)
-    harness.submit({"a": job(weight=2)})
+    harness.submit({"a": job(slots=2)})
     assert harness.routes[-1][0] == "worker.one"
     harness.drain("worker", "one")
     harness.engine.state.fleet.restrictions.drains = {

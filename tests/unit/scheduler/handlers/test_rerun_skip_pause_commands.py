@@ -539,9 +539,12 @@ def test_cancel_applies_to_tasks_rerun_in_same_tick(harness: SchedulerHarness, c
 def recovered(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> RunId:
     """Complete a run in which a failure is handled, a join runs after it, and an unrelated task fails."""
     tasks = {
-        "a": call(), "handler": call(needs=[{"task": "a", "on": "failed"}], recovers=True), "next": call(needs=["a"]),
-        "publish": call(needs=["next", "handler"], join=join), "other": call(),
-    }  # fmt: skip
+        "a": call(),
+        "handler": call(needs=[{"task": "a", "on": "failed"}], handles_failure=True),
+        "next": call(needs=["a"]),
+        "publish": call(needs=["next", "handler"], join=join),
+        "other": call(),
+    }
     run = harness.submit(tasks)
     fail(harness, call_worker, "a")
     end(harness, call_worker, "handler", "publish")

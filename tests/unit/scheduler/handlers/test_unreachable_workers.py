@@ -147,10 +147,10 @@ def test_worker_of_returning_host_gets_time_to_reconnect(
 def test_full_worker_still_counts_as_full_after_false_failure(harness: SchedulerHarness) -> None:
     full = FakeWorker("job-a", TaskKind.JOB, slots=2)
     harness.add_workers(full)
-    run, grant = harness.start_job(full, weight=2)
+    run, grant = harness.start_job(full, slots=2)
     gossip(harness, "job-a", "failed")
     gossip(harness, "job-a", "alive")
-    waiting = harness.submit({"b": job(weight=2)})
+    waiting = harness.submit({"b": job(slots=2)})
     assert (harness.get_task(run).state, harness.get_task(waiting).state) == (TaskState.UNREACHABLE, TaskState.READY)
     live(harness, 1, full, held={"job-a": [grant]})
     assert (harness.get_task(run).state, harness.get_task(waiting).state) == (TaskState.RUNNING, TaskState.READY)

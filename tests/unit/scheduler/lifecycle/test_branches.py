@@ -68,7 +68,7 @@ def test_switch_on_output_fails_if_no_case_matches(harness: SchedulerHarness, ca
 
 
 def test_successful_handler_recovers_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "b": call(needs=["a"]), "mend": call(**FAILS, recovers=True)})
+    run = harness.submit({"a": call(), "b": call(needs=["a"]), "mend": call(**FAILS, handles_failure=True)})
     fail(harness, call_worker, "a")
     assert harness.get_run(run).failed == 1
     succeed(harness, call_worker, "mend")
@@ -82,7 +82,7 @@ def test_successful_handler_recovers_failure(harness: SchedulerHarness, call_wor
 
 
 def test_two_handlers_recover_same_failure_only_once(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    handlers = {name: call(**FAILS, recovers=True) for name in ("mend", "tell")}
+    handlers = {name: call(**FAILS, handles_failure=True) for name in ("mend", "tell")}
     run = harness.submit({"a": call(), "other": call(), **handlers})
     fail(harness, call_worker, "a")
     fail(harness, call_worker, "other")
@@ -95,7 +95,7 @@ def test_handler_recovers_failures_regardless_of_finish_order(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     either = [{"task": "a", "on": "failed"}, {"task": "b", "on": "failed"}]
-    tasks = {"a": call(), "b": call(), "mend": call(needs=either, join="any", recovers=True)}
+    tasks = {"a": call(), "b": call(), "mend": call(needs=either, join="any", handles_failure=True)}
     before, together = harness.submit(tasks), harness.submit(tasks, RunSubmission(key="again"))
     for run in (before, together):
         dispatches = {dispatch.task_name: dispatch for dispatch in harness.dispatches if dispatch.run == run}
@@ -109,14 +109,14 @@ def test_handler_recovers_failures_regardless_of_finish_order(
 
 
 def test_failed_handler_recovers_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "mend": call(**FAILS, recovers=True)})
+    run = harness.submit({"a": call(), "mend": call(**FAILS, handles_failure=True)})
     fail(harness, call_worker, "a")
     fail(harness, call_worker, "mend")
     assert (harness.get_run(run).state, harness.get_run(run).failed) == (RunState.FAILED, 2)
 
 
 def test_failure_handler_is_skipped_without_failure(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "mend": call(**FAILS, recovers=True)})
+    run = harness.submit({"a": call(), "mend": call(**FAILS, handles_failure=True)})
     succeed(harness, call_worker, "a")
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "mend": TaskState.SKIPPED}
     assert harness.get_task(run, 1).message == "a has succeeded"

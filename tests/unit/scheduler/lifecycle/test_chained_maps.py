@@ -108,7 +108,7 @@ def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
 
 def test_expired_item_fails_chain_but_skipped_item_does_not(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {
-        "late": job(for_each=[1], grace="5s"),  # No worker runs jobs in this test.
+        "late": job(for_each=[1], start_timeout="5s"),  # No worker runs jobs in this test.
         "after-late": call(needs=[{"task": "late", "each": True}]),
         "none": call(for_each=[1], when="item > 1"),
         "after-none": call(needs=[{"task": "none", "each": True}]),
@@ -263,7 +263,7 @@ def test_long_chained_map_completes_over_many_ticks(harness: SchedulerHarness) -
         ),
         (
             {"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True}], repeat={"max": 2})},
-            "repeat or adds",
+            "repeat or generates_tasks",
         ),
     ],
 )

@@ -27,7 +27,7 @@ TASKS = {
     "a": call(),
     "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}),
     "c": call(needs=["a"], retry={"count": 1, "delay": "1s"}),
-    "mend": call(needs=[{"task": "c", "on": "failed"}], recovers=True),
+    "mend": call(needs=[{"task": "c", "on": "failed"}], handles_failure=True),
     "d": call(needs=["b", "c"], join="any"),
     "each": call(needs=["a"], for_each={"over": [1, 2, 3], "tolerate": 1}, args={"x": "{{ item }}"}),
     "then": call(needs=["each", "d"]),

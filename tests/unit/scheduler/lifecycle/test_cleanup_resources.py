@@ -79,7 +79,7 @@ def test_rerun_of_one_item_recreates_all_cleaned_up_items() -> None:
 
 
 def test_cleaned_up_resource_is_recreated_for_generated_task() -> None:
-    driver = RunDriver({**CLUSTER, "plan": call(adds=True)})
+    driver = RunDriver({**CLUSTER, "plan": call(generates_tasks=True)})
     driver.succeed("start", "train", "stop")
     driver.succeed("plan", output={"tasks": {"late": call(needs=["start"])}})
     assert (driver.finish(), driver.state) == (["start", "late", "stop"], RunState.SUCCEEDED)

@@ -145,7 +145,7 @@ def test_child_run_keeps_operator_priority_when_deadline_is_added(harness: Sched
 def test_items_keep_start_timeout_when_tasks_are_generated_in_child_run(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    inner = {"tasks": {"m": call("nobody.f", for_each=[1], grace=20), "more": call(adds=True)}}
+    inner = {"tasks": {"m": call("nobody.f", for_each=[1], start_timeout=20), "more": call(generates_tasks=True)}}
     run = submit_run(harness, {"in": {"workflow": "inner"}}, workflows={"inner": inner})
     for _ in range(4):
         harness.advance(seconds=1)
@@ -162,7 +162,7 @@ def test_child_run_with_generated_tasks_resumes_after_timeout(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     task = {"workflow": "inner", "timeout": 4, "retry": {"count": 1, "delay": 1}}
-    submit_run(harness, {"in": task}, workflows={"inner": {"tasks": {"more": call(adds=True)}}})
+    submit_run(harness, {"in": task}, workflows={"inner": {"tasks": {"more": call(generates_tasks=True)}}})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "more", output={"tasks": {"new": call("nobody.f")}})
     for _ in range(9):
@@ -199,7 +199,7 @@ def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, ca
 def test_child_run_starts_in_same_tick_as_tasks_are_generated(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = start(harness, {"a": call(adds=True), "in": {"workflow": "inner", "needs": ["a"]}})
+    run = start(harness, {"a": call(generates_tasks=True), "in": {"workflow": "inner", "needs": ["a"]}})
     finish_call(harness, call_worker, "a", output={"tasks": {"x": call()}})
     assert harness.get_states(run)["in"] is TaskState.DEFERRED
 

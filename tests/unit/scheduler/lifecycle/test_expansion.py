@@ -114,7 +114,9 @@ def test_failure_stops_run_that_is_still_being_written(harness: SchedulerHarness
 
 
 def test_task_that_generates_tasks_is_written_last(harness: SchedulerHarness) -> None:
-    worker, run = begin(harness, {"first": call(adds=True)} | {f"t{n}": call(delay="1h") for n in range(30)}, {})
+    worker, run = begin(
+        harness, {"first": call(generates_tasks=True)} | {f"t{n}": call(delay="1h") for n in range(30)}, {}
+    )
     harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
     for _ in range(10):
         harness.advance(seconds=0)
@@ -122,7 +124,7 @@ def test_task_that_generates_tasks_is_written_last(harness: SchedulerHarness) ->
 
 
 def test_task_generating_tasks_in_partly_written_run_fails_with_reason(harness: SchedulerHarness) -> None:
-    worker, run = begin(harness, {f"t{n}": call(adds=True) for n in range(9)}, {})
+    worker, run = begin(harness, {f"t{n}": call(generates_tasks=True) for n in range(9)}, {})
     harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
     assert "still being written" in harness.get_task(run, harness.dispatches[0].n).message
 

@@ -15,9 +15,9 @@ from warrener.db.base import ChangeSet
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 
 PLANNED: dict[str, Any] = {
-    "plan": call(adds=True),
+    "plan": call(generates_tasks=True),
     "then": call(needs=["plan"]),
-    "all": call(needs=[{"task": "plan", "with_added": True}], args={"x": "{{ tasks.plan.output.note }}"}),
+    "all": call(needs=[{"task": "plan", "with_generated": True}], args={"x": "{{ tasks.plan.output.note }}"}),
 }
 MORE = {"note": 7, "tasks": {"one": call(), "two": call(args={"x": "{{ tasks.one.output }}"})}}
 
@@ -72,7 +72,7 @@ def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: 
         ({"tasks": {"then": call()}}, "the run already uses this name"),
         ({"tasks": {"x": {"job": {}}}}, "tasks.x.job"),
         ({"tasks": {"x": call(needs=["all"])}}, "dependency cycle"),
-        ({"tasks": {f"x{n}": call(adds=True) for n in range(100)}}, "more than 100 tasks add other tasks"),
+        ({"tasks": {f"x{n}": call(generates_tasks=True) for n in range(100)}}, "more than 100 tasks add other tasks"),
     ],
 )
 def test_invalid_generated_tasks_fail_generator(
@@ -108,7 +108,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
 def test_output_supplied_by_operator_generates_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker, *, has_failed: bool
 ) -> None:
-    run = submit_run(harness, PLANNED if has_failed else {**PLANNED, "plan": call(adds=True, delay="1h")})
+    run = submit_run(harness, PLANNED if has_failed else {**PLANNED, "plan": call(generates_tasks=True, delay="1h")})
     if has_failed:
         finish_call(harness, call_worker, "plan", code=1)
     assert "are invalid" in send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output={"tasks": 3})
@@ -123,7 +123,7 @@ def test_output_supplied_by_operator_generates_tasks(
 def test_operator_output_without_tasks_removes_earlier_generated_tasks(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = submit_run(harness, {"plan": call(adds=True)})
+    run = submit_run(harness, {"plan": call(generates_tasks=True)})
     finish_call(harness, call_worker, "plan", output=MORE)
     finish_call(harness, call_worker, "one", code=1)
     assert not send_command(harness, run, "rerun", tasks=["plan"])
@@ -144,7 +144,7 @@ def test_change_is_refused_if_tasks_were_generated_in_the_meantime(
 
 
 def test_removed_task_runs_when_generated_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run, more = submit_run(harness, {"plan": call(adds=True)}), {"tasks": {"one": call()}}
+    run, more = submit_run(harness, {"plan": call(generates_tasks=True)}), {"tasks": {"one": call()}}
     for output in (more, {"tasks": {}}):
         finish_call(harness, call_worker, "plan", output=output)
         for name in output["tasks"]:
@@ -156,8 +156,8 @@ def test_removed_task_runs_when_generated_again(harness: SchedulerHarness, call_
 
 
 def test_two_tasks_generate_tasks_in_same_tick(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    last = call(needs=[{"task": name, "with_added": True} for name in "ab"])
-    run = submit_run(harness, {"a": call(adds=True), "b": call(adds=True), "last": last})
+    last = call(needs=[{"task": name, "with_generated": True} for name in "ab"])
+    run = submit_run(harness, {"a": call(generates_tasks=True), "b": call(generates_tasks=True), "last": last})
     for added in "xy":
         harness.deliver(
             *(
@@ -178,7 +178,7 @@ def test_tasks_can_be_generated_in_same_tick_as_map_items_start(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     maps = {"get": call(needs=["first"], for_each=[1]), "cut": call(needs=[{"task": "get", "each": True}])}
-    run = submit_run(harness, {"first": call(), "plan": call(adds=True), **maps})
+    run = submit_run(harness, {"first": call(), "plan": call(generates_tasks=True), **maps})
     harness.deliver(*(call_worker.report(harness.last_dispatch(name), output=MORE) for name in ("first", "plan")))
     for name in ("one", "two", "get[0]", "cut[0]"):
         finish_call(harness, call_worker, name)

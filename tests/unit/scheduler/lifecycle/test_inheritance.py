@@ -18,11 +18,25 @@ from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.spec.task import TaskDefaultsSpec
 
 SETTINGS: dict[str, Any] = {
-    "priority": 7, "weight": 2, "timeout": "9m", "lease": "50s", "grace": "8m", "grace_from": "logical",
-    "deadline": "7h", "deadline_at": "18:00", "expect": "3m", "retry": {"count": 2, "delay": "1s"}, "on_lost": "hold",
-    "on_site_lost": "fail", "limits": [{"name": "db:{{ params.db }}", "weight": 2}], "class": "batch",
-    "requires": ["cpus > 1"], "prefer": ["cpus > 8"], "spread": {"max": 3}, "together": {"by": "site"},
-}  # fmt: skip
+    "priority": 7,
+    "slots": 2,
+    "timeout": "9m",
+    "lease": "50s",
+    "start_timeout": "8m",
+    "start_timeout_from": "logical",
+    "deadline": "7h",
+    "deadline_at": "18:00",
+    "expected_duration": "3m",
+    "retry": {"count": 2, "delay": "1s"},
+    "on_lost": "hold",
+    "on_site_lost": "fail",
+    "limits": [{"name": "db:{{ params.db }}", "weight": 2}],
+    "class": "batch",
+    "requires": ["cpus > 1"],
+    "prefer": ["cpus > 8"],
+    "spread": {"max": 3},
+    "together": {"by": "site"},
+}
 
 
 def with_limits(**maximums: int) -> SchedulerHarness:
@@ -55,7 +69,7 @@ def settings_of(row: TaskRow) -> tuple[Any, ...]:
 
 def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
     assert SETTINGS.keys() == {field.alias or name for name, field in TaskDefaultsSpec.model_fields.items()}
-    own = {"limits": [], "weight": 1, "retry": 5}
+    own = {"limits": [], "slots": 1, "retry": 5}
     driver = RunDriver(
         {"flat": job(), "flat-own": job(**own), "part": {"workflow": "middle"}},
         with_limits(**{"db:*": 9}),
@@ -71,7 +85,7 @@ def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
 
 
 def test_fields_of_calling_task_apply_to_child_tasks() -> None:
-    fields = {name: value for name, value in SETTINGS.items() if name not in ("timeout", "expect", "retry")}
+    fields = {name: value for name, value in SETTINGS.items() if name not in ("timeout", "expected_duration", "retry")}
     driver = RunDriver(
         {"flat": job(**fields, retry=0), "part": {"workflow": "middle", **fields, "retry": 0}},
         with_limits(**{"db:*": 9, "tape": 1}),
@@ -139,7 +153,7 @@ def test_pausing_workflow_by_name_also_pauses_its_child_tasks() -> None:
     ("fields", "message"),
     [
         ({"limits": [{"name": "tape", "keep": "task"}]}, "limits: each task of the sub-workflow acquires the limit"),
-        ({"adds": True}, "adds: the output of a sub-workflow cannot add tasks"),
+        ({"generates_tasks": True}, "generates_tasks: the output of a sub-workflow cannot add tasks"),
         ({"abort_on": {"exit": 3}}, "abort_on: a sub-workflow has no exit code"),
         ({"together": {"with": "first"}}, "together: the tasks of a sub-workflow cannot be placed"),
         ({"retry": {"count": 1, "on": ["exit:3"]}}, "retry: a sub-workflow fails only with"),

@@ -115,7 +115,7 @@ def assert_expired(harness: SchedulerHarness, run: RunId) -> None:
     assert AlertKind.START_TIMEOUT in {alert.kind for alert in harness.alerts}
 
 
-@pytest.mark.parametrize("task", [job(grace="3s"), job(grace="3s", weight=2), call(grace="3s")])
+@pytest.mark.parametrize("task", [job(start_timeout="3s"), job(start_timeout="3s", slots=2), call(start_timeout="3s")])
 @pytest.mark.parametrize("first", ["claim", "timer", "restart"])
 def test_dispatched_task_expires_at_start_timeout(harness: SchedulerHarness, task: dict[str, Any], first: str) -> None:
     worker = make_job_worker("a", slots=2) if "job" in task else FakeWorker("a")
@@ -134,7 +134,7 @@ def test_dispatched_task_expires_at_start_timeout(harness: SchedulerHarness, tas
 
 
 def test_grants_that_start_nothing_do_not_stop_start_timeout(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(grace="5s")})
+    run = harness.submit({"a": job(start_timeout="5s")})
     while harness.now < START + timedelta(seconds=5):
         grant_too_late(harness, worker)
         sit_out_backoff(harness, worker, run)
@@ -144,7 +144,7 @@ def test_grants_that_start_nothing_do_not_stop_start_timeout(harness: SchedulerH
 
 
 def test_task_that_has_started_once_does_not_expire(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(grace="3s")})
+    run = harness.submit({"a": job(start_timeout="3s")})
     lose(harness, worker)
     harness.advance(seconds=9)
     harness.grant(worker, harness.last_dispatch())
@@ -152,7 +152,7 @@ def test_task_that_has_started_once_does_not_expire(harness: SchedulerHarness, w
 
 
 def test_task_with_zero_start_timeout_runs_on_idle_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(grace=0)})
+    run = harness.submit({"a": job(start_timeout=0)})
     harness.advance(milliseconds=100)
     harness.grant(worker, harness.last_dispatch())
     assert harness.get_task(run).state is TaskState.RUNNING
@@ -160,7 +160,7 @@ def test_task_with_zero_start_timeout_runs_on_idle_worker(harness: SchedulerHarn
 
 def test_call_with_distant_start_timeout_needs_no_claim(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("a"))
-    harness.submit({"a": call(grace="7d")})
+    harness.submit({"a": call(start_timeout="7d")})
     assert harness.last_dispatch().token is not None
 
 
@@ -168,7 +168,7 @@ def test_task_does_not_wait_for_overbooked_worker_while_another_is_idle(harness:
     first, second = make_job_worker("a", slots=2), make_job_worker("b", slots=2)
     harness.add_workers(first, second)
     harness.submit({"shared": job()})
-    run = harness.submit({"heavy": job(weight=2)})
+    run = harness.submit({"heavy": job(slots=2)})
     chosen, idle = (first, second) if harness.get_task(run).worker == "a" else (second, first)
     harness.grant(chosen, harness.last_dispatch("shared"))
     for _ in range(4):

@@ -17,8 +17,8 @@ STAGE = {"stage": [{"from": "file:///data/", "to": "in/"}]}
 
 @pytest.mark.parametrize("on", ["done", "failed"])
 def test_dependent_does_not_wait_for_generated_tasks_if_generator_fails_in_rerun(on: str) -> None:
-    follower = call(needs=[{"task": "look", "on": on, "with_added": True}])
-    driver = RunDriver({"look": call(adds=True, allow_failure=True), "tell": follower})
+    follower = call(needs=[{"task": "look", "on": on, "with_generated": True}])
+    driver = RunDriver({"look": call(generates_tasks=True, allow_failure=True), "tell": follower})
     driver.succeed("look", output={"tasks": {"dig": call()}})
     driver.finish()
     driver.command("rerun", tasks=["look"])
@@ -30,7 +30,7 @@ def test_dependent_does_not_wait_for_generated_tasks_if_generator_fails_in_rerun
 
 @pytest.mark.parametrize("join", ["any", "none_failed", "all_done"])
 def test_generated_task_is_not_rerun_unless_generated_again(join: str) -> None:
-    tasks = {"other": call(), "ask": call(), "look": call(adds=True, when="tasks.ask.output")}
+    tasks = {"other": call(), "ask": call(), "look": call(generates_tasks=True, when="tasks.ask.output")}
     driver = RunDriver(tasks)
     driver.succeed("other", "ask", output=True)
     driver.succeed("look", output={"tasks": {"dig": call(needs=["other"], join=join)}})
@@ -43,7 +43,7 @@ def test_generated_task_is_not_rerun_unless_generated_again(join: str) -> None:
 
 
 def test_generator_that_finishes_during_cancel_generates_its_tasks_on_retry() -> None:
-    driver = RunDriver({"look": call(adds=True), "other": call()})
+    driver = RunDriver({"look": call(generates_tasks=True), "other": call()})
     output, dispatch = {"tasks": {"dig": call()}}, driver.get_dispatch("look")
     driver.cancel()
     driver.harness.deliver(driver.worker.report(dispatch, output=output))
@@ -54,7 +54,7 @@ def test_generator_that_finishes_during_cancel_generates_its_tasks_on_retry() ->
 
 
 def test_generator_does_not_satisfy_join_of_generated_task() -> None:
-    driver = RunDriver({"look": call(adds=True)})
+    driver = RunDriver({"look": call(generates_tasks=True)})
     added = {"a": call(), "b": call(), "first": call(needs=["a", "b"], join="any")}
     driver.succeed("look", output={"tasks": added})
     assert driver.running == ["a", "b"]
@@ -63,8 +63,10 @@ def test_generator_does_not_satisfy_join_of_generated_task() -> None:
 
 
 def test_outputs_of_task_that_is_not_generated_again_are_stale() -> None:
-    merge = {"job": {"argv": ["true"]}, "needs": [{"task": "look", "with_added": True}]}
-    driver = RunDriver({"look": {"job": {"argv": ["true"]}, "adds": True}, "merge": merge}, kind=TaskKind.JOB)
+    merge = {"job": {"argv": ["true"]}, "needs": [{"task": "look", "with_generated": True}]}
+    driver = RunDriver(
+        {"look": {"job": {"argv": ["true"]}, "generates_tasks": True}, "merge": merge}, kind=TaskKind.JOB
+    )
     driver.succeed("look", output={"tasks": {"dig": {"job": {"argv": ["true"], "outputs": ["out/dig"]}}}})
     n = driver.get_dispatch("dig").n
     driver.finish()

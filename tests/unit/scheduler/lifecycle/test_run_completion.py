@@ -177,7 +177,7 @@ def test_finally_tasks_run_even_if_run_is_cancelled_at_start(
 def test_finally_task_can_set_run_result(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int, state: RunState
 ) -> None:
-    run = submit_run(harness, {"a": call(), "judge": call(decides=True)}, **{"finally": ["judge"]})
+    run = submit_run(harness, {"a": call(), "judge": call(sets_result=True)}, **{"finally": ["judge"]})
     finish_call(harness, call_worker, "a", code=3 - code)
     finish_call(harness, call_worker, "judge", code=code)
     assert harness.get_run(run).state == state
@@ -213,7 +213,7 @@ def test_failure_does_not_stop_run_until_its_handler_has_finished(
     harness.add_workers(caller)
     tasks = {
         "a": call(priority=9),
-        "mend": call(needs=[{"task": "a", "on": "failed"}], recovers=True, priority=8),
+        "mend": call(needs=[{"task": "a", "on": "failed"}], handles_failure=True, priority=8),
         "other": call(priority=1),
         "then": call(needs=["other"]),
     }
@@ -418,7 +418,7 @@ def test_approval_timeout_applies_default_decision(
         ({"a": call(), "b": call(needs=["last"]), "last": call()}, "tasks.b: cannot depend on the finally task 'last'"),
         ({"a": call(), "last": call(needs=["a"])}, "tasks.last: a finally task starts after all regular tasks"),
         ({"last": call()}, "finally: all tasks are in finally"),
-        ({"a": call(decides=True), "last": call()}, "tasks.a.decides: only a finally task"),
+        ({"a": call(sets_result=True), "last": call()}, "tasks.a.sets_result: only a finally task"),
         ({"a": call(approve={"by": "ana"}), "last": call()}, "tasks.a.approve"),
         ({"a": call()}, "finally[0]: there is no task 'last'"),
     ],

@@ -68,7 +68,7 @@ def test_finally_task_reads_updated_result_after_retry(
 def test_finally_task_reads_current_states_after_single_task_rerun(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = submit_run(harness, {"a": call(), "last": call(args=READS, decides=True)}, **LAST)
+    run = submit_run(harness, {"a": call(), "last": call(args=READS, sets_result=True)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     finish_call(harness, call_worker, "last", code=1)
     send_command(harness, run, "rerun", tasks=["a"], alone=True)
@@ -118,7 +118,7 @@ def test_abort_persists_when_run_is_changed(
 def test_abort_persists_when_tasks_are_generated_in_same_tick(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
-    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(adds=True), "last": call(args=READS)}
+    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(generates_tasks=True), "last": call(args=READS)}
     run = submit_run(harness, tasks, **LAST)
     more = {"tasks": {"c": call(delay="1h")}}
     harness.deliver(
@@ -130,12 +130,12 @@ def test_abort_persists_when_tasks_are_generated_in_same_tick(
 
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
-@pytest.mark.parametrize("decides", [False, True])
+@pytest.mark.parametrize("sets_result", [False, True])
 def test_abort_persists_after_added_tasks_finish(
-    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, decides: bool
+    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, sets_result: bool
 ) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "tidy": call(cleanup={"of": "a"})}
-    tasks["last"] = call(args=READS, decides=decides)
+    tasks["last"] = call(args=READS, sets_result=sets_result)
     run = submit_run(harness, tasks, **LAST)
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
@@ -144,7 +144,7 @@ def test_abort_persists_after_added_tasks_finish(
     finish_call(harness, call_worker, "tidy")
     for _ in range(2):
         assert finish_and_get_args(harness, call_worker) == [outcome, 0, 0, True, "succeeded"]
-        assert harness.get_run(run).state == ("succeeded" if decides else outcome)
+        assert harness.get_run(run).state == ("succeeded" if sets_result else outcome)
         send_command(harness, run, "rerun", tasks=["last"])
 
 
@@ -164,7 +164,7 @@ def test_abort_is_cleared_when_ordinary_task_is_rerun(harness: SchedulerHarness,
 
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
-@pytest.mark.parametrize("more", [{"repeat": {"max": 3}}, {"adds": True}], ids=["loop", "unfit-output"])
+@pytest.mark.parametrize("more", [{"repeat": {"max": 3}}, {"generates_tasks": True}], ids=["loop", "unfit-output"])
 def test_abort_persists_regardless_of_how_its_task_finishes(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, more: dict[str, Any]
 ) -> None:
@@ -231,7 +231,7 @@ def test_failure_of_finally_task_is_excluded_from_result_it_reads(
 def test_skipped_result_setting_task_leaves_run_succeeded(
     harness: SchedulerHarness, call_worker: FakeWorker, code: int
 ) -> None:
-    run = submit_run(harness, {"a": call(), "last": call(when="run.state == 'failed'", decides=True)}, **LAST)
+    run = submit_run(harness, {"a": call(), "last": call(when="run.state == 'failed'", sets_result=True)}, **LAST)
     finish_call(harness, call_worker, "a", code=code)
     if code:
         finish_call(harness, call_worker, "last")

@@ -30,7 +30,11 @@ async def test_unused_definition_is_deleted_by_leader_of_first_shard(stored: str
 
 @pytest.mark.parametrize(
     ("name", "value", "stays"),
-    [("keep_runs", "forever", True), ("old_runs", "of a newer version", True), ("log", "of a newer version", False)],
+    [
+        ("run_retention", "forever", True),
+        ("old_runs", "of a newer version", True),
+        ("log", "of a newer version", False),
+    ],
 )
 async def test_retention_uses_database_configuration_before_gossip_delivers_it(
     tmp_path: Path, name: str, value: str, stays: bool
@@ -51,7 +55,7 @@ async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeyp
     steps = [500, 500, 0]
 
     async def step(*_: object) -> int:
-        await store.transact(lambda tx: tx.configuration.set("keep_runs", "forever", datetime.now(UTC)))
+        await store.transact(lambda tx: tx.configuration.set("run_retention", "forever", datetime.now(UTC)))
         return steps.pop(0)
 
     monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)

@@ -391,7 +391,7 @@ def test_dropped_occurrences_are_recorded_after_many_unobserved_deploys(
 
 def test_schedule_held_back_too_long_by_max_waiting_raises_one_alert() -> None:
     schedules_harness = SchedulesHarness()
-    schedules_harness.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "late": "3m"})
+    schedules_harness.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "misfire_after": "3m"})
 
     def alerts() -> list[bool]:
         return [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"]

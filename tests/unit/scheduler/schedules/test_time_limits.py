@@ -81,7 +81,7 @@ def test_claim_prevents_run_expiry_but_dispatch_does_not(is_claimed: bool, state
 def test_start_timeout_spans_all_dispatches_until_one_starts(is_claimed: bool) -> None:
     harness, worker = SchedulerHarness(), make_job_worker("hand")
     harness.add_workers(worker)
-    run = harness.submit({"a": job(grace="20s")})
+    run = harness.submit({"a": job(start_timeout="20s")})
     if is_claimed:
         harness.grant(worker, harness.last_dispatch())
     harness.now += timedelta(seconds=70)
@@ -96,7 +96,8 @@ def test_start_timeout_spans_all_dispatches_until_one_starts(is_claimed: bool) -
 def test_task_expires_and_names_upstream_task_that_finished_too_late(origin: str, ended: str, state: str) -> None:
     schedules_harness = SchedulesHarness()
     schedules_harness.deploy(
-        "@hourly", tasks={"parent": call(), "child": call(needs=["parent"], grace="25s", grace_from=origin)}
+        "@hourly",
+        tasks={"parent": call(), "child": call(needs=["parent"], start_timeout="25s", start_timeout_from=origin)},
     )
     schedules_harness.advance_to("12:00:20")
     (run,) = schedules_harness.list_active_runs()
@@ -119,8 +120,12 @@ def test_wall_clock_deadline_is_next_such_time_in_schedule_zone(wall: str, due: 
 
 def test_predicted_deadline_miss_names_critical_path() -> None:
     harness, foresight = SchedulerHarness(), DeadlinePredictor()
-    tasks = {"short": call(expect="1m"), "long": call(expect="40m"), "aside": call(expect="9h")}
-    harness.submit({**tasks, "end": call(needs=["short", "long"], expect="10m", deadline="1h")})
+    tasks = {
+        "short": call(expected_duration="1m"),
+        "long": call(expected_duration="40m"),
+        "aside": call(expected_duration="9h"),
+    }
+    harness.submit({**tasks, "end": call(needs=["short", "long"], expected_duration="10m", deadline="1h")})
     assert harness.transact(lambda tx: foresight.poll(tx, START + timedelta(minutes=9))) == []
     (alert,) = harness.transact(lambda tx: foresight.poll(tx, START + timedelta(minutes=12)))
     assert "2m late" in alert.text

@@ -43,7 +43,7 @@ def list_published_demands(harness: SchedulerHarness) -> list[SchedulerDemand]:
 
 
 def heavy(number: int, weight: int = 3) -> dict[str, object]:
-    return {f"t{n}": {**call(), "weight": weight} for n in range(number)}
+    return {f"t{n}": {**call(), "slots": weight} for n in range(number)}
 
 
 # ── Runs in other shards ──────────────────────────────────────────────────────────────────────────────────────────
@@ -252,9 +252,9 @@ def test_demand_includes_largest_task_oldest_age_and_mean_run_time(alone: Schedu
     alone.add_workers(FakeWorker("call-a", slots=4))
     alone.submit({"first": call()})
     alone.deliver(alone.workers["call-a"].report(alone.last_dispatch("first"), seconds=3.0))
-    alone.submit({"heavy": {**call(), "weight": 4}})
+    alone.submit({"heavy": {**call(), "slots": 4}})
     alone.hints.clear()
-    alone.submit({f"t{n}": {**call(), "weight": 2} for n in range(3)})
+    alone.submit({f"t{n}": {**call(), "slots": 2} for n in range(3)})
     alone.advance(seconds=7)
     text = list_published_demands(alone)[-1].lanes[TASK_QUEUE]
     assert (text.in_flight, text.ready, text.queued, text.heaviest) == (4, 4, 6, 4), "ready: the slots they can fill"

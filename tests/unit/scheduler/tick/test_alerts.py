@@ -52,7 +52,7 @@ def retry(harness: SchedulerHarness, run: RunId) -> None:
 
 
 def test_missed_start_timeout_raises_alert(harness: SchedulerHarness) -> None:
-    run = harness.submit({"a": call(grace="10s"), "b": call(needs=["a"])})
+    run = harness.submit({"a": call(start_timeout="10s"), "b": call(needs=["a"])})
     harness.advance(seconds=11)
     assert list_alerts(harness) == [(AlertKind.START_TIMEOUT, f"{run}/a", False)]
     retry(harness, run)

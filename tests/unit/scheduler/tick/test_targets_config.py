@@ -22,7 +22,7 @@ from warrener.workflow.planning.submission import build_definition_row
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 
 GIB = 1024**3
-HPC = {"defaults": {"memory": "1GiB"}, "largest": {"memory": "4GiB"}}
+HPC = {"defaults": {"memory": "1GiB"}, "max": {"memory": "4GiB"}}
 ON_HPC = {"job": {"argv": ["true"], "target": "hpc"}}
 
 
@@ -73,8 +73,8 @@ def test_run_keeps_target_defaults_from_planning_time(harness: SchedulerHarness)
 @pytest.mark.parametrize("tasks", [1, LARGE_RUN_TASKS + 1])
 def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: SchedulerHarness, tasks: int) -> None:
     harness.submit({"a": job()})  # This makes the scheduler cache that there is no targets file.
-    apply(harness, 1, targets={"hpc": HPC}, programs={"sim": {"hpc": {"argv": ["/opt/sim"]}}})
-    request = {"job": {"program": "sim", "target": "hpc"}}
+    apply(harness, 1, targets={"hpc": HPC}, applications={"sim": {"hpc": {"argv": ["/opt/sim"]}}})
+    request = {"job": {"application": "sim", "target": "hpc"}}
     run = insert_run(harness, {f"t{n}": request for n in range(tasks)})
     harness.advance(seconds=1)
     harness.advance(seconds=1)
@@ -106,9 +106,9 @@ def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
 def test_rerun_task_fails_with_reason_if_its_application_was_removed(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    apply(harness, 1, targets={"here": HPC}, programs={"sim": {"here": {"argv": ["sim"]}}})
+    apply(harness, 1, targets={"here": HPC}, applications={"sim": {"here": {"argv": ["sim"]}}})
     run = harness.submit(
-        {"a": job(), "b": {"job": {"program": "sim", "args": ["{{ tasks.a.output.n }}"]}, "needs": ["a"]}}
+        {"a": job(), "b": {"job": {"application": "sim", "args": ["{{ tasks.a.output.n }}"]}, "needs": ["a"]}}
     )
     end(harness, worker, "a", {"n": 1})
     assert harness.last_dispatch("b").body["argv"] == ["sim", "1"]

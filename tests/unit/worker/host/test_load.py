@@ -13,7 +13,7 @@ from warrener.config.settings import Settings
 from warrener.worker.host.load import HostSample, LoadThresholds, LoadThrottle, compute_withheld_fraction
 from warrener.worker.startup import _build_worker_config
 
-THRESHOLDS = LoadThresholds(load_low=3.0, load_high=8.0, memory_from=0.08, memory_full=0.03)
+THRESHOLDS = LoadThresholds(load_low=3.0, load_high=8.0, free_memory_low=0.08, free_memory_critical=0.03)
 CORES = 4
 
 
@@ -104,7 +104,7 @@ def test_no_slots_are_withheld_with_enough_memory(free: float) -> None:
 def test_load_throttling_can_be_toggled_at_runtime():
     withholding = LoadThrottle(_build_worker_config(Settings(broker="amqp://broker"), max_slots=8).thresholds)
     withheld = []
-    for configured in ({}, {"honour_load": "false"}, {}):
+    for configured in ({}, {"load_throttle": "false"}, {}):
         set_overrides(configured)
         withheld.append(samples(withholding, load=50, seconds=30, free=0.01)[-1])
     assert withheld == [8, 0, 8]

@@ -96,7 +96,7 @@ def test_weak_parent_may_fail(directory: Path) -> None:
 def test_post_script_cannot_mask_failure_of_untranslated_job(directory: Path) -> None:
     text = "JOB A gone.sub\nJOB B b.sub\nJOB C c.sub\nSCRIPT POST ALL_NODES /bin/true\n"
     tasks = translated(directory, text, b_sub="universe = vm\nqueue", c_sub="queue").definition["tasks"]
-    assert ["decides" in tasks[name]["job"]["after"] for name in "ABC"] == [False, False, True]
+    assert ["sets_result" in tasks[name]["job"]["after"] for name in "ABC"] == [False, False, True]
 
 
 def test_deferred_script_is_retried_in_place(directory: Path) -> None:
@@ -116,7 +116,7 @@ def test_post_script_sets_result_and_receives_job_exit_code(directory: Path) -> 
     after = task(directory, "JOB A a.sub\nSCRIPT POST A /bin/check $RETURN")["job"]["after"]
     assert after == {
         "shell": '#!/bin/sh\ncd "$DAG_FOLDER" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n',
-        "decides": True,
+        "sets_result": True,
     }
 
 

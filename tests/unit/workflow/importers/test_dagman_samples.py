@@ -101,7 +101,7 @@ def test_noop_node_needs_no_submit_description() -> None:
 def test_final_node_sets_result_of_run() -> None:
     definition = imported("htcondor/job_dagman_final-F.dag").definition
     assert definition["finally"] == ["F_C"]
-    assert definition["tasks"]["F_C"]["decides"] is True
+    assert definition["tasks"]["F_C"]["sets_result"] is True
     assert definition["tasks"]["F_A"]["job"]["before"]["skip_exit"] == 5
     assert definition["tasks"]["F_B3"]["priority"] < 4
 

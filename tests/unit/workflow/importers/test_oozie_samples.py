@@ -107,7 +107,11 @@ def test_unreachable_nodes_are_omitted_with_note() -> None:
 
 def test_node_with_several_incoming_transitions_runs_once() -> None:
     found = tasks(ADVANCED)
-    either = {"needs": [{"task": "task2-1-node", "on": "failed"}, "task2-2-node"], "join": "any", "recovers": True}
+    either = {
+        "needs": [{"task": "task2-1-node", "on": "failed"}, "task2-2-node"],
+        "join": "any",
+        "handles_failure": True,
+    }
     assert {name: found["task2-3-node"][name] for name in either} == either
     assert found["task3-3-node"]["needs"] == [
         {"task": "task3-1-node", "on": "failed"}, {"task": "task3-2-node", "on": "done"},

@@ -73,16 +73,16 @@ def test_replay_task_waits_in_worker_for_scaled_run_time() -> None:
     definition = workflow.parse()
     assert definition.name == "montage-0-5"
     assert definition.definition["tasks"]["b"] == {
-        "expect": 0.25, "call": {"function": "replay.wait", "args": {"seconds": 0.25}}, "needs": ["a"],
+        "expected_duration": 0.25, "call": {"function": "replay.wait", "args": {"seconds": 0.25}}, "needs": ["a"],
     }  # fmt: skip
-    assert definition.definition["tasks"]["c"]["expect"] == 0
+    assert definition.definition["tasks"]["c"]["expected_duration"] == 0
     assert "replay.wait" in app.worker.functions
 
 
 def test_real_replay_runs_sleep_processes() -> None:
     tasks = build_replay_workflow(read(DIAMOND), real=True, name="again").parse().definition["tasks"]
     assert tasks["b"]["job"] == {"argv": ["sleep", "2.500000"]}
-    assert tasks["b"]["expect"] == 2.5
+    assert tasks["b"]["expected_duration"] == 2.5
 
 
 def test_tiny_time_scale_does_not_produce_scientific_notation() -> None:

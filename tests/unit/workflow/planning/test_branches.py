@@ -47,8 +47,8 @@ def problems(**tasks: Any) -> str:
         ({"a": CALL, "b": {**CALL, "needs": [7]}}, "tasks.b.needs[0]: expected a task's name, or {task: …, on: …}"),
         ({"a": CALL, "b": {**CALL, "needs": [{"task": "a", "added": True}]}}, "unknown field 'added'"),
         (
-            {"a": CALL, "b": {**CALL, "needs": ["a"], "recovers": True}},
-            "tasks.b: recovers: the task does not depend on a failure",
+            {"a": CALL, "b": {**CALL, "needs": ["a"], "handles_failure": True}},
+            "tasks.b: handles_failure: the task does not depend on a failure",
         ),
         ({"a": {**CALL, "when": "params.items"}}, "tasks.a.when: expected true or false, got a list"),
         ({"a": {**CALL, "when": "params.n > 1 }} or {{ 2"}}, "expected one expression"),

@@ -11,8 +11,8 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import add_all_generated_tasks, add_generated_tasks, restore_generated_tasks
 
 CALL = {"call": {"function": "demo.f"}}
-ADDS = {**CALL, "adds": True}
-WAITS = {**CALL, "needs": [{"task": "a", "with_added": True}]}
+ADDS = {**CALL, "generates_tasks": True}
+WAITS = {**CALL, "needs": [{"task": "a", "with_generated": True}]}
 FILE: dict[str, Any] = {"workflow": "w", "tasks": {"a": ADDS, "b": WAITS}}
 MORE = {"tasks": {"x": ADDS, "inner": {"workflow": "part"}}, "workflows": {"part": {"tasks": {"go": CALL}}}}
 GROWN = add_all_generated_tasks(FILE, {"a": MORE, "x": {"tasks": {"y": CALL}}})
@@ -46,7 +46,7 @@ def test_name_conflict_error_names_generator_of_existing_task() -> None:
         add_generated_tasks(GROWN, "x", {"tasks": {"inner": CALL}})
 
 
-@pytest.mark.parametrize("wrong", [3, {"needs": 3}, {"added_by": []}])
+@pytest.mark.parametrize("wrong", [3, {"needs": 3}, {"generated_by": []}])
 def test_invalid_task_in_revised_definition_is_reported_normally(wrong: Any) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.b"):
         WorkflowDefinition.parse(restore_generated_tasks({**FILE, "tasks": {"a": ADDS, "b": wrong}}, GROWN))
@@ -59,7 +59,7 @@ def test_number_of_dependencies_on_generated_tasks_is_limited() -> None:
 
 
 def test_dependency_on_generated_tasks_inherits_condition() -> None:
-    need = {"task": "a", "with_added": True, "on": "done"}
+    need = {"task": "a", "with_generated": True, "on": "done"}
     first = add_generated_tasks(
         {**FILE, "tasks": {"a": ADDS, "b": {**CALL, "needs": [need]}}}, "a", {"tasks": {"x": CALL}}
     )
@@ -69,7 +69,7 @@ def test_dependency_on_generated_tasks_inherits_condition() -> None:
     ]
 
 
-@pytest.mark.parametrize("text", [{"adds": True}, {"abort_on": {"exit": 1}}])
+@pytest.mark.parametrize("text", [{"generates_tasks": True}, {"abort_on": {"exit": 1}}])
 def test_sub_workflow_task_cannot_generate_tasks_or_abort(text: dict[str, Any]) -> None:
     with pytest.raises(InvalidWorkflowError, match="a sub-workflow task"):
         WorkflowDefinition.parse({**FILE, **MORE, "tasks": {"a": {"workflow": "part", **text}}})

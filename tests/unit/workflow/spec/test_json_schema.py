@@ -87,8 +87,9 @@ SECTIONS = {
         "{argv: [a, 1, true, '{{ params.p }}'], env: {A: 1}, files: {a: b}}",
         "{shell: echo}",
         "{argv: '{{ params.p }}'}",
-        "{argv: [a], before: {shell: b, skip_exit: 5}, after: {argv: [c], always: true, decides: true, timeout: 1m}}",
-        "{program: gromacs, args: [a, 1], target: hpc, options: {partition: gpu, qos: a, account: b}}",
+        "{argv: [a], before: {shell: b, skip_exit: 5}, after: {argv: [c], always: true, sets_result: true, "
+        "timeout: 1m}}",
+        "{application: gromacs, args: [a, 1], target: hpc, options: {partition: gpu, qos: a, account: b}}",
         "{argv: [a], resources: {cpus: 0.5, memory: 8 GiB, disk: '{{ params.p }}GB', gpus: 1, time: 2h}}",
     ],
     "call": ["{function: a.b}", "{function: a.b, args: {x: [1]}, once: true}"],
@@ -96,14 +97,14 @@ SECTIONS = {
 TOPS = [
     "", "version: '1'", "description: d", "defaults: {retry: 3, timeout: 1h30m}",
     "defaults: {retry: {count: 1, delay: 0.5, backoff: 3, max_delay: 1d, on: [exit, 'exit:75'], not_on: [timeout]}}",
-    "defaults: {weight: 3, on_lost: hold, lease: 5m}",
+    "defaults: {slots: 3, on_lost: hold, lease: 5m}",
     "defaults: {timeout: 1m, retry: {grow: {timeout: 2x, memory: [4GiB, 16GiB], max: {timeout: 4h, memory: 8GiB}}}}",
     "defaults: {timeout: 1m, retry: {grow: {timeout: [5m, 2h], max: 1h}, change: {}}}",
 ]  # fmt: skip
 RIGHT = [
     f"workflow: w\nparams: {{p: x, q: {{type: list, required: false}}, r: null, s: {{default: 1}},"
     f" n: {{min: 1, max: 2.5, choices: [1, 2]}}, t: {{pattern: a, default: a}}, u: {{type: url}}}}\n{top}\n"
-    f"tasks:\n  t: {{{kind}: {section}, priority: 0, grace: 5m, deadline: 10}}\n"
+    f"tasks:\n  t: {{{kind}: {section}, priority: 0, start_timeout: 5m, deadline: 10}}\n"
     for top in TOPS
     for kind, sections in SECTIONS.items()
     for section in sections
@@ -118,7 +119,7 @@ WRONG = [
     "workflow: w\ntasks: {t: {job: {argv: [a]}, call: {function: a.b}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], shell: b}}}",
     "workflow: w\ntasks: {t: {job: {}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], program: b}}}",
+    "workflow: w\ntasks: {t: {job: {argv: [a], application: b}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], options: {partition: -a}}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], options: {uid: a}}}}",
     "workflow: w\ntasks: {t: {job: {argv: [[a]]}}}",

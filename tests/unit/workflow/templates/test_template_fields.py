@@ -24,10 +24,19 @@ from warrener.workflow.templates.filters import EvaluationBudget
 RUN = RunContext(id="run", owner="me")
 TEMPLATE = "{{ params.undeclared }}"
 JOB = {
-    "argv": ["a"], "env": {"A": "a"}, "environment": "build", "files": {"f": "a"}, "inputs": ["i"], "outputs": ["o"],
-    "before": {"argv": ["a"]}, "after": {"shell": "a", "timeout": "1m"}, "checkpoint": {"signal": "INT", "grace": "1m"},
-    "resources": {"memory": "1GiB", "time": "1h"}, "target": "hpc", "options": {"partition": "a"},
-}  # fmt: skip
+    "argv": ["a"],
+    "env": {"A": "a"},
+    "environment": "build",
+    "files": {"f": "a"},
+    "inputs": ["i"],
+    "outputs": ["o"],
+    "before": {"argv": ["a"]},
+    "after": {"shell": "a", "timeout": "1m"},
+    "checkpoint": {"signal": "INT", "stop_grace_period": "1m"},
+    "resources": {"memory": "1GiB", "time": "1h"},
+    "target": "hpc",
+    "options": {"partition": "a"},
+}
 AWAITS = [
     {"workflow": "up", "runs": "TODAY", "zone": "UTC", "skipped": "ok", "timeout": "1h"},
     {"dataset": "d/a"}, {"event": "e", "key": "a", "match": "event.a == 'a'"},
@@ -37,15 +46,34 @@ TASKS: dict[str, Any] = {
     "build": {"env": {"requirements": ["a"], "lock": "a", "python": "3.11", "manager": "venv"}},
     "fetch": {"stage": [{"from": "file:/a", "to": "a", "sha256": "0" * 64}], "site": "a"},
     "job": {"job": JOB, "cache": {"key": "a", "scope": "task"}, "on_site_lost": "fail"},
-    "program": {"job": {"program": "a", "args": ["a"]}, "together": {"with": "job", "by": "host"}, "needs": ["job"]},
+    "application": {
+        "job": {"application": "a", "args": ["a"]},
+        "together": {"with": "job", "by": "host"},
+        "needs": ["job"],
+    },
     "timed": call(
-        timeout="1h", lease="1m", grace="1h", grace_from="run", deadline="1h", expect="1m", delay="1s", group="g",
-        limits=["a", {"name": "b", "keep": "task"}], requires=["os == 'a'"], prefer=[{"if": "os == 'a'"}],
-        spread={"by": "host"}, when="params.p == 'a'", args={"a": ["a"], "p": "{{ params.p }}"}, added_by="build",
-        retry={"count": 1, "delay": "1s", "change": {"error": {"p": "a"}}}, **{"class": "batch"},
+        timeout="1h",
+        lease="1m",
+        start_timeout="1h",
+        start_timeout_from="run",
+        deadline="1h",
+        expected_duration="1m",
+        delay="1s",
+        group="g",
+        limits=["a", {"name": "b", "keep": "task"}],
+        requires=["os == 'a'"],
+        prefer=[{"if": "os == 'a'"}],
+        spread={"by": "host"},
+        when="params.p == 'a'",
+        args={"a": ["a"], "p": "{{ params.p }}"},
+        generated_by="build",
+        retry={"count": 1, "delay": "1s", "change": {"error": {"p": "a"}}},
+        **{"class": "batch"},
     ),
     "data": call(
-        awaits=AWAITS, defer={"timeout": "1h"}, deadline_at="10:00",
+        awaits=AWAITS,
+        defer={"timeout": "1h"},
+        deadline_at="10:00",
         produces=[{"dataset": "e/a", "digest": "a", "uri": "a", "checks": {"c": "true"}, "warn": {"w": "true"}}],
     ),
     "list": call(for_each=["a", {"a": "a"}]),
@@ -60,12 +88,12 @@ TASKS: dict[str, Any] = {
     "tidy": {"job": {"shell": "a"}, "cleanup": {"of": "loop"}},
     "lost": call(on_lost="fail"),
     "last": {"job": {"argv": ["a"]}, "abort_on": {"exit": 1, "as": "failed"}},
-}  # fmt: skip
+}
 TOP: dict[str, Any] = {
     "version": "a", "site": "a", "class": "batch", "on_failure": "stop", "awaits": [{"file": "/a"}],
     "params": {"p": {"type": "string", "default": "a"}, "short": "a"}, "values": {"test": {"p": "a"}},
     "values_for": "test", "code": {"digest": "0" * 64, "source": "a"}, "notify": {"on": ["failed"], "to": "owner"},
-    "concurrency": {"key": "a", "when_full": "queue"}, "datasets": {"e": {"fresh": "1d"}},
+    "concurrency": {"key": "a", "when_full": "queue"}, "datasets": {"e": {"max_age": "1d"}},
     "schedule": {"cron": "0 0 * * *", "zone": "UTC", "except": ["closed"], "params": {"p": "a"}},
     "calendars": {"closed": ["2026-01-01"]}, "defaults": {"limits": ["a"], "timeout": "1h"},
     "on": {"datasets": ["in"], "filter": "true", "key": "'a'", "batch": {"key": "'a'"}, "params": {"p": "a"}},
@@ -96,8 +124,16 @@ def test_sample_workflow_covers_every_text_field() -> None:
         for model in (WorkflowFieldsSpec, TaskFieldsSpec, JobSpec)
         for name, one in model.model_fields.items()
     }
-    without_text = {"priority", "weight", "max_parallel", "recovers", "allow_failure", "decides", "adds"}
-    assert fields - used - without_text == {"description", "setup", "secrets", "framework"}
+    without_text = {
+        "priority",
+        "slots",
+        "max_parallel",
+        "handles_failure",
+        "allow_failure",
+        "sets_result",
+        "generates_tasks",
+    }
+    assert fields - used - without_text == {"description", "setup", "secrets", "external"}
 
 
 def test_template_is_compiled_or_rejected_in_every_field() -> None:
@@ -122,7 +158,7 @@ def test_unrendered_template_is_reported_but_other_tools_braces_are_allowed() ->
         )
 
     parse("docker ps --format '{{.Names}}'; {{ item }} {{ .params.x }} f'{{{x}}}' {{ run }}")
-    parse("{{ params.x }}", adds=True)
+    parse("{{ params.x }}", generates_tasks=True)
     with pytest.raises(
         InvalidWorkflowError, match=r"tasks.a.job.files.f: templates are not rendered here, so \{\{ item"
     ):

@@ -267,7 +267,7 @@ def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Jso
         job = {"shell": after["shell"], "env": DAG_DIR_ENV | _RETURN_ENV}
         # A cleanup task waits only for direct dependents, so `post` must also depend on `pre`.
         needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
-        tasks["post"] = {"needs": needs, "recovers": True, "job": job}
+        tasks["post"] = {"needs": needs, "handles_failure": True, "job": job}
     first = next(iter(tasks))
     tasks["anew"] = {
         "description": f"Makes a retry restart from {first}",

@@ -200,7 +200,7 @@ class _TaskBuilder:
             return {**task, "job": dict(NOOP_JOB)}
         self._add_policy(graph_node, task)
         if node.node_type is NodeType.FINAL and self._has_work:
-            task["decides"] = True
+            task["sets_result"] = True
         return task | (
             self._build_sub_dag(graph_node, graph_node.sub_dag) if graph_node.sub_dag else self._build_job(graph_node)
         )
@@ -272,7 +272,7 @@ class _TaskBuilder:
                     "the POST script cannot set the result: a task whose job was not imported must fail",
                 )
             elif hook == "after":
-                parts[hook]["decides"] = True
+                parts[hook]["sets_result"] = True
             elif skip:
                 parts[hook]["skip_exit"] = skip[1]
         if hold := graph_node.dag.get_option(graph_node.node, "HOLD", NodeScript):

@@ -284,7 +284,7 @@ class FlowTranslator:
         node = self._flow.nodes[n]
         task: dict[str, Json] = {}
         if n in self._failure_handlers:
-            task["recovers"] = True
+            task["handles_failure"] = True
         if n in self._allowed_failures:
             task["allow_failure"] = True
         task |= translate_sla(node.element, self._context.parameters, self._report)

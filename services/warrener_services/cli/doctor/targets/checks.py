@@ -115,15 +115,15 @@ async def check_applications(
             setup = SetupSpec(init=target.init, modules=installed.modules)
             result = await probe.run(wrap_with_setup(setup, ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]]))
             if result.code == 0:
-                yield ok("program", f"{application} is installed")
+                yield ok("application", f"{application} is installed")
             else:
                 remedy = (
-                    f"correct programs.{application}.{name} in the targets file, "
+                    f"correct applications.{application}.{name} in the targets file, "
                     "unless it is installed only on the compute nodes"
                 )
                 if "module: command not found" in result.stderr:
                     remedy = f"jobs have no login shell: add `source /etc/profile` to targets.{name}.init"
-                yield fault("program", f"{application}: {format_command_error(result)}", remedy)
+                yield fault("application", f"{application}: {format_command_error(result)}", remedy)
 
 
 TEST_JOB_COMMAND: Final = ("/bin/sh", "-c", "uname -n")
