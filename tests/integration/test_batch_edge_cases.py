@@ -109,7 +109,7 @@ def knows_nothing(query: BatchCommand[Any]) -> CommandResult | None:
 
 
 def wrapped(directory: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
-    """Create wrapper scripts for Slurm commands, as some sites have, and return an environment that finds them first."""
+    """Wrap Slurm commands in scripts, as some sites do, and return an environment that finds the wrappers first."""
     directory.mkdir()
     for name, script in scripts.items():
         (directory / name).write_text(f"#!/bin/sh\n{script}\n")

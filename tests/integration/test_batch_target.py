@@ -79,7 +79,7 @@ async def test_frozen_controller_does_not_cause_duplicate_execution(slurm, targe
 
 
 class Broken(LocalCommandRunner):
-    """A command runner that loses the response to the first `sbatch`. `arrives` sets whether Slurm still receives it."""
+    """A command runner that loses the response to the first `sbatch`. `arrives` sets whether Slurm receives it."""
 
     def __init__(self, env: Any, *, arrives: bool) -> None:
         super().__init__(env)

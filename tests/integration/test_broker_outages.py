@@ -107,7 +107,7 @@ async def test_silent_partition_is_detected_within_20_s_and_recovers_within_10_s
 
 
 async def test_consumer_is_restored_after_repeated_connection_resets(rabbitmq, amqp_url, proxy):
-    """Reset the connection 100 times, at every stage of connecting. The subscription must always get a consumer again."""
+    """Reset the connection 100 times, at every stage of connecting. The subscription must always resume."""
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker, connected(amqp_url) as direct:
         jobs = await broker.subscribe([JOBS], prefetch=10)
         for number in range(100):

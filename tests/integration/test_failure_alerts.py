@@ -87,7 +87,7 @@ async def test_worker_failure_on_live_host_is_emailed_within_20_s(with_serf: boo
 
 
 async def _until_known(client: AsyncClient, name: str) -> None:
-    """Wait until a worker has sent heartbeats for a while, because a newly started scheduler reports no lost workers."""
+    """Wait until a worker has sent heartbeats for a while, because a new scheduler reports no lost workers."""
     received: set[datetime] = set()
 
     async def known() -> bool:

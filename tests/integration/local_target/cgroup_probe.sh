@@ -1,5 +1,5 @@
 #!/bin/sh
-# The first process of a kernel of its own. The variables come from the kernel's command line.
+# The init process of the User-mode Linux kernel. The variables come from the kernel command line.
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t tmpfs run /run

@@ -126,7 +126,7 @@ _OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.moved-output")
     "point", [name for name in crash_points.CRASH_POINTS if name.startswith("worker.") and name not in _OF_JOBS]
 )
 def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
-    """Each attempt is either reported under its grant, still has its dispatch queued, or has a lease that will expire."""
+    """Each attempt is reported under its grant, still has its dispatch queued, or has a lease that will expire."""
 
     async def main() -> None:
         owner, spool = await start_fake_scheduler(), MemorySpool()
