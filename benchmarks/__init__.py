@@ -1,1 +1,1 @@
-"""Benchmarks: one thing measured each, bounded, with one JSON line at the end."""
+"""Benchmarks. Each one measures one thing within a bounded time, and prints its results as a line of JSON."""

@@ -63,7 +63,7 @@ def main() -> int:
     configure_logs("warning")
     with (
         tempfile.TemporaryDirectory(prefix="warrener-bench-") as directory,
-        asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # the loop that the programs run on
+        asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
         special = {
             MAKESPAN: _run_makespan,
@@ -111,21 +111,21 @@ async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
 
 
 async def _run_placement(options: argparse.Namespace, _: Path) -> None:
-    """50,000 tasks of 500 classes on 10,000 workers: matching, greedy and the flows; the median of five seeds."""
+    """Time greedy and min-cost flow placement of 50,000 tasks of 500 classes on 10,000 workers (median of 5 seeds)."""
     from benchmarks.placement import measure_placement
 
     _print_metrics(options, measure_placement(options.tasks or 50_000))
 
 
 async def _run_dispatch_cost(options: argparse.Namespace, directory: Path) -> None:
-    """Microseconds of CPU time for ordering a plain task, and one with requirements: 2,000 on 200 workers."""
+    """Measure the CPU microseconds to dispatch a task, with and without requirements (2,000 tasks, 200 workers)."""
     from benchmarks.dispatch_cost import measure_dispatch_cost
 
     _print_metrics(options, await measure_dispatch_cost(directory))
 
 
 async def _run_locality(options: argparse.Namespace, _: Path) -> None:
-    """Makespans of executions with their files at 4 sites, simulated, beside HEFT and greedy; a line for each FILE."""
+    """Simulate each FILE with its data at 4 sites, and compare the makespan with HEFT and greedy placement."""
     from benchmarks.locality import locality
 
     for file in options.files:
@@ -133,7 +133,7 @@ async def _run_locality(options: argparse.Namespace, _: Path) -> None:
 
 
 async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
-    """4,096 queries over 5 keys, always on a fleet: 5 results, and never two live attempts of one key."""
+    """Run 4,096 cached queries for 5 keys on a fleet, and check that each key is computed once, without overlap."""
     from benchmarks.cache import cache
 
     figures = await cache(directory, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
@@ -146,7 +146,7 @@ _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "locality": _run_locality,
     "cache": _run_cache,
 }
-"""They import their modules late, so that the other measures run on commits without these rules."""
+"""These import their modules lazily, so that the other benchmarks also run on commits that lack these features."""
 
 
 async def _run_site(options: argparse.Namespace, directory: Path) -> None:
@@ -244,5 +244,5 @@ def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
 if __name__ == "__main__":
     try:
         sys.exit(main())
-    except KeyboardInterrupt:  # what was started has been ended
+    except KeyboardInterrupt:  # All started processes have been stopped by now.
         sys.exit("bench: ended before its time")

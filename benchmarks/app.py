@@ -1,4 +1,4 @@
-"""The worker of the benchmarks: functions that do nothing, or tell when they started."""
+"""The Python worker for the benchmarks. Its functions do no work, and some of them report when they started."""
 
 import asyncio
 import fcntl
@@ -18,13 +18,13 @@ async def noop() -> None:
 
 @worker.function
 async def stamp() -> int:
-    """Return the monotonic clock, in nanoseconds; one clock for all processes of a machine."""
+    """Return the monotonic clock in nanoseconds. All processes on a machine share this clock."""
     return time.monotonic_ns()
 
 
 @worker.function
 async def held(asked_ns: int, starts: str, seconds: float) -> None:
-    """Write down when this was asked for and when it started, then wait."""
+    """Append the submission time and the start time to the file `starts`, and then sleep for `seconds`."""
     os.write(_open_for_append(starts), f"{asked_ns} {time.monotonic_ns()}\n".encode())
     if seconds:
         await asyncio.sleep(seconds)
@@ -32,7 +32,7 @@ async def held(asked_ns: int, starts: str, seconds: float) -> None:
 
 @worker.function
 async def alone(file: str, seconds: float) -> int:
-    """Hold the lock of a file for a while, and write there if another has it; return a number of this attempt."""
+    """Lock `file` for `seconds`, and log in it if another process holds the lock. Return a unique number."""
     descriptor = os.open(file, os.O_WRONLY | os.O_APPEND)
     try:
         try:

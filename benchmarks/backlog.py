@@ -1,7 +1,7 @@
-"""Unfinished tasks put straight into the store, in thousands: real tasks of real runs, in no time.
+"""Create a large backlog quickly by inserting thousands of valid unfinished runs and tasks directly into the store.
 
-They are copies of a run that the scheduler made. Of every two runs one has its tasks ready, in the lane of the app
-`bench`; in the other the first task waits for a retry tomorrow, and the rest for the first.
+The runs are copies of one that the scheduler created. In every second run, all tasks are ready in the task queue of the
+app `bench`. In the other runs, the first task waits for a retry tomorrow, and the remaining tasks depend on it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _COLUMNS = [column.name for column in tasks.c]
 async def insert_backlog(
     store: Store, url: str, model: RunId, batch: str, number: int, *, all_ready: bool = False
 ) -> None:
-    """Add so many unfinished tasks, in runs like `model`; `batch` tells their keys from others'."""
+    """Insert `number` unfinished tasks, in copies of the run `model`. `batch` is a unique prefix for the run keys."""
     now, rng = datetime.now(UTC), Random()
     shards = (await store.migrate(shards=64)).shards
     rows = await store.read(lambda tx: tx.runs.load([model]))

@@ -1,7 +1,8 @@
-"""The test of the ZooKeeper cluster's dispatcher: very many queries over five keys, and each is computed once.
+"""The `cache` benchmark: thousands of queries share five cache keys, and each key must be computed only once.
 
-The work itself is the witness. It holds the lock of its key's file, which ends with its process, and writes there
-whether it got that. Three keys are calls, which die with their workers; two are jobs, which outlive them.
+It reproduces the test of the ZooKeeper cluster's dispatcher. The tasks themselves detect overlaps: each one locks the
+file of its key, and logs in that file whether it got the lock. The lock is released when the process exits. Three keys
+are calls, which die with their workers. The other two are jobs, which outlive their workers.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _WORK = (
 
 
 async def cache(directory: Path, queries: int, repeats: int, kill: Sequence[str], within_s: float) -> dict[str, Any]:
-    """Return the sums of all repeats, each with new keys; stop at the first one with faults."""
+    """Run the repeats, each with new keys, and return their totals. Stop after the first repeat with a violation."""
     fleet = LocalInstallation(directory, settings={**FAST_SETTINGS, "PYTHONPATH": str(Path(__file__).parents[1])})
     sums, faults = Counter[str](), list[str]()
     await asyncio.to_thread(fleet.__enter__)
@@ -78,7 +79,7 @@ async def _run_round(
     )
     for file in files:
         file.touch()
-        file.chmod(0o666)  # jobs may run as somebody else
+        file.chmod(0o666)  # Jobs may run as another user.
     async with asyncio.TaskGroup() as group:
         queries_by_key = [
             group.create_task(_submit_queries(installation, file, _WORK[key % 2], range(key, queries, _KEYS)))
@@ -98,7 +99,7 @@ async def _run_round(
 async def _submit_queries(
     installation: BenchmarkInstallation, file: Path, work: dict[str, Any], numbers: range
 ) -> list[TaskRow]:
-    """Submit a run for each query of a key; return their tasks once all have ended."""
+    """Submit one run for each query of a key, and return their tasks once all have finished."""
     workflow = {"workflow": "query", "params": {"file": ""}, "tasks": {"query": {**work, "cache": {"ttl": "1d"}}}}
     requests = [RunSubmission(key=f"{file.name}-{n}", params={"file": str(file)}) for n in numbers]
     left: list[TaskRef] = []
@@ -107,7 +108,7 @@ async def _submit_queries(
             assert answer.run is not None, answer.problems
             left.append(TaskRef(RunId(answer.run), 0))
     ended: dict[TaskRef, TaskRow] = {}
-    while left:  # by the store: events are lost with their scheduler
+    while left:  # Poll the store, because events are lost when their scheduler is killed.
         rows = await installation.store.read(lambda tx: tx.tasks.load(left[:_BATCH_SIZE]))
         ended |= (new := {ref: row for ref, row in rows.items() if row.finished_at})
         left[:] = [ref for ref in left if ref not in new]
@@ -118,8 +119,8 @@ async def _submit_queries(
 
 
 async def _kill_one(fleet: LocalInstallation, names: Sequence[str], files: Sequence[Path], rng: Random) -> None:
-    """Kill one of these programs while the first leader works, or just after; and start it again."""
-    while not any(file.stat().st_size for file in files):  # noqa: ASYNC110 - other processes write them
+    """Kill and restart one of these services while the first leader task is running, or just afterwards."""
+    while not any(file.stat().st_size for file in files):  # noqa: ASYNC110 - Other processes write the files.
         await asyncio.sleep(0.05)
     await asyncio.sleep(rng.uniform(0, 1.25 * _WORK_S))
     await asyncio.to_thread(fleet.kill, name := rng.choice(names))

@@ -1,4 +1,4 @@
-"""A commit of this project beside the checkout, with an environment of its own: to measure it."""
+"""Export another commit of this project, with its own virtual environment, so that it can be benchmarked."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _ROOT = Path(__file__).parents[1]
 
 
 def resolve_commit(revision: str) -> str:
-    """Return the short hash of a commit, branch or tag; SystemExit if there is none."""
+    """Return the short hash of a commit, branch or tag, or raise `SystemExit` if it does not exist."""
     args = ["git", "rev-parse", "--verify", "--short=12", f"{revision}^{{commit}}"]
     done = subprocess.run(args, cwd=_ROOT, check=False, capture_output=True, text=True)
     if done.returncode:
@@ -22,7 +22,7 @@ def resolve_commit(revision: str) -> str:
 
 
 def export_commit(commit: str, directory: Path) -> Path:
-    """Write the files of a commit into a folder, and install its libraries; return the folder."""
+    """Write the files of a commit to `directory`, install its dependencies, and return the directory."""
     directory.mkdir(exist_ok=True)
     directory.chmod(0o755)
     archive = subprocess.run(["git", "archive", commit], cwd=_ROOT, check=True, stdout=subprocess.PIPE)
@@ -30,11 +30,11 @@ def export_commit(commit: str, directory: Path) -> Path:
     print(f"installing the libraries of {commit}", file=sys.stderr, flush=True)
     sources = translate_pip_config_to_uv(os.environ) | dict(
         os.environ
-    )  # earlier commits do not say them to uv themselves
+    )  # Earlier commits do not pass pip's configuration to uv themselves.
     subprocess.run([str(directory / "scripts" / "setup"), "run"], check=True, stdout=sys.stderr, env=sources)
     return directory
 
 
 def get_python(directory: Path) -> str:
-    """Return the interpreter that knows what was laid out there."""
+    """Return the Python interpreter of the virtual environment in an exported commit."""
     return str(directory / ".venv" / "bin" / "python")

@@ -1,7 +1,7 @@
-"""The command `scripts/bench NAME … --against-commit REV`: this checkout and a commit of it, measured in turns.
+"""The command `scripts/bench NAME … --against-commit REV`, which compares this checkout with another commit.
 
-A figure of a busy machine says little alone. Both are measured in each round, the order changes from round to round,
-and what counts is the ratio of the medians.
+A single measurement on a busy machine means little. Each round therefore measures both sides, the order alternates
+between rounds, and the result is the ratio of the medians.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ MIN_ROUNDS = 5
 _EXIT_TIMEOUT_S = 60
 
 ResultLines = Sequence[Mapping[str, object]]
-"""The output of one run of a benchmark: an object for each line."""
+"""The output of one run of a benchmark, with one object per line."""
 
 EXIT_GOAL_MISSED = 3
-"""The exit code of a benchmark whose figures are valid, but miss its goal."""
+"""The exit code of a benchmark whose results are valid but miss its goal."""
 
 
 def main(args: Sequence[str]) -> int:
@@ -52,7 +52,7 @@ def main(args: Sequence[str]) -> int:
 
 
 def compare_results(current: Sequence[ResultLines], baseline: Sequence[ResultLines]) -> list[dict[str, object]]:
-    """Return, for each line of a benchmark, the medians of both sides and their ratios, here to there."""
+    """Return, for each output line of a benchmark, the medians of both sides and the ratios of current to baseline."""
     found: list[dict[str, object]] = []
     for ours, theirs in zip(zip(*current, strict=True), zip(*baseline, strict=True), strict=True):
         mine, others = _compute_medians(ours), _compute_medians(theirs)
@@ -63,14 +63,14 @@ def compare_results(current: Sequence[ResultLines], baseline: Sequence[ResultLin
 
 
 def _compute_medians(lines: Sequence[Mapping[str, object]]) -> dict[str, float]:
-    """Return the median of every figure that all rounds have."""
+    """Return the median of each metric that is present in all rounds."""
     figures = [dict(_extract_metrics(line)) for line in lines]
     shared = [name for name in figures[0] if all(name in one for one in figures)]
     return {name: round(median(one[name] for one in figures), 3) for name in shared}
 
 
 def _extract_metrics(line: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, float]]:
-    """Yield the numbers of a line, and those of the points of its curves, such as `curve.0.start_s`."""
+    """Yield the numeric metrics of a line, including those in nested lists, with names such as `curve.0.start_s`."""
     for name, value in line.items():
         if isinstance(value, (int, float)) and not isinstance(value, bool):
             yield prefix + name, value
@@ -91,14 +91,14 @@ def find_benchmark_package(checkout: Path) -> tuple[str, Path]:
 def _run_benchmark(library: Path, measure: Path, bench: Sequence[str]) -> ResultLines:
     module, path = find_benchmark_package(measure)
     running = subprocess.Popen(
-        [get_python(library), "-P", "-m", module, *bench],  # without -P, the measures in `cwd` would go first
+        [get_python(library), "-P", "-m", module, *bench],  # Without -P, the benchmarks in `cwd` would take precedence.
         cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,
         start_new_session=True,
     )  # fmt: skip
     try:
         out, _ = running.communicate()
     except KeyboardInterrupt:
-        running.send_signal(signal.SIGINT)  # it ends what it has started
+        running.send_signal(signal.SIGINT)  # The benchmark then stops the processes that it started.
         running.wait(_EXIT_TIMEOUT_S)
         raise
     if running.returncode not in (0, EXIT_GOAL_MISSED):

@@ -1,4 +1,4 @@
-"""The measure `decide`: the time of a release, without its messages. It runs on earlier commits too."""
+"""The `decide` benchmark: the CPU time of dispatching, without sending messages. It also runs on earlier commits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _TASKS, _WORKERS, _CLASSES = 2_000, 200, 20
 
 
 async def measure_dispatch_cost(directory: Path) -> dict[str, float]:
-    """Return the medians of nine releases."""
+    """Return the median time per task over nine dispatch passes, for plain and for constrained tasks."""
     found = {}
     async with open_store(f"sqlite:///{directory}/decide.db") as store:
         await store.migrate(shards=1)
@@ -45,7 +45,7 @@ def _make_constraints(n: int) -> dict[str, Any]:
 
 
 def _time_dispatch_us(fields: Callable[[int], dict[str, Any]], tx: Transaction) -> float:
-    """Return the time for a task; 0 if this commit does not take its fields."""
+    """Return the dispatch time per task in microseconds, or 0 if this commit does not support the task's fields."""
     keys = SchedulerKeys(SubmitKey(b"submit"), ClaimKey(b"claims"), DispatchSigner(Ed25519PrivateKey.generate()))
     config = SchedulerConfig(keys, 1, timedelta(seconds=30), timedelta(seconds=60), Random(1))
     state, now = SchedulerState(epochs={0: 1}), datetime.now(UTC)

@@ -1,4 +1,4 @@
-"""Events and announcements by the thousand, and very many tasks that wait for one."""
+"""Benchmarks for thousands of events and announcements, and for very many tasks that wait for one announcement."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _CONSUMERS, _TASKS_PER_RUN, _BATCH_SIZE = 100, 100, 1_000
 
 
 async def ingest(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Events by AMQP through one source with filter and key, from the first publish to the last signal."""
+    """Measure the throughput of AMQP events through a source with a filter and a key, up to the last signal."""
     rule = {"filter": "event.id >= 0", "key": "event.id", "map": {"signal": "seen"}, "rate": 1_000_000}
     async with _open_client(installation) as client:
         await client.apply_sources({"sources": {"bench": rule}})
@@ -42,7 +42,10 @@ async def ingest(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
 
 
 async def announcements(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Announcements of 100 data sets, each with a trigger that takes batches; memory after a fifth, and at the end."""
+    """Measure the throughput and memory of announcements for 100 data sets, each with a batching trigger.
+
+    Memory is sampled after a fifth of the announcements and at the end.
+    """
     async with _open_client(installation) as client:
         for n in range(_CONSUMERS):
             await client.deploy(
@@ -61,7 +64,7 @@ async def announcements(installation: BenchmarkInstallation, tasks: int) -> dict
 
 
 async def fanout(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """One announcement that tasks of all shards wait for: until all are ready, and the latency of others meanwhile."""
+    """Measure how fast one announcement wakes waiting tasks in all shards, and the latency of other runs meanwhile."""
     task = {"call": {"function": "absent.noop"}, "awaits": {"dataset": "one"}}
     workflow = {"workflow": "waits", "tasks": {f"t{n}": task for n in range(_TASKS_PER_RUN)}}
     async with _open_client(installation) as client:
@@ -87,7 +90,7 @@ async def fanout(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
 
 @asynccontextmanager
 async def subscribe_to_all(installation: BenchmarkInstallation) -> AsyncIterator[None]:
-    """Keep all events meanwhile; nobody reads them."""
+    """Subscribe to all events for the duration of the context, without consuming them."""
     async with _open_client(installation) as client:
         await client.subscribe("all")
     yield
@@ -112,7 +115,7 @@ async def _measure_latency_ms(installation: BenchmarkInstallation) -> float:
 
 
 async def _wait_for_store(installation: BenchmarkInstallation, condition: Callable[[Transaction], bool]) -> None:
-    while not await installation.store.read(condition):  # noqa: ASYNC110 - another process works
+    while not await installation.store.read(condition):  # noqa: ASYNC110 - Another process does the work.
         await asyncio.sleep(0.2)
 
 
@@ -125,6 +128,6 @@ def _get_cpu_us_per_item(
     }
 
 
-def _expect(holds: bool, otherwise: str) -> None:  # noqa: FBT001 - as assert
+def _expect(holds: bool, otherwise: str) -> None:  # noqa: FBT001 - The arguments mirror those of `assert`.
     if not holds:
         raise SystemExit(f"{otherwise}: a benchmark measures what works")

@@ -1,4 +1,4 @@
-"""The cost of sharing a fleet: each measure is divided by that of plain calls on the same deployment."""
+"""Benchmarks for the cost of fair shares and limits. Each is relative to plain calls on the same installation."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ _RELOAD_DELAY_S = 1.5
 
 
 async def owners(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """No-op calls with fair shares, an owner for every 100; `--tasks 1000000` has 10,000 owners."""
-    from warrener.db.rows.configuration import ConfigFileRow  # late: earlier commits lack it
+    """Measure no-op calls under fair shares, with one owner per 100 calls (`--tasks 1000000` has 10,000 owners)."""
+    from warrener.db.rows.configuration import ConfigFileRow  # Imported here because earlier commits lack it.
 
     await run_noop_tasks(installation, _WARM_UP, "warm")
     plain = await _measure_rate(run_noop_tasks(installation, tasks, "plain"))
@@ -34,7 +34,7 @@ async def owners(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
 
 
 async def limited(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """No-op calls that all take one wide limit; `--on fleet` has two schedulers."""
+    """Measure no-op calls that all use one large limit. With `--on fleet`, two schedulers share it."""
     if installation.fleet is not None:
         installation.fleet.start("scheduler@2")
         await wait_for_even_shards(installation, 2)
@@ -44,14 +44,14 @@ async def limited(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
     claimed = await _measure_rate(run_noop_tasks(installation, tasks, "limited", limits="all"))
     await _set_limit(
         installation, 1_000_000
-    )  # no bound, as with a mere rate: portions are counted, but nothing is claimed
+    )  # This means unbounded, as for a pure rate limit. Allocations are counted, but the calls need no claims.
     await asyncio.sleep(_RELOAD_DELAY_S)
     direct = await _measure_rate(run_noop_tasks(installation, tasks, "counted", limits="all"))
     return {"tasks": tasks, **_compare_rates(claimed, plain), "ratio_without_claims": round(direct / plain, 2)}
 
 
 async def blocked(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """1,000 no-op calls beside `--tasks` more urgent ones that a closed limit blocks; `--on fleet` only."""
+    """Measure 1,000 no-op calls while a limit of zero blocks `--tasks` higher-priority ones (needs `--on fleet`)."""
     if installation.fleet is None:
         raise SystemExit("the blocked tasks are written into PostgreSQL: add --on fleet")
     await _set_limit(installation, TASKS_PER_RUN)

@@ -1,4 +1,4 @@
-"""The measure `flood`: more submissions than anybody can take, and what that costs in memory."""
+"""The `flood` benchmark: the memory use when runs are submitted faster than they can be accepted."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from warrener.core.errors import OverloadedError, QueueFullError
 from warrener.messages.submissions import RunSubmission
 
 DURATION_S = 30.0
-"""How long each way in is flooded."""
+"""How long each transport is flooded."""
 RUNS_PER_SUBMISSION = 20
-"""Runs of a submission."""
 _UNACKNOWLEDGED_RUNS = 1_000
 _CONCURRENCY = 200
-"""Submissions that are under way at a time: so many that the gateway refuses some."""
+"""The number of concurrent submissions. It is high enough that the gateway rejects some of them."""
 _APP = "nobody"
 _SAMPLE_INTERVAL_S = 0.25
 
 Submit = Callable[[str], Awaitable[int]]
-"""Submits runs under keys that begin so; returns how many were accepted."""
+"""Submits runs whose keys start with the given prefix, and returns how many were accepted."""
 
 
 async def flood(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Submissions of 20 runs as fast as they are taken, over AMQP and (with --on fleet) the gateway; peak memory.
+    """Measure the peak memory while flooding AMQP, and the gateway with `--on fleet`, with submissions of 20 runs.
 
-    Then large ones over AMQP by a client that waits for no answer, which fills the queue until the broker refuses;
-    `accepted` then says what the broker took, not what is committed.
-    Nobody serves the app of their tasks: what is measured is what accepting costs, and what a backlog costs.
+    Afterwards, a client that does not wait for replies sends large submissions over AMQP, which fills the queue until
+    the broker rejects them. In that phase, `accepted` counts what the broker accepted, and not what was committed.
+
+    No worker serves the tasks' app, so this measures only the cost of accepting runs and of holding a backlog.
     """
     workflow = {"workflow": "flood", "tasks": {"t": {"call": {"function": f"{_APP}.noop", "args": {}}}}}
 
@@ -82,7 +82,7 @@ async def _flood_gateway(
     address = f"unix:{fleet.state / 'gateway.sock'}"
     async with (
         AsyncClient(address, token="", on_busy=note_refusal) as one,
-        AsyncClient(address, token="", on_busy=note_refusal) as other,  # a client has 100 connections
+        AsyncClient(address, token="", on_busy=note_refusal) as other,  # One client has only 100 connections.
     ):
         await wait_for_gateway(one)
         clients = itertools.cycle([one, other])
@@ -99,7 +99,7 @@ async def _flood_gateway(
 
 
 async def _flood_transport(transport: str, submit: Submit, maximum: int, memory: MemorySampler) -> dict[str, float]:
-    """Submit for a while, or so many; look at the memory in the middle and in the end."""
+    """Submit for `DURATION_S`, or until `maximum` runs are sent, while sampling the memory use."""
     accepted = 0
     numbers = itertools.count()
     started_s = time.monotonic()
@@ -125,21 +125,21 @@ async def _flood_transport(transport: str, submit: Submit, maximum: int, memory:
 
 
 class MemorySampler:
-    """The resident memory of the processes of a deployment, and of its broker."""
+    """Samples the resident memory of an installation's processes and of its broker."""
 
     def __init__(self, installation: BenchmarkInstallation, *services: str) -> None:
         self._pids = _get_pids(installation, services)
         self._samples: dict[str, list[float]] = {name: [] for name in self._pids}
 
     async def watch(self) -> None:
-        """Look now and then, until cancelled."""
+        """Take samples periodically until cancelled."""
         while True:
             for name, pid in self._pids.items():
                 self._samples[name].append(_get_tree_rss_mib(pid))
             await asyncio.sleep(_SAMPLE_INTERVAL_S)
 
     def get_metrics(self) -> dict[str, float]:
-        """Return the peak of each process, and how much the second half of the time added to it."""
+        """Return each process's peak memory, and how much that peak grew during the second half of the samples."""
         metrics: dict[str, float] = {}
         for name, seen in self._samples.items():
             half = max(seen[: max(1, len(seen) // 2)])
@@ -156,7 +156,7 @@ def _get_pids(installation: BenchmarkInstallation, services: Iterable[str]) -> d
 
 
 def _get_tree_rss_mib(pid: int) -> float:
-    """Return the resident memory of a process and its children."""
+    """Return the resident memory of a process and its descendants."""
     own = int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     return own + sum(_get_tree_rss_mib(int(child)) for child in children)

@@ -1,6 +1,6 @@
-"""The test that Facebook set Dron: to run 10,000 task instances at any given moment.
+"""The `facebook` benchmark, after Facebook's requirement for Dron: 10,000 task instances running at all times.
 
-Half of them hold their slots throughout, the others end after about a minute and are followed by as many.
+Half of the tasks hold their slots throughout. The others finish after about a minute, and are replaced by new ones.
 """
 
 from __future__ import annotations
@@ -30,18 +30,19 @@ _TASKS_PER_RUN = 10
 
 
 async def facebook(installation: BenchmarkInstallation, tasks: int, seconds: float) -> dict[str, object]:
-    """Start delay with 10,000 calls in flight, half for long, half of a minute, for --seconds (60; all of it: 600)."""
+    """Measure the start delay with 10,000 calls in flight, for `--seconds` (default 60, or 600 for the full test)."""
     fleet, half, rng = installation.fleet, tasks // 2, Random()
     if fleet is None:
         raise SystemExit("facebook needs workers with thousands of slots: add --on fleet")
     with TemporaryDirectory(prefix="warrener-starts-") as directory:
         starts = StartDelayLog(Path(directory) / "starts")
-        _start_workers(fleet, slots=tasks * 5 // 4 // WORKERS)  # a quarter more than tasks: nobody waits for a slot
+        # Provide 25 % more slots than tasks, so that no task waits for a slot.
+        _start_workers(fleet, slots=tasks * 5 // 4 // WORKERS)
         long, short = (
             OpenLoopSubmitter(installation, starts, name, tasks_per_run=_TASKS_PER_RUN) for name in ("long", "short")
         )
         filled = await long.submit_at_rate(_FILLING_PER_S, half / _FILLING_PER_S, lambda: 86_400.0)
-        # As if they had run for a while: they end one after another, not all at once.
+        # Stagger the durations as if these tasks had been running for a while, so that they do not all finish at once.
         filled += await short.submit_at_rate(
             _FILLING_PER_S, half / _FILLING_PER_S, lambda: rng.uniform(15, 15 + _MINUTE_S)
         )
@@ -56,7 +57,7 @@ async def facebook(installation: BenchmarkInstallation, tasks: int, seconds: flo
         in_flight = await installation.store.read(lambda tx: len(tx.tasks.list_in_flight(range(1024))))
     figures = {"rss_mib": round(sum(map(get_rss_mib, pids))), "scheduler_rss_mib": round(get_rss_mib(pids[0]))}
     for name in _SERVICES[1:]:
-        fleet.kill(name)  # as planned they would wait for what they run
+        fleet.kill(name)  # A graceful stop would wait for the running tasks.
     p99_s = percentile(delays_s, 99)
     return {
         "form": "full" if seconds >= FULL_DURATION_S else f"short: {seconds:g} s of {FULL_DURATION_S}",
@@ -81,7 +82,7 @@ def _start_workers(fleet: LocalInstallation, *, slots: int) -> None:
 
 
 async def _wait_for_starts(starts: StartDelayLog, number: int) -> list[float]:
-    """Wait until so many calls have started, a minute at most; return their delays, in seconds."""
+    """Wait up to a minute for `number` calls to start, and return their start delays in seconds."""
     delays_s = starts.read_new_delays_s()
     until = time.perf_counter() + 60
     while len(delays_s) < number and time.perf_counter() < until:

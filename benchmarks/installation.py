@@ -1,4 +1,4 @@
-"""Where a benchmark runs: all in this process, or separate processes over RabbitMQ and PostgreSQL."""
+"""The installation for a benchmark: either embedded in this process, or separate processes with real servers."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SLOTS = 100
 
 @dataclass(frozen=True, slots=True)
 class BenchmarkApp:
-    """The worker that serves the calls, the module that runs it as a program, and a call that tries it out."""
+    """A Python worker, the module that runs it as a process, and a function call with which to warm it up."""
 
     worker: Worker
     module: str
@@ -50,9 +50,11 @@ DEFAULT_APP = BenchmarkApp(worker, "benchmarks.app", "bench.noop", {})
 
 @dataclass(frozen=True, slots=True)
 class BenchmarkInstallation:
-    """A running deployment with an app, and a client of it.
+    """A running installation with one app, and a client for it.
 
-    `pids`: its processes, without servers. `fleet`, if they are separate, can start further ones.
+    Attributes:
+        pids: The IDs of Warrener's processes, excluding the servers.
+        fleet: The installation of separate processes, which can start more of them, or `None` in embedded mode.
     """
 
     client: AmqpClient
@@ -63,11 +65,11 @@ class BenchmarkInstallation:
     fleet: LocalInstallation | None = None
 
     def get_cpu_s(self) -> float:
-        """Return the CPU time that all processes have used, with this one."""
+        """Return the total CPU time of Warrener's processes and of this process."""
         return sum(get_cpu_s(pid) for pid in {os.getpid(), *self.pids})
 
     def get_cpu_s_by_service(self) -> dict[str, float]:
-        """Return the CPU time that each program has used, and each server, under its name."""
+        """Return the CPU time of each service and each server, by name."""
         by_name = {"client": get_cpu_s(os.getpid()), "broker": 0.0, "database": 0.0}
         if self.fleet is not None:
             by_name |= {
@@ -79,14 +81,14 @@ class BenchmarkInstallation:
         return by_name
 
     def get_rss_mib(self) -> float:
-        """Return the resident memory of all processes, without this one where it is only the client."""
+        """Return the total resident memory of Warrener's processes. This process counts only in embedded mode."""
         return sum(get_rss_mib(pid) for pid in self.pids or [os.getpid()])
 
     async def list_tasks(self, run: RunId) -> Sequence[TaskRow]:
         return await self.store.read(lambda tx: tx.tasks.list_by_run(run))
 
     async def run(self, workflow: dict[str, Any], key: str) -> RunId:
-        """Submit one run and wait for its end."""
+        """Submit one run and wait for it to succeed."""
         (answer,) = await self.client.submit(workflow, [RunSubmission(key=key)])
         if answer.run is None:
             raise SystemExit("\n".join(answer.problems))
@@ -108,7 +110,7 @@ class BenchmarkInstallation:
 async def start_installation(
     mode: str, directory: Path, *, slots: int = SLOTS, app: BenchmarkApp = DEFAULT_APP
 ) -> AsyncIterator[BenchmarkInstallation]:
-    """Bring a deployment up, with one worker of the app, and wait until a task has run on it."""
+    """Start an installation with one worker for the app, and wait until a task has run on it."""
     if mode == "embedded":
         async with (
             start_embedded(directory / "state", slots=slots, apps=[app.worker]) as running,
@@ -129,7 +131,7 @@ async def start_installation(
 async def start_services(
     fleet: LocalInstallation, broker_url: str, store_url: str, app: BenchmarkApp = DEFAULT_APP
 ) -> AsyncIterator[BenchmarkInstallation]:
-    """Run the scheduler and the worker `bench` on servers that run already, and stop them."""
+    """Run the scheduler and the worker `bench` on servers that are already running, until the context exits."""
     env = {"WARRENER_BROKER": broker_url, "WARRENER_STORE": store_url}
     try:
         fleet.run("scheduler", [sys.executable, "-m", "warrener_services.scheduler"], **env)
@@ -140,7 +142,8 @@ async def start_services(
             pids = [fleet.pid("scheduler"), fleet.pid("bench")]
             async with _connect(broker, settings, pids, app, fleet) as client:
                 gc.collect()
-                gc.freeze()  # else this process, which only measures, may stop amidst to look through its modules
+                # Otherwise the garbage collector could pause this process during a measurement to scan its modules.
+                gc.freeze()
                 yield client
     finally:
         await asyncio.to_thread(fleet.stop, "bench")
@@ -160,11 +163,11 @@ async def _connect(
 
 
 def make_call_workflow(function: str, number: int) -> dict[str, object]:
-    """Return a workflow of this many calls that need nothing of one another."""
+    """Return a workflow of `number` independent calls."""
     spec = {"function": f"bench.{function}", "args": {}}
     return {"workflow": f"{function}-{number}", "tasks": {f"t{n}": {"call": spec} for n in range(number)}}
 
 
 async def wait_for_gateway(client: AsyncClient) -> None:
-    """Wait until a gateway answers, and has its store."""
+    """Wait until the gateway responds and is connected to the store."""
     await wait_until(client.get_health, lambda health: health.store, ignore=GatewayUnavailableError, timeout_s=120)

@@ -1,4 +1,4 @@
-"""The measure `jobs`: commands that end at once, each under a runner of its own."""
+"""The `jobs` and `steady` benchmarks, which run short commands as jobs, each under its own runner."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _JOBS_PER_S = 30
 
 
 async def jobs(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Jobs that print a line, from the first submission to the last result in the store."""
+    """Measure the throughput of jobs that print one line, from the first submission to the last stored result."""
     if installation.fleet is not None:
         installation.fleet.start("job_submission")
         installation.pids.append(installation.fleet.pid("job_submission"))
@@ -54,7 +54,7 @@ async def jobs(installation: BenchmarkInstallation, tasks: int) -> dict[str, flo
 
 
 def _get_cpu_s(installation: BenchmarkInstallation) -> dict[str, float]:
-    """Return the CPU time of the programs, and that of the runners and commands that they have started."""
+    """Return the CPU time of the services, and separately that of the runners and commands that they started."""
     services = {os.getpid(), *installation.pids}
     parents = [installation.fleet.pid("job_submission")] if installation.fleet else [os.getpid()]
     started = [pid for parent in parents for pid in list_descendants(parent)]
@@ -65,7 +65,7 @@ def _get_cpu_s(installation: BenchmarkInstallation) -> dict[str, float]:
 
 
 async def steady(installation: BenchmarkInstallation, tasks: int, seconds: float) -> dict[str, object]:
-    """Start delay of 30 real jobs a second, each of a second, for --seconds (60; all of it: 600)."""
+    """Measure the start delay of 30 one-second jobs per second, for `--seconds` (default 60, full test 600)."""
     del tasks
     if installation.fleet is not None:
         installation.fleet.start("job_submission")

@@ -1,4 +1,4 @@
-"""How long others wait while a very large run is written, paused, resumed, cancelled and rerun."""
+"""The `large` benchmark: the latency of other runs while the scheduler processes commands for a very large run."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ from warrener.workflow.planning.submission import build_definition_row, build_ru
 _TIMEOUT_S = 300
 _POLL_INTERVAL_S = 0.3
 _UNSERVED_CALL = {"function": "nobody.noop", "args": {}}
-"""No worker has this app, so its tasks stay ready."""
+"""No worker serves this app, so its tasks stay ready."""
 
 
 @dataclass(slots=True)
 class _LatencyProbe:
-    """An urgent call: when it was sent, and when its result was there."""
+    """The times at which a high-priority call was submitted and at which its result arrived."""
 
     started_s: float
     ended_s: float = math.inf
 
     @property
     def waited_s(self) -> float:
-        """How long it took, or has taken until now."""
+        """The call's latency, or the time so far if it has not finished."""
         return min(self.ended_s, time.monotonic()) - self.started_s
 
 
 async def large(installation: BenchmarkInstallation, tasks: int) -> dict[str, object]:
-    """A run of `--tasks` tasks, and a map of as many items, are written, paused, resumed, cancelled and rerun."""
+    """Measure others' latency while a run and a map of `--tasks` are expanded, paused, resumed, cancelled and rerun."""
     found: dict[str, object] = {"tasks": tasks}
     items = {"over": [*range(tasks)], "max_items": tasks}
     workflows: dict[str, dict[str, Any]] = {
@@ -63,7 +63,7 @@ async def large(installation: BenchmarkInstallation, tasks: int) -> dict[str, ob
 
 
 async def _send_probes(installation: BenchmarkInstallation, name: str, probes: list[_LatencyProbe]) -> None:
-    """Make urgent calls one after another."""
+    """Submit high-priority calls one after another, until cancelled."""
     workflow, number = make_call_workflow("noop", 1), 0
     while True:
         probes.append(_LatencyProbe(time.monotonic()))
@@ -78,9 +78,9 @@ async def _send_probes(installation: BenchmarkInstallation, name: str, probes: l
 async def _run_operations(
     installation: BenchmarkInstallation, name: str, tasks: dict[str, Any]
 ) -> AsyncIterator[tuple[str, float, float]]:
-    """Do one thing after another to a run; yield each with its beginning and its end."""
+    """Apply each operation to a run in turn, and yield the operation's name, start time and end time."""
     text = dump_json({"workflow": f"large-{name}", "tasks": tasks})
-    definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)  # it takes seconds
+    definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)  # Parsing takes seconds.
     now = await installation.store.now()
     run = build_run_row(
         "bench", definition, RunSubmission(key=name), now=now, shards=installation.settings.shards, rng=Random()
@@ -109,7 +109,7 @@ async def _run_operations(
 async def _wait_for_state(
     installation: BenchmarkInstallation, run: RunId, states: Collection[str], is_done: Callable[[dict[str, int]], bool]
 ) -> None:
-    """Wait until a run is in one of these states, and its tasks are, too."""
+    """Wait until the run is in one of `states`, and `is_done` accepts the counts of its task states."""
 
     async def poll() -> tuple[str, dict[str, int]]:
         await asyncio.sleep(_POLL_INTERVAL_S)

@@ -1,4 +1,4 @@
-"""List scheduling without any overhead: what a scheduler would reach that costs nothing and knows every run time."""
+"""Ideal list scheduling: the baseline of a scheduler that has no overhead and knows every run time in advance."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from warrener.scheduling.graph import compute_upward_ranks
 
 
 def simulate_list_scheduling_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:
-    """Return the makespan on equal slots when a free slot always starts the ready task of the longest path.
+    """Return the makespan on identical slots if each free slot starts the ready task with the longest remaining path.
 
-    `needs[t]` are the numbers of what t needs, without circles. Equal ranks go first come, first served.
+    `needs[t]` lists the indices of the dependencies of task t, and must have no cycles. Tasks of equal rank start in
+    the order in which they became ready.
     """
     ranks = compute_upward_ranks(needs, seconds)
     unmet = [len(set(own)) for own in needs]
@@ -28,7 +29,8 @@ def simulate_list_scheduling_s(needs: Sequence[Sequence[int]], seconds: Sequence
             task = heapq.heappop(ready)[2]
             heapq.heappush(running, (now_s + seconds[task], task))
         now_s = running[0][0]
-        while running and running[0][0] <= now_s:  # all that end at one moment free their slots before one is given
+        # All tasks that finish at the same time free their slots before any slot is assigned.
+        while running and running[0][0] <= now_s:
             for follower in needed_by[heapq.heappop(running)[1]]:
                 unmet[follower] -= 1
                 if not unmet[follower]:
@@ -37,5 +39,5 @@ def simulate_list_scheduling_s(needs: Sequence[Sequence[int]], seconds: Sequence
 
 
 def compute_lower_bound_s(needs: Sequence[Sequence[int]], seconds: Sequence[float], slots: int) -> float:
-    """Return what no schedule can beat: the critical path, or the work divided by the slots."""
+    """Return a lower bound on the makespan: the larger of the critical path and the total work per slot."""
     return max(max(compute_upward_ranks(needs, seconds), default=0.0), sum(seconds) / slots)

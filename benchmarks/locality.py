@@ -1,8 +1,9 @@
-"""The measure `locality`: real workflows with their files at four sites, in simulated time.
+"""The `locality` benchmark: real workflows with their files spread over four sites, in simulated time.
 
-A task needs its input files at its site. A file is copied there once, and copies do not slow one another. HEFT
-(Topcuoglu, Hariri and Wu, 2002) plans the whole run ahead, and sends each file as soon as it is made. The others decide
-as tasks become ready, and a task fetches its files within its slot, as Warrener's jobs do.
+A task needs its input files at its own site. A file is copied to each site at most once, and copies do not slow each
+other down. HEFT (Topcuoglu, Hariri and Wu, 2002) plans the whole run in advance, and sends each file as soon as it is
+written. The other strategies decide as tasks become ready, and a task fetches its files while it holds its slot, as
+Warrener's jobs do.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _WAIT_S = 3.0
 
 
 class TracedTask(NamedTuple):
-    """A task of an execution; `inputs` has the seconds that it takes to copy each."""
+    """A task of a recorded execution. `inputs` maps each input file to the seconds that it takes to copy."""
 
     seconds: float
     needs: Sequence[int]
@@ -36,7 +37,7 @@ class TracedTask(NamedTuple):
 
 
 def locality(file: Path) -> dict[str, object]:
-    """Return the makespans of an execution in WfFormat."""
+    """Return the makespan of each strategy for an execution in WfFormat."""
     tasks = _read_trace(file)
     ours, others = (
         _OnlineScheduler(tasks, is_ours=True).makespan_s(),
@@ -49,9 +50,12 @@ def locality(file: Path) -> dict[str, object]:
 def compute_heft_makespan_s(
     seconds: Sequence[Sequence[float]], needs: Sequence[Mapping[int, float]], sites: Sequence[int]
 ) -> float:
-    """Return the makespan of HEFT with insertion.
+    """Return the makespan of insertion-based HEFT.
 
-    `seconds`: by task and processor. `needs`: with the time of the data between two sites. `sites`: of the processors.
+    Args:
+        seconds: The run time of each task on each processor, indexed as `seconds[task][processor]`.
+        needs: For each task, its dependencies and the seconds that their data takes to move between two sites.
+        sites: The site of each processor.
     """
     followers = build_successor_lists([[*own] for own in needs])
 
@@ -86,7 +90,7 @@ def _run_heft(tasks: Sequence[TracedTask]) -> float:
 
 
 class _OnlineScheduler:
-    """A run by the longest path; `is_ours`: with the flow and with waiting for locality, else greedy alone."""
+    """Places ready tasks greedily, longest path first. `is_ours` adds min-cost flow and waiting for locality."""
 
     def __init__(self, tasks: Sequence[TracedTask], *, is_ours: bool) -> None:
         self._tasks, self._is_ours, self._now_s = tasks, is_ours, 0.0
@@ -151,7 +155,7 @@ class _OnlineScheduler:
 
 
 def _read_trace(file: Path) -> list[TracedTask]:
-    """Read the tasks of an execution. The files that no task makes are at every site."""
+    """Read the tasks of an execution. Files that no task produces are assumed to be at every site."""
     workflow = json.loads(file.read_text(encoding="utf-8-sig"))["workflow"]
     specification, seconds = (
         workflow["specification"],

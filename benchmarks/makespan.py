@@ -1,4 +1,4 @@
-"""Replays of real executions, against list scheduling without overhead: a line of JSON for each file."""
+"""The `makespan` benchmark: replay real executions, and compare each one with ideal list scheduling."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ APP = BenchmarkApp(app.worker, "warrener.replay", f"{app.APP}.wait", {"seconds":
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """An execution, scaled so that no schedule on `slots` slots can take less than `bound_s`."""
+    """A recorded execution, scaled so that the lower bound on its makespan is `bound_s`."""
 
     file: str
     workflow: dict[str, Any]
@@ -29,7 +29,7 @@ class Replay:
 
 
 def read_replays(files: Sequence[str], slots: int, bound: float) -> list[Replay]:
-    """Read and scale every file before anything runs; ends the program with a sentence if one is wrong."""
+    """Read and scale all files before anything runs. Exit with an error message if a file is invalid."""
     try:
         return [_scale_execution(file, parse_execution(Path(file).read_text(encoding="utf-8-sig"), file), slots, bound)
                 for file in files]  # fmt: skip
@@ -56,7 +56,7 @@ def _scale_execution(file: str, execution: RecordedExecution, slots: int, bound:
 async def measure_makespans(
     installation: BenchmarkInstallation, replays: Sequence[Replay], report: Callable[[dict[str, Any]], None]
 ) -> None:
-    """Run one replay after another, from its submission until its end is heard, and tell the figures of each."""
+    """Run the replays one at a time, and report each one's makespan from submission to the final event."""
     for number, one in enumerate(replays):
         report(await _measure_makespan(installation, number, one))
 

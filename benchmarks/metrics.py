@@ -1,7 +1,4 @@
-"""The resources that processes have used, as Linux tells them.
-
-Percentiles of what was measured.
-"""
+"""Read the CPU time and memory of processes from Linux's /proc, and compute percentiles."""
 
 from __future__ import annotations
 
@@ -19,23 +16,23 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 def get_cpu_s(pid: int) -> float:
-    """Return the CPU time that a process has used, without its children."""
+    """Return the CPU time that a process has used, excluding its children."""
     return _read_ticks(pid, 11) / _TICKS_PER_S
 
 
 def get_children_cpu_s(pid: int) -> float:
-    """Return the CPU time of the children that a process has waited for, with all that those have waited for."""
+    """Return the CPU time of the descendants of a process that have exited and been waited for."""
     return _read_ticks(pid, 13) / _TICKS_PER_S
 
 
 def _read_ticks(pid: int, field: int) -> int:
-    """Add a time in user mode, which stands in this field, and the one in the kernel, which follows it."""
+    """Return the sum of the user time in this field of /proc/PID/stat and the system time in the next field."""
     fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
     return int(fields[field]) + int(fields[field + 1])
 
 
 def list_server_cpu_s() -> Iterator[tuple[str, float]]:
-    """Yield ("broker" | "database", CPU time) for each process of the servers that this process has started."""
+    """Yield "broker" or "database", and the CPU time, for each server process that descends from this process."""
     for pid in list_descendants(os.getpid()):
         with suppress(OSError):
             server = _SERVERS.get(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
@@ -44,12 +41,12 @@ def list_server_cpu_s() -> Iterator[tuple[str, float]]:
 
 
 def get_rss_mib(pid: int) -> float:
-    """Return the memory of a process that is resident."""
+    """Return the resident memory of a process."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE_BYTES / 2**20
 
 
 def percentile(values: Sequence[float], percent: int) -> float:
-    """Return a percentile, rounded to hundredths; one value is its own."""
+    """Return a percentile, rounded to two decimals. For a single value, return that value."""
     if len(values) == 1:
         return round(values[0], 2)
     return round(quantiles(values, n=100, method="inclusive")[percent - 1], 2)

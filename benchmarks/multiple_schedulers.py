@@ -1,4 +1,4 @@
-"""The cost of several schedulers: the CPU time of the same work, decided by one and by four."""
+"""The `schedulers` benchmark: the CPU time of the same work with one scheduler and with four."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _WARM_UP = 4_000
 
 
 async def schedulers(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """CPU seconds per 1,000 no-op calls with 1 and with 4 schedulers, and their ratio; `--on fleet` only."""
+    """Compare the CPU seconds per 1,000 no-op calls with 1 and with 4 schedulers (needs `--on fleet`)."""
     if installation.fleet is None:
         raise SystemExit("several schedulers need processes of their own: add --on fleet")
     one = await _measure(installation, tasks, "one")
@@ -49,8 +49,8 @@ async def schedulers(installation: BenchmarkInstallation, tasks: int) -> dict[st
 
 
 async def _measure(installation: BenchmarkInstallation, tasks: int, name: str) -> dict[str, float]:
-    """Return CPU seconds per 1,000 tasks by who took them, tasks per second, and the latency of one call alone."""
-    await run_noop_tasks(installation, _WARM_UP, f"warm-{name}")  # what a process does for the first time takes longer
+    """Return the CPU seconds per 1,000 tasks by service, the throughput, and the latency of a call when idle."""
+    await run_noop_tasks(installation, _WARM_UP, f"warm-{name}")  # Processes are slower until they have warmed up.
     committed = await _count_commits(installation)
     before, begun = _get_cpu_s(installation), time.perf_counter()
     number = await run_noop_tasks(installation, tasks, name)
@@ -68,9 +68,9 @@ async def _measure(installation: BenchmarkInstallation, tasks: int, name: str) -
 async def run_noop_tasks(
     installation: BenchmarkInstallation, tasks: int, name: str, *, owner_per_run: bool = False, **defaults: object
 ) -> int:
-    """Submit runs of no-op calls and wait for all of them; return how many calls there were.
+    """Submit runs of no-op calls, wait for all of them, and return the number of calls.
 
-    `by_many`: each run has an owner of its own.
+    With `owner_per_run`, each run has its own owner.
     """
     workflow = make_call_workflow("noop", TASKS_PER_RUN) | {"defaults": defaults}
     runs: set[RunId] = set()
@@ -92,21 +92,25 @@ async def run_noop_tasks(
 
 
 async def _measure_idle_latency_ms(installation: BenchmarkInstallation, name: str) -> float:
-    """Return the median from submission to start on an idle system; with four, three of four runs are another's."""
+    """Return the median time from submission to start on an idle system.
+
+    With four schedulers, three out of four runs belong to a different scheduler than the one that receives the
+    submission.
+    """
     found: list[float] = []
     for number in range(_LATENCY_SAMPLES):
         started_ns = time.monotonic_ns()
         run = await installation.run(make_call_workflow("stamp", 1), f"alone-{name}-{number}")
         (task,) = await installation.list_tasks(run)
         found.append((int(task.output or 0) - started_ns) / 1e6)
-        await asyncio.sleep(0.02)  # idle again
+        await asyncio.sleep(0.02)  # Let the system become idle again.
     return median(found)
 
 
 async def _count_commits(installation: BenchmarkInstallation) -> int:
-    """Return how many transactions the database has committed, single statements among them."""
+    """Return the number of transactions that the database has committed, including single statements."""
     assert installation.fleet is not None
-    await asyncio.sleep(1.5)  # a server process tells its counts at most once a second
+    await asyncio.sleep(1.5)  # A PostgreSQL backend publishes its statistics at most once per second.
     connection = await asyncpg.connect(installation.fleet.store_url)
     try:
         return int(await connection.fetchval("SELECT sum(xact_commit) FROM pg_stat_database"))
@@ -122,11 +126,11 @@ def _get_cpu_s(installation: BenchmarkInstallation) -> dict[str, float]:
 
 
 async def wait_for_even_shards(installation: BenchmarkInstallation, number: int) -> None:
-    """Wait until so many schedulers own the shards evenly."""
+    """Wait until the shards are evenly distributed over `number` schedulers."""
 
     def even(rows: Sequence[ShardRow]) -> bool:
         owners = Counter(row.owner for row in rows)
         return len(owners) == number and max(owners.values()) - min(owners.values()) <= 1
 
     await wait_until(lambda: installation.store.read(lambda tx: tx.shards.list_all()), even, timeout_s=120)
-    await asyncio.sleep(3)  # the first second of a session is none like the others
+    await asyncio.sleep(3)  # The first second after a scheduler acquires its shards is not representative.

@@ -1,6 +1,7 @@
-"""Runs submitted at a pace, whatever becomes of them: an open loop, which shows delays that a closed one hides.
+"""An open-loop load generator, which submits runs at a fixed rate regardless of how fast they finish.
 
-When calls started, as the worker wrote it down: a line for each start in one file, read from where it was left.
+An open loop reveals delays that a closed loop hides. The worker appends one line to a file for each call that starts,
+and `StartDelayLog` reads the new lines from that file.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from warrener.messages.submissions import RunSubmission
 
 
 class StartDelayLog:
-    """The delays between being asked for and starting, of calls of `bench.held`."""
+    """Reads the delays from submission to start that the calls of `bench.held` log."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -24,7 +25,7 @@ class StartDelayLog:
         self._read_bytes = 0
 
     def read_new_delays_s(self) -> list[float]:
-        """Return the delays, in seconds, of the starts since the last time."""
+        """Return the delays, in seconds, of the calls that have started since the last read."""
         with self.path.open("rb") as file:
             file.seek(self._read_bytes)
             text = file.read()
@@ -38,7 +39,7 @@ _INTERVAL_S = 0.05
 
 
 class OpenLoopSubmitter:
-    """Submits runs of `held` calls, which note their start and then wait; each knows when it was asked for."""
+    """Submits runs of `bench.held` calls, which log their submission time and start time, and then sleep."""
 
     def __init__(
         self, installation: BenchmarkInstallation, starts: StartDelayLog, name: str, *, tasks_per_run: int
@@ -56,7 +57,7 @@ class OpenLoopSubmitter:
         self._numbers = itertools.count()
 
     async def submit_run(self, seconds: float) -> None:
-        """Submit one run now, of calls that take so long; returns when it is accepted."""
+        """Submit one run of calls that each take `seconds`, and wait until it is accepted."""
         params = {"asked_ns": time.monotonic_ns(), "starts": str(self._starts.path), "seconds": seconds}
         request = RunSubmission(key=f"{self._name}-{next(self._numbers)}", params=params)
         (answer,) = await self._installation.client.submit(self._workflow, [request])
@@ -64,7 +65,7 @@ class OpenLoopSubmitter:
             raise SystemExit("\n".join(answer.problems))
 
     async def submit_at_rate(self, per_second: float, seconds: float, get_duration_s: Callable[[], float]) -> int:
-        """Submit so many calls per second; return their number when the last run is accepted."""
+        """Submit `per_second` calls per second for `seconds`. Return their number once the last run is accepted."""
         begun, sent = time.perf_counter(), 0
         async with asyncio.TaskGroup() as group:
             while (elapsed := time.perf_counter() - begun) < seconds:

@@ -1,4 +1,4 @@
-"""The measure `place`: the rules of placement by themselves."""
+"""The `place` benchmark, which times the placement algorithms in isolation."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ _REQUIREMENTS = (
 
 
 def measure_placement(tasks: int) -> dict[str, object]:
-    """Return the figures of the median one of five seeded cases."""
-    set_gc_thresholds()  # as schedulers do
-    _time_placement(*_generate_case(Random(0), _CLASSES))  # the solver is imported
+    """Run five seeded cases, and return the metrics of the one with the median time."""
+    set_gc_thresholds()  # Use the same garbage collector settings as the scheduler.
+    _time_placement(*_generate_case(Random(0), _CLASSES))  # Warm up, which imports the solver.
     found = sorted(
         (_time_placement(*_generate_case(Random(seed), tasks)) for seed in range(5)), key=itemgetter("seconds")
     )

@@ -1,4 +1,4 @@
-"""More and more calls per second, until their start is delayed for too long."""
+"""The `ramp` benchmark, which raises the rate of calls until their start delay becomes too long."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _TASKS_PER_RUN = 100
 
 
 async def ramp(installation: BenchmarkInstallation, _tasks: int, seconds: float) -> dict[str, object]:
-    """500 more calls per second every --step-seconds (30), until their start is delayed by more than 2 s (p99)."""
+    """Add 500 calls per second every `--step-seconds` (default 30) until the p99 start delay exceeds 2 s."""
     steps: list[dict[str, float]] = []
     with TemporaryDirectory(prefix="warrener-starts-") as directory:
         starts = StartDelayLog(Path(directory) / "starts")
@@ -32,7 +32,7 @@ async def ramp(installation: BenchmarkInstallation, _tasks: int, seconds: float)
                 elapsed_s = time.perf_counter() - begun
                 delays_s = starts.read_new_delays_s() or [elapsed_s]
             finally:
-                requester.cancel()  # what is not accepted by now is late
+                requester.cancel()  # Runs that have not been accepted by now are late.
                 await asyncio.wait([requester])
             step = {
                 "asked_per_s": rate,

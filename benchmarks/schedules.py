@@ -1,4 +1,4 @@
-"""Many schedules on one scheduler."""
+"""Benchmarks for very many schedules on one scheduler."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ _DEPLOY_DURATION = timedelta(milliseconds=4)
 
 
 async def schedules(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Schedules by the minute, of one call each: how late they start, spread over the minute and all at once."""
+    """Measure how late per-minute schedules of one call start, both spread over the minute and all due at once."""
     return await _measure_lateness(installation, tasks, "spread", jitter_s=60) | await _measure_lateness(
         installation, tasks, "together", jitter_s=0
     )
 
 
 async def dailies(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Daily schedules with one definition, 850 of which are due each second for 20 s; a scheduler starts among them."""
+    """Measure startup and lateness with many daily schedules of one workflow, 850 of them due per second for 20 s."""
     now, due = datetime.now(UTC), min(tasks, _DUE_PER_S * _BUSY_S)
     await _write_dailies(installation, "quiet", tasks - due, now + timedelta(hours=12))
     start_s = time.perf_counter()
@@ -73,7 +73,7 @@ async def dailies(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
 async def _write_dailies(
     installation: BenchmarkInstallation, name: str, number: int, about: datetime
 ) -> dict[str, datetime]:
-    """Write schedules as a scheduler leaves them after its first look; return when each is due."""
+    """Insert schedules in the state that a scheduler leaves after first loading them, and return their due times."""
     now, logical = datetime.now(UTC), about.replace(second=0, microsecond=0)
     template = make_call_workflow("noop", 1) | {
         "schedule": {"cron": f"{logical.minute} {logical.hour} * * *", "jitter": _BUSY_S}
@@ -91,7 +91,8 @@ async def _write_dailies(
             for one in some
         ]
         for table, given in ((tables.deployed, versions), (tables.schedules, rows)):
-            tx._connection.execute(table.insert(), given)  # noqa: SLF001 - one by one they would take an hour
+            # Inserting the rows one by one would take an hour.
+            tx._connection.execute(table.insert(), given)  # noqa: SLF001
 
     for first in range(0, number, 5_000):
         await installation.store.transact(partial(write, names[first : first + 5_000]))
@@ -101,7 +102,7 @@ async def _write_dailies(
 async def _measure_lateness(
     installation: BenchmarkInstallation, number: int, mode: str, *, jitter_s: int
 ) -> dict[str, float]:
-    """Measure the second of two minutes: in the first one, the scheduler reads each definition."""
+    """Measure the second of two minutes, because in the first one the scheduler has to load each definition."""
     first = (datetime.now(UTC) + number * _DEPLOY_DURATION + _MINUTE).replace(second=0, microsecond=0)
     ends = {"from": first.isoformat(), "until": (first + 2 * _MINUTE).isoformat()}
     template = make_call_workflow("noop", 1) | {"schedule": {"cron": "* * * * *", "jitter": jitter_s, **ends}}

@@ -1,4 +1,4 @@
-"""Many jobs at one site: what a worker asks of a real Slurm, and what it costs itself."""
+"""The `site` benchmark: the load that a worker with many jobs puts on a real Slurm, and its own resource use."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ _RELEASED: Final = 1000
 _RPC_COUNT_PATTERN: Final = re.compile(
     r"(REQUEST_(?:JOB_INFO|JOB_USER_INFO|PARTITION_INFO|FED_INFO|SUBMIT|KILL)\w*)\s.*count:(\d+)"
 )
-"""The requests of users' commands, in the words of `sdiag`; nodes have their own."""
+"""Matches the counts in the output of `sdiag` for the RPCs of user commands, but not for those of nodes."""
 
 
 class _SlurmWorker:
-    """A worker's part that performs jobs, on a Slurm of its own."""
+    """The job executor of a worker, connected to a private Slurm cluster."""
 
     def __init__(self, place: TargetFactory, target: Target) -> None:
         settings = place.settings
@@ -54,7 +54,7 @@ class _SlurmWorker:
         self.assignments: list[Assignment] = []
 
     async def run_job(self, *argv: str) -> str:
-        """Perform a job, and return how it ended."""
+        """Run a job, and return its outcome."""
         dispatch = Dispatch(
             run=self._run, n=len(self.assignments), attempt=1, task_name="t", workflow="w", task_kind=TaskKind.JOB,
             body={"argv": argv},
@@ -73,7 +73,7 @@ class _SlurmWorker:
 
 
 async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any]:
-    """Many jobs at a time by a real Slurm, most of them held: requests to its controller, memory and CPU time."""
+    """Measure controller requests, memory and CPU time with many concurrent jobs on Slurm, most of them held."""
     directory.chmod(0o755)
     slurm = SlurmServer(directory, cpus=64, extra_config={"MaxJobCount": 2 * tasks + 1000})
     sshd = SshServer(directory / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
@@ -100,7 +100,7 @@ async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any
 
 
 async def _measure_idle(directory: Path, worker: _SlurmWorker) -> Mapping[str, float]:
-    """Measure jobs on an idle site: until they start, and from their end until it is known."""
+    """Measure on an idle site how long a job takes to start, and how long the worker takes to notice its end."""
     times = directory / "times"
     starts_s, ends_s = [], []
     for _ in range(_IDLE_SAMPLES):
@@ -152,19 +152,19 @@ async def _measure_under_load(
 
 
 def _count_rpcs(slurm: SlurmServer) -> Counter[str]:
-    """Return how often the controller was asked for each thing."""
+    """Return the number of requests of each type that the controller has received."""
     return Counter({found[1]: int(found[2]) for found in _RPC_COUNT_PATTERN.finditer(slurm.run("sdiag"))})
 
 
 async def _count_jobs(slurm: SlurmServer) -> int:
-    """Return after a moment how many jobs Slurm has; by `sdiag`, which is cheap."""
+    """Wait briefly, and return the number of pending and running jobs. This uses `sdiag`, which is cheap."""
     await asyncio.sleep(2)
     output = await asyncio.to_thread(slurm.run, "sdiag")
     return sum(map(int, re.findall(r"Jobs (?:pending|running):\s*(\d+)", output)))
 
 
 def _release_arrays(slurm: SlurmServer, minimum: int) -> int:
-    """Let some arrays begin; return how many jobs they have."""
+    """Release held job arrays with at least `minimum` jobs in total, and return the number of jobs released."""
     released = 0
     for array, size in Counter(slurm.run("squeue", "-h", "-r", "-o", "%F").split()).most_common():
         if released < minimum:
@@ -174,11 +174,11 @@ def _release_arrays(slurm: SlurmServer, minimum: int) -> int:
 
 
 def _list_remote_pids(sshd: SshServer) -> list[int]:
-    """Return the processes of ours that run behind SSH."""
+    """Return the IDs of Warrener's processes on the remote side of the SSH connection."""
     python = Path(sys.executable).resolve()
     return [pid for pid in list_descendants(sshd.process.pid) if Path(f"/proc/{pid}/exe").resolve() == python]
 
 
 def _get_cpu_s(remote_pids: Sequence[int]) -> float:
-    """Return the CPU time of this process, of those behind SSH, and of the commands that they have run."""
+    """Return the CPU time of this process, of the remote processes, and of the commands that they have run."""
     return sum(get_cpu_s(pid) + get_children_cpu_s(pid) for pid in (os.getpid(), *remote_pids))

@@ -1,7 +1,8 @@
-"""A long, calm load, and what grows under it: the memory of programs, their files and threads, folders, the database.
+"""The `soak` benchmark: the growth of memory, open files, threads, directories and the database under a long load.
 
-Runs come one by one through the gateway, at a steady rate; each tenth is a job, the others are calls. What is finished
-leaves the store after some minutes, so that nothing has a reason to grow for ever, but for the archive.
+Runs are submitted one at a time through the gateway, at a moderate and steady rate. Every tenth run is a job, and the
+others are calls. Finished runs leave the store after a few minutes, so nothing except the archive should grow without
+bound.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _SAMPLES = 240
 _ROOT = str(Path(__file__).parents[1])
 _SETTINGS = {
     "WARRENER_SLOTS": "8",
-    "WARRENER_LOAD_THROTTLE": "false",  # a soak is about what is kept, not about speed
+    "WARRENER_LOAD_THROTTLE": "false",  # A soak test measures resource growth, and not speed.
     "WARRENER_RUN_RETENTION": "5m",
     "WARRENER_RUN_DIR_RETENTION": "2m",
     "PYTHONPATH": os.pathsep.join(filter(None, (_ROOT, os.environ.get("PYTHONPATH")))),
@@ -44,14 +45,14 @@ _JOB = {"workflow": "soak-job", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 
 @dataclass(frozen=True, slots=True)
 class SoakInstallation:
-    """A deployment whose programs are processes of their own; `store_url` is that of PostgreSQL, or empty."""
+    """An installation that runs in separate processes. `store_url` is its PostgreSQL URL, or empty for SQLite."""
 
     state: Path
     pids: Mapping[str, int]
     store_url: str = ""
 
     async def get_sizes(self) -> dict[str, float]:
-        """Return everything that could grow, each with its unit."""
+        """Return every quantity that could grow, with the unit in its name."""
         sizes: dict[str, float] = {}
         for name, pid in self.pids.items():
             sizes[f"{name}_rss_mib"] = get_rss_mib(pid)
@@ -71,7 +72,7 @@ class SoakInstallation:
 
 @dataclass(slots=True)
 class GrowthSamples:
-    """The figures that were seen over time."""
+    """A time series for each sampled quantity."""
 
     series: dict[str, list[tuple[float, float]]] = field(default_factory=dict)
 
@@ -80,7 +81,7 @@ class GrowthSamples:
             self.series.setdefault(name, []).append((hours, size))
 
     def compute_growth(self) -> dict[str, dict[str, float]]:
-        """Return for each size its last value, and how much an hour adds to it by the last half of the time."""
+        """Return each quantity's last value, and its growth per hour from a regression over the second half."""
         found: dict[str, dict[str, float]] = {}
         for name, samples in self.series.items():
             half = samples[len(samples) // 2 :]
@@ -91,7 +92,7 @@ class GrowthSamples:
 
 
 async def soak(mode: str, directory: Path, minutes: float, rate: float) -> dict[str, Any]:
-    """Submit runs at a steady rate, and return how many there were and what grew."""
+    """Submit runs at a steady rate, and return the number of runs and the growth of each quantity."""
     samples = GrowthSamples()
     async with _start_installation(mode, directory) as installation, asyncio.TaskGroup() as tasks:
         started_s = time.monotonic()
@@ -102,7 +103,7 @@ async def soak(mode: str, directory: Path, minutes: float, rate: float) -> dict[
 
 
 async def _sample_sizes(installation: SoakInstallation, samples: GrowthSamples, every_s: float) -> None:
-    """Look at sizes now and then, and tell of them on standard error, until cancelled."""
+    """Sample the sizes periodically and print them to stderr, until cancelled."""
     started_s = time.monotonic()
     while True:
         await asyncio.sleep(every_s)
@@ -137,7 +138,7 @@ async def _generate_load(state: Path, until_s: float, rate: float) -> tuple[int,
 
 @asynccontextmanager
 async def _start_installation(mode: str, directory: Path) -> AsyncIterator[SoakInstallation]:
-    """Run `warrener up`, or the programs of a fleet, until the gateway has workers for both kinds of runs."""
+    """Start `warrener up` or a fleet, and yield it once the gateway has workers for both kinds of runs."""
     if mode == "embedded":
         state = directory / "state"
         command = [
@@ -181,9 +182,9 @@ def _count_entries(directory: str) -> int:
 
 
 def _get_disk_usage_mib(path: Path) -> float:
-    """Return what a file, or everything below a folder, takes on the disk."""
+    """Return the disk space that a file or a directory tree uses."""
     size = 0
-    with suppress(OSError):  # it went meanwhile
+    with suppress(OSError):  # The file was deleted in the meantime.
         size += path.lstat().st_blocks * 512
     for directory, directories, files in os.walk(path):
         for name in (*directories, *files):

@@ -1,8 +1,8 @@
-"""The measure `overlap`: whether the files of some runs travel while other runs compute.
+"""The `overlap` benchmark: whether the files of some runs are staged while other runs compute.
 
-One slot stages, by SFTP with a private sshd, and one slot runs jobs. A job sleeps for as long as the files of a run
-travel, which is the hardest case: without any overlap the ratio is 2. A slot counts as busy from the start of a task
-to its end, as the store has them.
+One slot stages files over SFTP with a private sshd, and one slot runs jobs. Each job sleeps for as long as staging the
+files of one run takes. That is the hardest case, in which the ratio would be 2 without any overlap. A slot counts as
+busy from the stored start time of a task to its stored end time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _FILE_BYTES: Final = 32_000_000
 
 
 async def overlap(mode: str, directory: Path, runs: int) -> dict[str, float]:
-    """Runs of stage, job, stage on one slot each: the wall time divided by the busy time of the busier slot."""
+    """Run stage-job-stage workflows with one slot per kind, and divide the wall time by the busier slot's busy time."""
     server, remote_dir = SshServer(directory / "sshd", SetEnv=f"HOME={directory}"), directory / "there"
     remote_dir.mkdir()
     (remote_dir / "in").write_bytes(os.urandom(_FILE_BYTES))
@@ -70,7 +70,7 @@ def _make_workflow(url: str, job_s: float) -> dict[str, Any]:
 
 
 async def _get_busy_s(installation: BenchmarkInstallation, runs: Collection[RunId], kind: str) -> float:
-    """Return for how long any task of a kind has run; a moment that two of them share counts once."""
+    """Return the total time during which at least one task of this kind was running."""
     tasks = [task for run in runs for task in await installation.list_tasks(run) if task.kind == kind]
     spans = [(task.started_at, task.finished_at) for task in tasks if task.started_at and task.finished_at]
     busy_s, counted = 0.0, min(spans)[0]

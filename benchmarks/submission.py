@@ -1,4 +1,4 @@
-"""The measure `submit`: runs that come one by one, each of one call that does nothing."""
+"""The `submit` benchmark: runs that are submitted individually, each with one no-op call."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from warrener.messages.submissions import RunSubmission
 from warrener_services.gateway.__main__ import run as gateway
 
 Submit = Callable[[str], Awaitable[RunId]]
-"""Submits one run under a key; returns when it is accepted."""
+"""Submits one run with the given key, and returns its ID once it is accepted."""
 WORKFLOW = make_call_workflow("noop", 1)
 OWNER = "bench"
 
 
 @dataclass(frozen=True, slots=True)
 class SubmitMode:
-    """How runs are submitted: `plain` is one HTTP request for each, by a client that does nothing else."""
+    """How runs are submitted. With `plain`, a minimal client sends one HTTP request per run."""
 
     transport: Literal["rest", "amqp"] = "rest"
     clients: int = 64
@@ -33,10 +33,10 @@ class SubmitMode:
 
 
 async def submit(installation: BenchmarkInstallation, runs: int, mode: SubmitMode) -> dict[str, object]:
-    """Runs of one no-op call each, one by one, from the first submission to the last stored result.
+    """Measure individually submitted runs of one no-op call, from the first submission to the last stored result.
 
-    A client sends its next run once the last one is accepted. `cpu_ms_per_run` is that of all programs and servers but
-    the client; embedded, they are one process.
+    Each client sends its next run once the previous one is accepted. `cpu_ms_per_run` covers all services and servers
+    but not the client, except in embedded mode, where they share one process.
     """
     keys = map("submit-{}".format, range(runs))
     accepted: set[RunId] = set()
@@ -83,7 +83,7 @@ def _get_cpu_s_by_service(installation: BenchmarkInstallation) -> dict[str, floa
 
 @asynccontextmanager
 async def _open_submitters(installation: BenchmarkInstallation, mode: SubmitMode) -> AsyncIterator[list[Submit]]:
-    """Lend what submits for each client."""
+    """Yield one submit function for each client."""
     if mode.transport == "amqp":
         yield [_make_amqp_submitter(installation)] * mode.clients
         return
@@ -98,7 +98,7 @@ async def _open_submitters(installation: BenchmarkInstallation, mode: SubmitMode
 
 @asynccontextmanager
 async def start_gateway(installation: BenchmarkInstallation) -> AsyncIterator[str]:
-    """Run a gateway in the deployment; lend its address once it takes submissions."""
+    """Run a gateway in the installation, and yield its address once it accepts submissions."""
     address = installation.settings.listen_url
     async with AsyncExitStack() as stack:
         if installation.fleet is not None:
@@ -131,7 +131,7 @@ def _make_client_submitter(client: AsyncClient) -> Submit:
 
 @asynccontextmanager
 async def _open_raw_submitter(address: str) -> AsyncIterator[Submit]:
-    """Lend a connection that writes requests and reads answers, and nothing else."""
+    """Yield a submit function that writes HTTP requests directly to a socket, with minimal client overhead."""
     reader, writer = await asyncio.open_unix_connection(address.removeprefix("unix:"))
 
     async def submit_one(key: str) -> RunId:

@@ -1,4 +1,7 @@
-"""The measures. Each returns its figures; the docstring's first line is the help."""
+"""The basic benchmarks, and the table of all benchmarks that run on a `BenchmarkInstallation`.
+
+Each benchmark returns its metrics. The first line of its docstring is its help text.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +27,13 @@ from warrener.core.ids import RunId
 from warrener.messages.submissions import RunSubmission
 
 TASKS_PER_RUN = 100
-"""Tasks in a run of `throughput`: a submission message carries one run."""
+"""The number of tasks in each run of `throughput`. Each submission message carries one run."""
 
 _CONCURRENCY = 20
 
 
 async def throughput(installation: BenchmarkInstallation, tasks: int, name: str = "throughput") -> dict[str, float]:
-    """No-op calls, from the first submission to the last result in the store."""
+    """Measure the throughput of no-op calls, from the first submission to the last stored result."""
     workflow = make_call_workflow("noop", TASKS_PER_RUN)
     runs: set[RunId] = set()
     cpu_s, cpu_by, begun = installation.get_cpu_s(), installation.get_cpu_s_by_service(), time.perf_counter()
@@ -60,7 +63,7 @@ async def throughput(installation: BenchmarkInstallation, tasks: int, name: str 
 
 
 async def watched(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """The throughput with one subscription over all events, against that without."""
+    """Compare the throughput with and without a subscription to all events."""
     await throughput(installation, tasks // 4, "warm")
     plain = (await throughput(installation, tasks))["tasks_per_s"]
     async with subscribe_to_all(installation):
@@ -69,7 +72,7 @@ async def watched(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
 
 
 async def latency(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """One call at a time on an idle system: from submission to start, and to the result in the store."""
+    """Measure the time from submission to start, and to the stored result, of single calls on an idle system."""
     workflow = make_call_workflow("stamp", 1)
     starts_ms: list[float] = []
     results_ms: list[float] = []
@@ -79,7 +82,7 @@ async def latency(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
         results_ms.append((time.monotonic_ns() - started_ns) / 1e6)
         (task,) = await installation.list_tasks(run)
         starts_ms.append((int(task.output or 0) - started_ns) / 1e6)
-        await asyncio.sleep(0.02)  # idle again
+        await asyncio.sleep(0.02)  # Let the system become idle again.
     return {
         "tasks": len(starts_ms),
         "start_p50_ms": _percentile(starts_ms, 50),
@@ -89,7 +92,7 @@ async def latency(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
 
 
 async def chain(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """1,000 calls, each needing the one before."""
+    """Time a chain of 1,000 calls, each of which depends on the previous one."""
     number = min(tasks, 1_000)
     spec = {"function": "bench.noop", "args": {}}
     workflow: dict[str, Any] = {
@@ -100,7 +103,7 @@ async def chain(installation: BenchmarkInstallation, tasks: int) -> dict[str, fl
 
 
 async def fan(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """One call, then 1,000 that need it, then one that needs all of them."""
+    """Time a fan-out from one call to 1,000 calls, and a fan-in to one final call."""
     number = min(tasks, 1_000)
     spec = {"function": "bench.noop", "args": {}}
     middle = [f"t{n}" for n in range(number)]
@@ -116,7 +119,7 @@ async def fan(installation: BenchmarkInstallation, tasks: int) -> dict[str, floa
 
 
 async def items(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """One call, then one for each of 10,000 items, then one that needs them all."""
+    """Time a map over 10,000 items, with one call before it and one after it."""
     number = min(tasks, 10_000)
     spec = {"function": "bench.noop", "args": {}}
     workflow: dict[str, Any] = {
@@ -138,7 +141,7 @@ async def items(installation: BenchmarkInstallation, tasks: int) -> dict[str, fl
 
 
 async def branches(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """200 switches in a row, each with two cases that are joined again."""
+    """Time a sequence of 200 switches, each with two branches that are joined again."""
     number = min(tasks // 4, 200)
     spec = {"function": "bench.noop", "args": {}}
     task_specs: dict[str, Any] = {}
@@ -165,7 +168,7 @@ BENCHMARKS |= {measure.__name__: measure for measure in (dailies, ingest, announ
 
 TimedBenchmark = Callable[[BenchmarkInstallation, int, float], Awaitable[Mapping[str, object]]]
 TIMED_BENCHMARKS: dict[str, TimedBenchmark] = {"facebook": facebook, "ramp": ramp, "steady": steady}
-"""The measures that take a time of one's choice."""
+"""The benchmarks whose duration is set with `--seconds`."""
 
 
 async def _time_s(work: Awaitable[object]) -> float:

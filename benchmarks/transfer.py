@@ -1,4 +1,4 @@
-"""How fast files travel by SFTP, beside OpenSSH's own `sftp`, with a private sshd on this host."""
+"""The `transfer` benchmark: the speed of SFTP transfers compared with OpenSSH's `sftp`, against a local sshd."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SMALL_BYTES: Final = 1_000
 
 
 async def transfer(directory: Path, files: int) -> dict[str, Any]:
-    """MB for a CPU second of one large file by SFTP, beside OpenSSH's sftp; and seconds for many small files."""
+    """Measure SFTP: MB per CPU second for a large file, compared with OpenSSH, and seconds for many small files."""
     server = SshServer(directory / "sshd")
     server.directory.mkdir()
     server.start()
@@ -71,7 +71,7 @@ async def _measure(directory: Path, server: SshServer, files: int) -> dict[str, 
 
 
 async def _time(action: Callable[[], Awaitable[object]]) -> tuple[float, float]:
-    """Return the seconds that something takes, and those of the CPU here and in programs that have ended meanwhile."""
+    """Return the wall time of an action, and the CPU time of this process and of the children that exited meanwhile."""
     since_s, cpu_s = time.perf_counter(), _get_cpu_s()
     await action()
     return time.perf_counter() - since_s, _get_cpu_s() - cpu_s

@@ -1,4 +1,4 @@
-"""How soon an urgent task starts while very many others are waiting and running."""
+"""The `urgent` benchmark: how soon a high-priority task starts while very many others are waiting and running."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _CONCURRENCY = 20
 
 
 async def urgent(installation: BenchmarkInstallation, tasks: int) -> dict[str, object]:
-    """Urgent calls, one after another, behind `--tasks` others (20,000): from submission to start."""
+    """Measure the start delay of high-priority calls behind a backlog of `--tasks` others (default 20,000)."""
     others, workflow = make_call_workflow("noop", TASKS_PER_RUN), make_call_workflow("stamp", 1)
     runs: set[RunId] = set()
 
@@ -31,7 +31,7 @@ async def urgent(installation: BenchmarkInstallation, tasks: int) -> dict[str, o
             runs.add(answer.run)
 
     keys = [f"other-{number}" for number in range(tasks // TASKS_PER_RUN)]
-    with _freeze_worker(installation):  # else most are done before the last is accepted
+    with _freeze_worker(installation):  # Otherwise most tasks would finish before the last run is accepted.
         async with asyncio.TaskGroup() as group:
             for first in range(_CONCURRENCY):
                 group.create_task(submit(keys[first::_CONCURRENCY]))
@@ -64,7 +64,7 @@ async def urgent(installation: BenchmarkInstallation, tasks: int) -> dict[str, o
 
 @contextmanager
 def _freeze_worker(installation: BenchmarkInstallation) -> Iterator[None]:
-    """Let the worker stand still meanwhile, where it is a process of its own."""
+    """Suspend the worker for the duration of the context, if it is a separate process."""
     if installation.fleet is None:
         yield
         return

@@ -1,4 +1,4 @@
-"""How the scheduler fares while very many tasks wait: the curve from a thousand to as many as asked for."""
+"""The `waiting` benchmark: the scheduler's performance as the backlog grows from 1,000 tasks in powers of ten."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.servers.process import list_descendants
 from warrener.messages.submissions import RunSubmission
 
 DISPATCHED_TASKS = 5_000
-"""Tasks of the runs that end at each point of the curve; as many are submitted meanwhile."""
+"""The number of tasks in the runs that must finish at each point of the curve. As many are submitted meanwhile."""
 
 _OTHER_SERVICES = ("gateway", "env_setup", "data_staging", "job_submission")
 _SERVICES = ("scheduler", "bench", *_OTHER_SERVICES)
@@ -26,7 +26,7 @@ _CONCURRENCY = 10
 
 
 async def waiting(installation: BenchmarkInstallation, tasks: int) -> dict[str, object]:
-    """Release rate, CPU, memory and start-up with 1,000 … `--tasks` waiting in the store (needs --on fleet)."""
+    """Measure dispatch rate, CPU, memory and startup with 1,000 to `--tasks` waiting tasks (needs `--on fleet`)."""
     fleet = installation.fleet
     if fleet is None:
         raise SystemExit("waiting fills the store before the scheduler starts: add --on fleet")
@@ -53,7 +53,7 @@ async def waiting(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
 
 
 async def _time_scheduler_start(fleet: LocalInstallation) -> float:
-    """Start the scheduler; return the seconds until it schedules, its interpreter's start included."""
+    """Start the scheduler, and return the seconds until it is scheduling, including the interpreter's startup."""
     before, begun = _count_sessions(fleet), time.perf_counter()
     fleet.restart("scheduler")
     await asyncio.to_thread(fleet.wait_until, "scheduler", lambda: _count_sessions(fleet) > before)
@@ -68,7 +68,7 @@ async def _measure_dispatch(
     installation: BenchmarkInstallation, fleet: LocalInstallation, batch: str
 ) -> dict[str, float]:
     pids = [fleet.pid(name) for name in _SERVICES]
-    await asyncio.sleep(1)  # the workers' heartbeats, which follow the roll call
+    await asyncio.sleep(1)  # Wait for the workers to answer the scheduler's heartbeat request.
     servers = set(list_descendants(os.getpid())) - set(pids)
     while not installation.client.events.empty():
         installation.client.events.get_nowait()
@@ -83,7 +83,8 @@ async def _measure_dispatch(
             done += TASKS_PER_RUN * ((await installation.client.events.get()).state == "succeeded")
     seconds = time.perf_counter() - begun
     used = {"cpu_s": sum(map(get_cpu_s, pids)) - own_s, "servers_cpu_s": sum(map(get_cpu_s, servers)) - servers_s}
-    # More than those of the runs that ended: many runs of the backlog have tasks that wait for others of theirs.
+    # This exceeds the tasks of the finished runs, because many runs of the backlog have finished only some of their
+    # tasks.
     released = await _count_succeeded(fleet) - before
     return {
         "tasks_per_s": round(released / seconds),

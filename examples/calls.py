@@ -1,6 +1,6 @@
-"""Call functions of a worker of your own, as if they were here: one call, one future.
+"""Call the functions of your own worker as if they were local. Each call returns a future.
 
-warrener up --app images       # the module `images` of the README; leave it running
+warrener up --app images       # Serves the module `images` from the README. Leave it running.
 python examples/calls.py
 """
 
@@ -15,10 +15,10 @@ with Client() as client:
 
     paths = [f"meadow-{n}.png" for n in range(100)]
     for made in client.map("images.thumbnail", path=paths, size=repeat(64)):
-        print(made["path"])  # in the order of the paths
+        print(made["path"])  # Results arrive in the order of the paths.
 
     calls = {client.call("images.thumbnail", path=path): path for path in ("a.png", None)}
-    for call in as_completed(calls):  # as they end
+    for call in as_completed(calls):  # Calls are yielded as they finish.
         try:
             print(call.result())
         except TaskFailedError as error:

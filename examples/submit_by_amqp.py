@@ -1,4 +1,4 @@
-"""Submit a run over AMQP and watch it to its end, with nothing of Warrener: aio-pika, JSON and an HMAC."""
+"""Submit a run over AMQP and follow it until it finishes, using only aio-pika, JSON and an HMAC."""
 
 import asyncio
 import hashlib
@@ -15,15 +15,15 @@ WORKFLOW = {"workflow": "hello", "params": {"name": "world"},
 
 
 async def main(secret: bytes) -> None:
-    key = f"hello-{uuid.uuid4()}"  # submit the same key again, and it is the same run
+    key = f"hello-{uuid.uuid4()}"  # Submitting the same key again returns the same run.
     runs = [{"key": key, "params": {"name": "AMQP"}}]
     body = json.dumps({"kind": "submit/1", "owner": "ada", "workflow": WORKFLOW, "runs": runs}).encode()
     signature = hmac.new(secret, body, hashlib.sha256).hexdigest()
     async with await aio_pika.connect(os.environ["WARRENER_BROKER"]) as connection:
-        channel = await connection.channel()  # with publisher confirms
+        channel = await connection.channel()  # Publisher confirms are on by default.
         replies = await channel.declare_queue(f"replies.{uuid.uuid4().hex}", exclusive=True)
         events = await channel.declare_queue(f"events.{uuid.uuid4().hex}", exclusive=True)
-        await events.bind("warrener.events", "runs")  # before submitting, so that nothing is missed
+        await events.bind("warrener.events", "runs")  # Bind before submitting, so that no event is missed.
         submissions = await channel.get_exchange("warrener.reports")
         message = aio_pika.Message(
             body, type="submit/1", message_id=uuid.uuid4().hex, reply_to=replies.name, correlation_id=key,
@@ -31,7 +31,7 @@ async def main(secret: bytes) -> None:
         )  # fmt: skip
         await submissions.publish(message, "submissions", mandatory=True)
         async with replies.iterator(timeout=30) as answers:
-            (result,) = json.loads((await anext(answers)).body)["results"]  # sent after the commit
+            (result,) = json.loads((await anext(answers)).body)["results"]  # Sent after the commit.
         print(result)
         async with events.iterator(timeout=60, no_ack=True) as received:
             async for delivery in received:

@@ -1,7 +1,8 @@
-"""A worker of the app `words` over AMQP, with nothing of Warrener: aio-pika, JSON and an Ed25519 key.
+"""A worker for the app `words` that speaks AMQP directly, using only aio-pika, JSON and an Ed25519 key.
 
-It claims every order, and holds the attempt until its report has a receipt. Its functions take far less than a lease;
-longer ones must also end when no `extensions` come, and heed `stops`.
+It claims every dispatch, and holds each attempt until the scheduler has acknowledged its report with a receipt. Its
+functions take far less time than a lease. A worker with longer functions must also stop them when no lease `extensions`
+arrive, and must obey `stops`.
 """
 
 import asyncio
@@ -32,8 +33,8 @@ def ref(one: dict) -> dict:
 class Worker:
     def __init__(self, channel, key: Ed25519PublicKey) -> None:
         self.channel, self.key, self.seq = channel, key, 0
-        self.held = {}  # attempts that were granted, with their tokens
-        self.asked = {}  # who waits for which answer
+        self.held = {}  # The granted attempts, with their claim tokens.
+        self.asked = {}  # The futures of the requests that await a reply.
 
     async def publish(self, exchange: str, routing_key: str, kind: str, **fields) -> None:
         self.seq += 1
@@ -50,19 +51,19 @@ class Worker:
         )  # fmt: skip
 
     async def ask(self, one: dict, kind: str, **fields) -> dict:
-        """Tell the shard of an attempt, again and again, until it answers."""
+        """Send a request to the shard of an attempt, and repeat it until the scheduler replies."""
         about = (kind, *ref(one).values())
         while True:
             answer = self.asked[about] = asyncio.get_running_loop().create_future()
             await self.publish("warrener.reports", str(shard_of(one["run"])), kind, **fields)
             try:
-                return await asyncio.wait_for(answer, timeout=10)  # it may have come before the broker's confirm
+                return await asyncio.wait_for(answer, timeout=10)  # The reply may precede the publisher confirm.
             except TimeoutError:
                 continue
 
     async def hear(self, message) -> None:
-        """Pass answers on to who waits for them; grants and refusals of an earlier life are none of ours."""
-        reply = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # what is empty is left out
+        """Resolve the pending requests. Ignore grants and refusals for a previous instance of this worker."""
+        reply = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # Empty lists are omitted.
         ours = [*reply["grants"], *reply["refusals"]] if reply["boot"] == ME["boot"] else []
         for kind, answers in (("claims/1", ours), ("reports/1", reply["receipts"])):
             for one in answers:
@@ -71,7 +72,7 @@ class Worker:
         await message.ack()
 
     async def take(self, message) -> None:
-        """Check a bundle of orders, claim each, and do what was granted."""
+        """Verify a batch of dispatches, claim each one, and execute those that are granted."""
         try:
             self.key.verify(bytes.fromhex(message.headers["signature"]), message.body)
         except (KeyError, ValueError, InvalidSignature):
@@ -97,7 +98,7 @@ class Worker:
         try:
             function = FUNCTIONS[call["function"]]
             reported = {"outcome": "succeeded", "output": function(**call.get("args", {}))}
-        except Exception as error:  # noqa: BLE001 - whatever it is, the task has it
+        except Exception as error:  # noqa: BLE001 - Any error fails the task.
             reported = {"outcome": "failed", "cause": "error", "message": f"{type(error).__name__}: {error}"}
         await self.ask(dispatch, "reports/1", reports=[held | reported])
         del self.held[tuple(ref(dispatch).values())]

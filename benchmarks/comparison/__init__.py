@@ -1,6 +1,7 @@
-"""Warrener beside other systems: the same no-op tasks over the same RabbitMQ node, in turns.
+"""Compare Warrener with other task queues by running the same no-op tasks on the same RabbitMQ node, in turns.
 
-`command` is the command, `systems` says what is compared and how it is set, `rounds` runs it, `figures` and `plot` show
-what came out. The rest runs in the environment of the others, which has no Warrener: `driver` submits and measures,
-`tally` counts what workers have done, and each `*_app` is one library's task and its way of submitting.
+`command` is the entry point, `systems` defines the compared systems and their settings, `rounds` runs them, and
+`results` and `plot` format the results. The other modules run in the compared systems' virtual environment, which does
+not include Warrener: `driver` submits and measures, `counters` counts finished tasks, and each `*_app` module defines
+one library's task and submitter.
 """

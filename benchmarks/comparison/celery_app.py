@@ -1,4 +1,4 @@
-"""Celery: the task, and submitting it."""
+"""The no-op task and the submitter for Celery."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def main(args: Sequence[str]) -> int:
 
 
 def _read_results(path: Path) -> tuple[SystemResult, ...]:
-    """Read the lines of JSON in what this command printed."""
+    """Read the results from the JSON lines in earlier output of this command."""
     return tuple(from_json(line) for line in path.read_text().splitlines() if line.startswith("{"))
 
 
@@ -53,13 +53,13 @@ def _measure(options: argparse.Namespace) -> tuple[SystemResult, ...]:
     with (
         tempfile.TemporaryDirectory(prefix="warrener-against-") as directory,
         LocalInstallation(Path(directory), settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
-        asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # the loop that the programs run on
+        asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
         return runner.run(measure_systems(fleet, _select_systems(options.against), extent, _log))
 
 
 def _select_systems(names: Sequence[str]) -> tuple[ComparedSystem, ...]:
-    """Return the systems of these names, or all; Warrener is always among them."""
+    """Return the systems with these names, or all systems if no name is given. Warrener is always included."""
     return tuple(system for system in SYSTEMS if not system.command or not names or system.name in names)
 
 

@@ -1,8 +1,8 @@
-"""The work that workers have done, counted in memory that they share with whoever measures.
+"""Count the tasks that workers have finished, in memory that they share with the driver.
 
-Each worker process has a small file of its own in one folder, mapped into memory: to count costs less than a
-microsecond, needs no connection, and is the same for every library. A task is counted as done when its message has been
-acknowledged, not before. Clocks are monotonic nanoseconds: one clock for all processes of a machine.
+Each worker process has its own small memory-mapped file in one directory. Counting therefore takes less than a
+microsecond, needs no connection, and costs the same for every library. A task counts as done only after its message has
+been acknowledged. Times are in nanoseconds on the monotonic clock, which all processes on a machine share.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _BYTES = 8 * _VALUE_COUNT
 
 
 class CounterWriter:
-    """The part of a worker: says when a task starts, and when it is finished and acknowledged."""
+    """The worker's side, which records when a task starts and when it has finished and been acknowledged."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -44,13 +44,13 @@ class CounterWriter:
             return self._values
 
     def _forget(self) -> None:
-        """Count in a file of its own from now on: this is a child."""
+        """Reset the state after a fork, so that the child process counts in its own file."""
         self._values = None
         self._lock = threading.Lock()
 
 
 class CounterReader:
-    """The part of whoever measures: the sum over all workers."""
+    """The driver's side, which aggregates the counters of all workers."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -69,7 +69,8 @@ class CounterReader:
         return max((values[_LAST_START_NS] for values in self._all()), default=0)
 
     def _all(self) -> list[memoryview]:
-        for name in os.listdir(self._directory):  # noqa: PTH208 - a tenth of the time of iterdir, a thousand times a second
+        # This runs 1,000 times per second, and `iterdir` is ten times slower.
+        for name in os.listdir(self._directory):  # noqa: PTH208
             if name not in self._values and (self._directory / name).stat().st_size == _BYTES:
                 self._values[name] = _map(self._directory / name, create=False)
         return list(self._values.values())

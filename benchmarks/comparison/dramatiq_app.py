@@ -1,4 +1,4 @@
-"""Dramatiq: the task, and submitting it."""
+"""The no-op task and the submitter for Dramatiq."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Submits to one library's workers, and writes what came of it: `python -m benchmarks.comparison.driver celery_app …`.
+"""Submit tasks to one library's workers and write the metrics: `python -m benchmarks.comparison.driver celery_app …`.
 
-Runs in the environment of the others; started beside the workers, of which it knows only the first process.
+The driver runs in the compared systems' virtual environment. It is started alongside the workers, and knows only the ID
+of their parent process.
 """
 
 from __future__ import annotations
@@ -56,14 +57,14 @@ def _summarize_latency(starts_ms: list[float]) -> dict[str, float]:
 def _measure_single_start_ms(counts: CounterReader, submit: Submit) -> float:
     started_ns = time.monotonic_ns()
     _submit_and_wait(counts, submit, 1, poll_interval_s=_FAST_POLL_INTERVAL_S)
-    time.sleep(_IDLE_S)  # idle again
+    time.sleep(_IDLE_S)  # Let the system become idle again.
     return (counts.last_start_ns - started_ns) / 1e6
 
 
 def _submit_and_wait(
     counts: CounterReader, submit: Submit, tasks: int, *, poll_interval_s: float = _POLL_INTERVAL_S
 ) -> None:
-    """Submit, and wait until as many more are done; whoever started this ends it when it takes too long."""
+    """Submit tasks and wait until that many more are done. The parent process kills the driver if this hangs."""
     goal = counts.done + tasks
     submit(tasks)
     while (done := counts.done) < goal:

@@ -1,4 +1,4 @@
-"""The arguments of the programs in the environment of the others: servers, the folder of the tally, and the filler."""
+"""The settings for the compared systems' processes: the server URLs, the counter directory and the message size."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from pathlib import Path
 
 BROKER_URL = os.environ["BENCH_BROKER"]
 RESULTS_URL = os.environ.get("BENCH_RESULTS", "")
-"""Where Celery keeps results, as SQLAlchemy's URL; empty: nowhere."""
+"""The SQLAlchemy URL of Celery's result backend, or an empty string to store no results."""
 
 COUNTER_DIR = Path(os.environ["BENCH_TALLY"])
 BODY_BYTES = 360
 
 
 def make_padding(envelope_bytes: int) -> str:
-    """Return an argument for a task, so that the library's envelope and it make a body of `BODY_BYTES`."""
+    """Return a task argument that pads a message to `BODY_BYTES`, given the size of the library's envelope."""
     return "x" * (BODY_BYTES - envelope_bytes)

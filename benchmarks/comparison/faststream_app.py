@@ -1,4 +1,4 @@
-"""FastStream on RabbitMQ: the task, and submitting it."""
+"""The no-op task and the submitter for FastStream on RabbitMQ."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Draws the medians as bars, in SVG: readable on light and dark pages, at the width of a README."""
+"""Plot the medians as an SVG bar chart that fits the width of a README and works on light and dark pages."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ _PANELS = (
 
 
 def render_svg(rows: Sequence[SystemResult]) -> str:
-    """Return the drawing; rows without figures are left out, and Warrener stands first."""
+    """Return the SVG document. Warrener comes first, and systems without results are omitted."""
     displayed = [(row, row.medians) for row in sorted(rows, key=lambda row: row.system is not WARRENER)]
     drawn = [(row, medians) for row, medians in displayed if medians is not None]
     height = _TOP + _STEP * len(drawn) + _FOOT

@@ -1,4 +1,4 @@
-"""The figures: medians over rounds, ratios to Warrener, the table and the lines of JSON."""
+"""Compute the medians over all rounds and the ratios to Warrener, and format them as a table and as JSON lines."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from benchmarks.comparison.systems import SYSTEMS, WARRENER, ComparedSystem
 
 @dataclass(frozen=True, slots=True)
 class RoundMetrics:
-    """Of one round, or the median over several."""
+    """The metrics of one round, or their medians over several rounds."""
 
     tasks_per_s: float
     cpu_s_per_1000: float
@@ -30,7 +30,7 @@ _DIGITS = {"tasks_per_s": None, "cpu_s_per_1000": 3, "start_p50_ms": 2, "start_p
 
 @dataclass(frozen=True, slots=True)
 class SystemResult:
-    """A system and its rounds from the first on. It has no more of them after a `problem`."""
+    """The results of one system, by round. After a `problem`, the system takes part in no further rounds."""
 
     system: ComparedSystem
     tasks: int
@@ -47,9 +47,9 @@ class SystemResult:
 
 
 def compute_ratio(row: SystemResult, reference: SystemResult, name: str) -> float | None:
-    """Return how often `to`'s figure goes into this row's: the median of the ratios within each round.
+    """Return the median of the per-round ratios of a metric of `row` to the same metric of `reference`.
 
-    Systems are compared within a round because a shared machine is quicker in one minute and slower in the next.
+    Systems are compared within each round, because the speed of a shared machine varies from minute to minute.
     """
     pairs = zip(row.rounds, reference.rounds, strict=False)
     ratios = [getattr(mine, name) / getattr(other, name) for mine, other in pairs if getattr(other, name)]
@@ -57,7 +57,7 @@ def compute_ratio(row: SystemResult, reference: SystemResult, name: str) -> floa
 
 
 def format_table(rows: Sequence[SystemResult]) -> str:
-    """Return the table in Markdown: medians, and beside each its ratio to Warrener's."""
+    """Return a Markdown table of the medians, each with its ratio to Warrener's."""
     reference = _find_warrener(rows)
     lines = [
         "| | keeps | tasks/s | CPU s per 1,000 | start at idle, p50 ms | p99 ms |",
@@ -70,7 +70,7 @@ def format_table(rows: Sequence[SystemResult]) -> str:
 
 
 def to_json(row: SystemResult, rows: Sequence[SystemResult]) -> str:
-    """Return a row as a line of JSON that `from_json` reads."""
+    """Return one system's results as a line of JSON that `from_json` can read."""
     reference, medians = _find_warrener(rows), row.medians
     ratios = {name: compute_ratio(row, reference, name) for name in METRIC_NAMES} if reference else {}
     return json.dumps(
@@ -88,7 +88,7 @@ def to_json(row: SystemResult, rows: Sequence[SystemResult]) -> str:
 
 
 def from_json(line: str) -> SystemResult:
-    """Read what `to_json` wrote."""
+    """Parse a line that `to_json` wrote."""
     data: Mapping[str, object] = json.loads(line)
     systems = {system.name: system for system in SYSTEMS}
     rounds = data["rounds"]
@@ -108,7 +108,8 @@ def _find_warrener(rows: Sequence[SystemResult]) -> SystemResult | None:
 def _format_row(row: SystemResult, reference: SystemResult | None) -> str:
     medians = row.medians
     if medians is None:
-        reason = (row.problem.splitlines() or ["not measured"])[-1].replace("|", "\\|")  # where a traceback says it
+        # A traceback has the error in its last line.
+        reason = (row.problem.splitlines() or ["not measured"])[-1].replace("|", "\\|")
         return f"| {row.system.title} | {row.system.persists} | {reason} | | | |"
     cells = [
         f"{medians.tasks_per_s:,.0f}",

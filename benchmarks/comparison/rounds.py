@@ -1,4 +1,4 @@
-"""Runs the systems in turns: A B C A B C …, each from a fresh start on the same servers, and alone on the machine."""
+"""Run the systems in turns (A B C A B C …), one at a time, each from a fresh start on the same servers."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from tests.support.servers.process import ManagedProcess, ServerError, list_desc
 CHECKOUT = Path(__file__).resolve().parents[2]
 ENVIRONMENT = CHECKOUT / ".warrener" / "peers"
 _ROUND_TIMEOUT_S = 120.0
-"""For one system in one round; beyond it, something hangs."""
+"""The time limit for one system in one round. A system that takes longer is hanging."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunLimits:
-    """How much is measured: at most `rounds`, and no further one that would probably end after `budget_s`."""
+    """The size of the comparison: at most `rounds` rounds, and no round that would probably end after `budget_s`."""
 
     rounds: int
     tasks: int
@@ -36,14 +36,14 @@ class RunLimits:
     budget_s: float
 
     def get_task_count(self, system: ComparedSystem) -> int:
-        """Whole runs of a hundred, as Warrener submits them."""
+        """Return the system's number of tasks per round, as a multiple of the 100 tasks in one of Warrener's runs."""
         return max(100, round(self.tasks * system.share / 100) * 100)
 
 
 async def measure_systems(
     fleet: LocalInstallation, systems: Sequence[ComparedSystem], limits: RunLimits, report: Callable[[str], None]
 ) -> tuple[SystemResult, ...]:
-    """Measure all in turns. One that fails has no further rounds, and the others go on."""
+    """Measure all systems in turns. A system that fails is dropped from later rounds, and the others continue."""
     rows = {system.name: SystemResult(system, limits.get_task_count(system)) for system in systems}
     begun, longest_s = time.monotonic(), 0.0
     for number in range(limits.rounds):
@@ -66,7 +66,7 @@ async def _run_round(fleet: LocalInstallation, row: SystemResult, number: int, l
             metrics = await measure(fleet, row, number, limits)
     except TimeoutError:
         return replace(row, problem=f"not done within {_ROUND_TIMEOUT_S:g} s; its logs were in {fleet.folder}")
-    except (Exception, SystemExit) as problem:  # noqa: BLE001 - whatever ails one of them, the others are measured
+    except (Exception, SystemExit) as problem:  # noqa: BLE001 - The other systems are measured even if one fails.
         return replace(row, problem=str(problem) or repr(problem))
     return replace(row, rounds=(*row.rounds, metrics))
 
@@ -121,7 +121,7 @@ async def _measure_other_system(
 async def _run_driver(
     worker: ManagedProcess, row: SystemResult, limits: RunLimits, directory: Path, env: dict[str, str]
 ) -> None:
-    """Run the driver until it has written its figures."""
+    """Run the driver until it has written its metrics."""
     command = [
         ENVIRONMENT / "bin" / "python", "-m", "benchmarks.comparison.driver", row.system.app, "--tasks", row.tasks,
         "--singles", limits.singles, "--worker", worker.pid, "--figures", directory / "figures",
@@ -143,7 +143,7 @@ def _create_vhost_and_database(fleet: LocalInstallation) -> tuple[str, str]:
 
 
 def _stop_process_tree(process: ManagedProcess) -> None:
-    """End a process, and any child that it leaves behind."""
+    """Stop a process, and kill any descendants that it leaves behind."""
     children = list_descendants(process.pid)
     process.stop(grace_s=10.0)
     for pid in children:

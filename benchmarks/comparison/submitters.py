@@ -1,4 +1,4 @@
-"""Submitting many tasks with several confirms in flight, by coroutines or by threads."""
+"""Submit many tasks with several publisher confirms in flight, using either coroutines or threads."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from itertools import repeat
 import uvloop
 
 Submit = Callable[[int], None]
-"""Submit this many tasks; return when the broker has confirmed all of them."""
+"""Submits the given number of tasks, and returns when the broker has confirmed all of them."""
 
 
 @contextmanager
@@ -21,7 +21,7 @@ def open_async_submitter(
     stop: Callable[[], Awaitable[object]],
     concurrency: int,
 ) -> Iterator[Submit]:
-    """Send with up to this many confirms in flight, on the quickest loop there is."""
+    """Yield a submitter that keeps up to `concurrency` confirms in flight, on uvloop as the fastest event loop."""
 
     async def some(turns: Iterator[None]) -> None:
         for _ in turns:
@@ -43,7 +43,7 @@ def open_async_submitter(
 
 @contextmanager
 def open_threaded_submitter(send: Callable[[], object], threads: int) -> Iterator[Submit]:
-    """Send from several threads, each waiting for its own confirms: what a synchronous library can do."""
+    """Yield a submitter for a synchronous library. It uses several threads, each waiting for its own confirms."""
 
     def some(number: int) -> None:
         for _ in range(number):

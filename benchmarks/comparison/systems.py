@@ -1,4 +1,4 @@
-"""The systems that are compared, and their settings: the best fair configuration on two cores."""
+"""The compared systems, each with the best fair configuration that was found for two cores."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from dataclasses import dataclass, replace
 
 @dataclass(frozen=True, slots=True)
 class ComparedSystem:
-    """One row of the table. Without a `command` it is Warrener.
+    """One system, which is one row of the table.
 
-    `persists_label` is a short text for the plot. `command` starts the workers; its first item is a program in the
-    environment of the compared systems. `share` scales the number of tasks in a round, so that a slow system takes
-    about as long as a fast one.
+    Attributes:
+        persists_label: A short version of `persists` for the plot.
+        command: The command that starts the workers, or nothing for Warrener. Its first item is an executable in the
+            compared systems' virtual environment.
+        share: Scales the number of tasks in a round, so that a slow system takes about as long as a fast one.
     """
 
     name: str

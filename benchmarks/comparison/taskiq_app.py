@@ -1,4 +1,4 @@
-"""Taskiq on aio-pika: the task, and submitting it."""
+"""The no-op task and the submitter for Taskiq on aio-pika."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ counter = CounterWriter(COUNTER_DIR)
 
 
 class CountingMiddleware(TaskiqMiddleware):
-    """Counts a message after its acknowledgement, which comes before this with `--ack-type when_executed`."""
+    """Counts a message in `post_save`, which follows the acknowledgement with `--ack-type when_executed`."""
 
     def post_save(self, _message: TaskiqMessage, _result: TaskiqResult[Any]) -> None:
         counter.done()

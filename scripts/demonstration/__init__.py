@@ -1,1 +1,1 @@
-"""The demonstration: Seattle's weather, from a table to a picture."""
+"""The demo, which turns a table of Seattle's weather into a plot."""

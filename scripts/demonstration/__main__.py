@@ -1,4 +1,4 @@
-"""Bring a deployment up, submit the example as a person would, and say where the results are."""
+"""Start an installation, submit the example workflow as a user would, and print where the results are."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def _run_example(settings: Mapping[str, str]) -> int:
     environ = {**os.environ, **settings}
     print(f"\n$ warrener submit {EXAMPLE.relative_to(CHECKOUT)} --watch", flush=True)
     code = subprocess.run([*WARRENER, "submit", str(EXAMPLE), "--watch"], env=environ, check=False).returncode
-    print("\n$ warrener workers", flush=True)  # by now they were heard
+    print("\n$ warrener workers", flush=True)  # By now, the workers' heartbeats have arrived.
     subprocess.run([*WARRENER, "workers"], env=environ, check=False)
     return code
 
 
 @contextmanager
 def _start_embedded(demo_dir: Path, more: Mapping[str, str] | None = None) -> Iterator[Mapping[str, str]]:
-    """Run `warrener up`, everything in one process, with more settings."""
+    """Run `warrener up`, with all services in one process. `more` holds additional settings."""
     with tempfile.TemporaryDirectory(prefix="warrener-demo-") as state:
         settings = {
             "WARRENER_STATE": state,
@@ -74,11 +74,11 @@ def _start_embedded(demo_dir: Path, more: Mapping[str, str] | None = None) -> It
 
 @contextmanager
 def _start_with_slurm(demo_dir: Path) -> Iterator[Mapping[str, str]]:
-    """Run `warrener up` with jobs by Slurm, and show them there at the end."""
+    """Run `warrener up` with its jobs on a private Slurm cluster, and list them with `squeue` at the end."""
     from tests.support.servers.slurm import SlurmServer
 
     with tempfile.TemporaryDirectory(prefix="warrener-slurm-") as directory:
-        Path(directory).chmod(0o755)  # the nodes' jobs may belong to others
+        Path(directory).chmod(0o755)  # Slurm may run jobs as other users.
         slurm = SlurmServer(Path(directory))
         print("Bringing up Slurm, private to this demonstration")
         try:
@@ -92,7 +92,7 @@ def _start_with_slurm(demo_dir: Path) -> Iterator[Mapping[str, str]]:
 
 @contextmanager
 def _start_separate_services(demo_dir: Path) -> Iterator[Mapping[str, str]]:
-    """Run every service as a process of its own, on private servers."""
+    """Run each service as a separate process, on private servers."""
     from tests.support.servers.installation import SERVICES, LocalInstallation
 
     settings = {"WARRENER_STAGE_ROOTS": str(demo_dir), "WARRENER_SITE_ROOT": str(demo_dir / "site")}

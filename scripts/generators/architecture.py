@@ -1,4 +1,4 @@
-"""Generates the layer diagram and the package table in docs/architecture.md from the import contracts."""
+"""Generate the layer diagram and the package table in docs/architecture.md from the import contracts."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "se
 
 
 def get_layers(container: str) -> list[list[str]]:
-    """Return the modules of each layer, the highest first, as the lint contract has them."""
+    """Return the modules of each layer according to the import contract, starting with the highest layer."""
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     (layers,) = (one["layers"] for one in contracts if one["type"] == "layers" and one["containers"] == [container])
     return [re.split(r" [|:] ", layer) for layer in layers]
 
 
 def render_diagram() -> str:
-    """Return one diagram: the services, the layers of the scheduler, and those of the library below them."""
+    """Return one diagram of the services, the scheduler's layers, and the library's layers below them."""
     services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__main__.py").exists())
     lines = ["```mermaid", "flowchart TD", f'    services["{" · ".join(services)}"]']
     for name, container in (("scheduler", "warrener_services.scheduler"), ("library", "warrener")):
@@ -38,7 +38,7 @@ def render_diagram() -> str:
 
 
 def render_package_table() -> str:
-    """Return a row for each module and folder in the library's root, the highest layer first."""
+    """Return a table with a row for each top-level module and package of the library, highest layer first."""
     lines = ["| in `common/warrener/` | what it is |", "|---|---|"]
     for layer in get_layers("warrener"):
         for name in layer:

@@ -1,4 +1,4 @@
-"""Writes the AMQP contract as AsyncAPI 3.0, in docs/asyncapi.yaml, from the message types and the topology."""
+"""Generate docs/asyncapi.yaml, the AMQP contract in AsyncAPI 3.0, from the message types and the topology."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ are said from the side of Warrener's scheduler, gateway and workers: a client se
 
 @dataclass(frozen=True, slots=True)
 class _Route:
-    """Bodies that travel over one exchange by one key, who sends them, and the queue that they reach."""
+    """An exchange and routing key, with the message types that use them, their sender and their queue."""
 
     name: str
     exchange: str
@@ -227,7 +227,7 @@ _ROUTES = (
 
 
 def build_document() -> dict[str, Any]:
-    """Return the whole document."""
+    """Return the complete AsyncAPI document."""
     channels = {route.name: _build_channel(route) for route in _ROUTES}
     channels["replies"] = {
         "description": "The queue that a submission names in `reply_to`, reached through the default exchange.",
@@ -286,13 +286,14 @@ _PARAMETERS = {
 
 
 def _build_queue(route: _Route) -> dict[str, Any]:
-    """Say how the queue is declared; AsyncAPI's binding has no place for its arguments."""
+    """Describe how the queue is declared. AsyncAPI's AMQP binding has no field for queue arguments."""
     name = "reports.{shard}" if route.name == "reports" else route.queue.name
     return {
         "name": name,
         "durable": not route.queue.exclusive,
         "exclusive": route.queue.exclusive,
-        "arguments": dict(topology._build_queue_arguments(route.queue, quorum=False)),  # noqa: SLF001 - the one place that knows
+        # Only this function knows them.
+        "arguments": dict(topology._build_queue_arguments(route.queue, quorum=False)),  # noqa: SLF001
     }
 
 
@@ -349,10 +350,10 @@ def _build_schemas() -> dict[str, Any]:
 
 
 class _NoAliasDumper(yaml.SafeDumper):
-    def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002 - the same value twice is written twice
+    def ignore_aliases(self, data: Any) -> bool:  # noqa: ARG002 - Repeat values instead of using YAML aliases.
         return True
 
 
 def render_page(_current: str) -> str:
-    """Return the file."""
+    """Return the new content of the file."""
     return _HEAD + yaml.dump(build_document(), Dumper=_NoAliasDumper, sort_keys=False, allow_unicode=True, width=118)

@@ -1,4 +1,4 @@
-"""Writes the fields that are not built yet, in docs/workflows.md."""
+"""Generate the list of workflow fields that are not implemented yet, in docs/workflows.md."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _PLACES = {"workflow": "at the top", "task": "in a task or in `defaults`"}
 
 
 def render_unimplemented_fields() -> str:
-    """Return a line for each place of the language."""
+    """Return one list item for each section of a workflow file that has unimplemented fields."""
     return "\n".join(
         f"- {_PLACES.get(place, f'in `{place}`')}: {', '.join(f'`{name}`' for name in fields)}"
         for place, fields in UNSUPPORTED_FIELDS.items()

@@ -1,4 +1,4 @@
-"""Writes the manual page of the command, docs/warrener.1, from the commands and their help."""
+"""Generate the manual page, docs/warrener.1, from the CLI's commands and help texts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SHARED = ("help", "install_completion", "show_completion")
 
 
 def render_page(_current: str) -> str:
-    """Return the page."""
+    """Return the manual page in roff format."""
     top = typer.main.get_command(app)
     lines = [
         ".TH WARRENER 1", ".SH NAME", r"warrener \- a workload manager",
@@ -49,7 +49,7 @@ def _format_parameter(parameter: Any) -> str:
 
 
 def _render_text(text: str | None) -> Iterator[str]:
-    """Yield paragraphs; what is indented stays as it is."""
+    """Yield the roff lines for a text. A text with indented lines keeps its layout."""
     if not text:
         return
     displayed = render(text).plain.strip("\n")
@@ -60,6 +60,6 @@ def _render_text(text: str | None) -> Iterator[str]:
 
 
 def _escape_roff(line: str) -> str:
-    r"""Write a line so that roff takes nothing in it for a request; `\-` can be copied as a hyphen."""
+    r"""Escape a line so that roff reads none of it as a request. `\-` gives a hyphen that can be copied."""
     line = line.replace("\\", r"\e").replace("-", r"\-")
     return rf"\&{line}" if line.startswith((".", "'")) else line

@@ -1,4 +1,4 @@
-"""Writes the table of settings, from the fields and their docstrings."""
+"""Generate the settings reference from the settings' fields and their docstrings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Draws docs/states.md: the moves of tasks and of runs, as diagrams (Mermaid) and tables, and the tables of joins."""
+"""Generate docs/states.md: the transitions of tasks and runs as Mermaid diagrams and tables, and the join tables."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ M = TypeVar("M", bound=StrEnum)
 
 
 def render_diagram(transitions: Mapping[tuple[S, M], S], first: S, final: Collection[S], hidden: Collection[M]) -> str:
-    """Return the diagram; moves between the same two states share an arrow."""
+    """Return a Mermaid state diagram. Transitions between the same two states share an arrow."""
     arrows: defaultdict[tuple[S, S], list[M]] = defaultdict(list)
     for (before, transition), after in transitions.items():
         if transition not in hidden:
@@ -39,14 +39,14 @@ def render_diagram(transitions: Mapping[tuple[S, M], S], first: S, final: Collec
 
 
 def render_table(transitions: Mapping[tuple[S, M], S]) -> str:
-    """Return the rows of a table, as Markdown."""
+    """Return a transition table in Markdown."""
     lines = ["| from | move | to |", "|---|---|---|"]
     lines += [f"| `{before}` | `{transition}` | `{after}` |" for (before, transition), after in transitions.items()]
     return "\n".join(lines)
 
 
 def render_state_sets() -> str:
-    """Return which states belong together."""
+    """Return a list of the named groups of task states."""
     named = {"Final": FINAL_TASK_STATES, "In flight": IN_FLIGHT_STATES, "Held": LEASED_STATES}
     return "\n".join(
         f"- **{name}**: {', '.join(f'`{state}`' for state in TaskState if state in states)}"
@@ -55,7 +55,7 @@ def render_state_sets() -> str:
 
 
 def render_edges() -> str:
-    """Return the verdicts on edges, a row for each condition."""
+    """Return a table with a row for each edge condition, showing which states satisfy, void or break it."""
     lines = ["| condition | satisfied | void | broken |", "|---|---|---|---|"]
     for condition, ends in EDGE_VERDICTS.items():
         named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in EdgeVerdict]
@@ -73,7 +73,7 @@ _DECISION_TEXTS = {
 
 
 def render_joins() -> str:
-    """Return the joins, a row for each."""
+    """Return a table with a row for each join rule."""
     lines = ["| join | at once | when all have ended |", "|---|---|---|"]
     for join, rule in JOIN_RULES.items():
         at_once, later = (

@@ -1,1 +1,1 @@
-"""Chaos: a fleet on several hosts, a load that keeps going, seeded faults, a history of all of it, and its check."""
+"""Chaos tests: run a fleet on virtual hosts under continuous load, inject seeded faults, and check the history."""

@@ -24,7 +24,7 @@ _STANDALONE_CAMPAIGNS = {
     "failover": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),
     "sites": (remote_site.run_campaign, remote_site.DESCRIPTION, remote_site.MINUTES),
 }
-"""The campaigns with a deployment of their own."""
+"""The campaigns that start their own installation instead of using a `CampaignPlan`."""
 
 
 def main() -> int:
@@ -63,7 +63,8 @@ def _run_campaign(options: argparse.Namespace) -> int:
         print(f"chaos: {error}", file=sys.stderr)
         return 2
     for server in ("rabbitmq", "postgresql"):
-        shutil.rmtree(directory / server, ignore_errors=True)  # large, and all that counts is in the history
+        # The servers' data is large, and the history has everything that matters.
+        shutil.rmtree(directory / server, ignore_errors=True)
     return verdict.print_report(directory / "history.jsonl")
 
 

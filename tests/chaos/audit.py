@@ -1,4 +1,4 @@
-"""Looking at the store from outside, and what must be true of it at every moment."""
+"""Inspect the store with plain SQL, and check the invariants that must hold at all times."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ UNION ALL
 SELECT 'task ' || a.run || '/' || a.n || ' has succeeded ' || count(*) || ' times'
   FROM attempts a WHERE a.ended = 'succeed' GROUP BY a.run, a.n HAVING count(*) > 1
 """
-"""Rows that contradict one another; one statement, so all of it is seen at one moment."""
+"""Finds rows that contradict each other. It is a single statement, so that it sees one consistent snapshot."""
 
 
 class DatabaseInspector:
-    """Reads the store; while the store is away, it sees nothing (None) and comes back by itself."""
+    """Queries the store. While the store is unavailable, queries return `None`, and each one tries to reconnect."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -61,7 +61,7 @@ class DatabaseInspector:
         self._lock = asyncio.Lock()
 
     async def fetch_rows(self, sql: str, *values: object) -> list[asyncpg.Record] | None:
-        """Return what a query finds, or None."""
+        """Return the rows of a query, or `None` if the store is unavailable."""
         try:
             async with self._lock, asyncio.timeout(10):
                 if self._connection is None:
@@ -72,30 +72,30 @@ class DatabaseInspector:
             return None
 
     async def close(self) -> None:
-        """Let the connection go, whatever state it is in."""
+        """Close the connection, whatever its state."""
         if self._connection is not None:
             self._connection.terminate()
             self._connection = None
 
     async def count(self, sql: str, *values: object) -> int | None:
-        """Return the one number that a query finds."""
+        """Return the single number that a query selects, or `None` if the store is unavailable."""
         rows = await self.fetch_rows(sql, *values)
         return None if rows is None else int(rows[0][0])
 
     async def wait_for_all_runs(self, within_s: float = math.inf) -> None:
-        """Return when no run is open any more; raises TimeoutError."""
+        """Wait until all runs have finished, or raise `TimeoutError`."""
         open_runs = "SELECT count(*) FROM runs WHERE finished_at IS NULL"
         await wait_until(lambda: self.count(open_runs), lambda count: count == 0, timeout_s=within_s)
 
     async def find_inconsistencies(self) -> list[str]:
-        """Return a sentence for every contradiction; nothing while the store is away."""
+        """Return a description of each inconsistency. The list is empty while the store is unavailable."""
         return [str(row["wrong"]) for row in await self.fetch_rows(INCONSISTENCY_QUERY) or []]
 
 
 async def audit_installation(
     installation: ChaosInstallation, history: HistoryLog, inspector: DatabaseInspector
 ) -> None:
-    """Write down what the store has, what in it is wrong, and what still runs on the hosts."""
+    """Record in the history the stored runs, any inconsistencies, and any job processes that are still running."""
     for row in await inspector.fetch_rows(build_stored_runs_query("r.owner = 'chaos'")) or []:
         stored: dict[str, Any] = json.loads(row["line"])
         history.append("stored", **stored)
@@ -110,7 +110,7 @@ async def audit_installation(
 
 
 async def _find_leaked_processes(installation: ChaosInstallation) -> list[str]:
-    """Return the processes of jobs that do not go away; a runner takes a moment to end."""
+    """Return the job processes that are still running after ten seconds. A runner takes a moment to exit."""
     found: list[str] = []
     for _ in range(20):
         found = await asyncio.to_thread(installation.list_job_processes)
@@ -122,12 +122,12 @@ async def _find_leaked_processes(installation: ChaosInstallation) -> list[str]:
 
 @dataclass(slots=True, kw_only=True)
 class SubmittingCampaign(TrialRecorder):
-    """The trials of a campaign that has a fleet of its own, and submits its runs by itself."""
+    """The base class for campaigns that start their own fleet and submit their own runs."""
 
     key_count: int = 0
 
     async def submit(self, client: AsyncClient, tasks: dict[str, Any], owner: str | None = None, **top: Any) -> str:
-        """Submit a run that has to succeed, and return its id; `top`: further fields of its workflow."""
+        """Submit a run that must succeed, and return its ID. `top` holds additional top-level workflow fields."""
         key = f"run-{self.key_count}"
         self.key_count += 1
         self.history.append("submitted", key=key, expected=["succeeded"])
@@ -137,7 +137,7 @@ class SubmittingCampaign(TrialRecorder):
         return str(run.id)
 
     async def audit(self, fleet: LocalInstallation, end_within_s: float) -> None:
-        """Let all runs end, and write down what the store has."""
+        """Wait for all runs to finish, and record the stored runs in the history."""
         inspector = DatabaseInspector(fleet.store_url)
         try:
             await inspector.wait_for_all_runs(end_within_s)

@@ -1,4 +1,4 @@
-"""One campaign: a deployment, its traffic, the faults that a nemesis makes, and the verdict at the end."""
+"""Run one campaign: start an installation, submit load, inject faults, and check the history."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from tests.support.waiting import wait_until
 
 _POLL_INTERVAL_S = 0.05
 END_TIMEOUT_S = 150.0
-"""How long after the last fault everything may take to end; what is open then is lost."""
+"""How long the runs may take to finish after the last fault. Runs that are still unfinished then count as lost."""
 
 
 @dataclass(frozen=True, slots=True)
 class CampaignOptions:
-    """The options of the command; a plan has defaults for the others."""
+    """The command-line options. The campaign's plan provides defaults for those that are not set."""
 
     seed: int = 1
     trials: int | None = None
@@ -41,7 +41,7 @@ class CampaignOptions:
 
 @dataclass(slots=True)
 class Campaign(TrialRecorder):
-    """The means of a nemesis."""
+    """The state and the helpers that a campaign's fault injector uses."""
 
     options: CampaignOptions
     installation: ChaosInstallation
@@ -51,17 +51,21 @@ class Campaign(TrialRecorder):
     inspector: DatabaseInspector
 
     def get_trial_count(self, full: int, short: int) -> int:
-        """Return how many trials to make."""
+        """Return the number of trials: `--trials` if given, otherwise the default for a full or short run."""
         return self.options.trials or (short if self.options.short else full)
 
     def get_mail_delay_s(self, phrase: str, since_s: float) -> float | None:
-        """Return how long after a moment the first mail with some whole words was handed over."""
+        """Return the seconds from `since_s` to the first email that contains `phrase` as whole words, or `None`."""
         has_them = re.compile(rf"\b{re.escape(phrase)}\b").search
         moments = [line["at"] for line in self.history.mails if line["at"] >= since_s and has_them(line["text"])]
         return min(moments) - since_s if moments else None
 
     async def wait_for_new_work(self, since_s: float, *, kind: str = "", host: str = "") -> float | None:
-        """Wait until work starts that was asked for since a moment, of a kind or of any; on a host: any work."""
+        """Wait for the start of work that was submitted after `since_s`, and return the delay, or `None` on timeout.
+
+        `kind` restricts this to jobs or calls. With `host`, any start on that host counts, whenever the work was
+        submitted.
+        """
 
         def is_new_work(line: HistoryEntry) -> bool:
             if kind and line["kind"] != kind:
@@ -70,11 +74,11 @@ class Campaign(TrialRecorder):
                 return bool(line["host"] == host)
             return self.traffic.get_submitted_s(line["run"]) >= since_s - 1
 
-        within_s = 60 if host else 30  # a host may be in the penalty box, for half a minute at first
+        within_s = 60 if host else 30  # A host may be quarantined, initially for half a minute.
         return await self.wait_for_start(is_new_work, since_s, within_s=within_s)
 
     async def time_until(self, condition: Callable[[], Awaitable[bool]], *, within_s: float) -> float | None:
-        """Wait until something is seen; return how long it took."""
+        """Wait until `condition` is true, and return how long that took, or `None` on timeout."""
         started_s = now_s()
         try:
             await wait_until(condition, timeout_s=within_s)
@@ -83,7 +87,7 @@ class Campaign(TrialRecorder):
         return now_s() - started_s
 
     async def warm_up(self, *kinds: str) -> None:
-        """Wait until every worker (of these kinds) has started something: before that, a fault would hit nothing."""
+        """Wait until every worker of these kinds has started a task. Before that, a fault would have no effect."""
         wanted = {
             (kind, worker_host.name)
             for kind in kinds or ("job", "call")
@@ -99,12 +103,12 @@ class Campaign(TrialRecorder):
 
 @dataclass(frozen=True, slots=True)
 class CampaignPlan:
-    """A kind of campaign: what it breaks, on what, under which traffic (runs per second)."""
+    """The definition of a campaign: its faults, the size of its fleet, and its load (`rate` is in runs per second)."""
 
     inject_faults: Callable[[Campaign], Awaitable[None]]
     description: str
     minutes: float
-    """How long it takes in full on two quiet cores."""
+    """The duration of the full campaign on two idle cores."""
     worker_hosts: int = 4
     short_worker_hosts: int = 3
     scheduler_hosts: int = 2
@@ -114,15 +118,15 @@ class CampaignPlan:
     settings: Mapping[str, str] = field(default_factory=lambda: FAST_SETTINGS)
     short_settings: Mapping[str, str] = field(default_factory=dict)
     prepare: Callable[[Path], None] = lambda _folder: None
-    """Called with the folder before anything starts."""
+    """Called with the campaign's directory before anything starts."""
     get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _folder, _host: {}
     forbids_retries: bool = False
-    """Whether no task may need a second attempt."""
+    """Whether it is a violation if any task needs a second attempt."""
     end_timeout_s: float = END_TIMEOUT_S
 
 
 async def run_campaign(name: str, plan: CampaignPlan, directory: Path, options: CampaignOptions) -> CampaignReport:
-    """Carry a campaign out below a folder, and judge its history."""
+    """Run a campaign in `directory`, and return the report on its history."""
     worker_hosts = plan.short_worker_hosts if options.short else plan.worker_hosts
     settings = {**plan.settings, **(plan.short_settings if options.short else {})}
     installation = ChaosInstallation(

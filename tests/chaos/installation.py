@@ -1,11 +1,13 @@
-"""The deployment that is broken on purpose: a whole fleet, on hosts that can lose their power or their network.
+"""The installation for chaos campaigns: a complete fleet on virtual hosts that can lose power or network.
 
-    servers      RabbitMQ, PostgreSQL
-    head-1, …    a scheduler each; the first also has the gateway and gossip
-    meadow-1, …  a worker of jobs and a worker of calls each
-    and on every head and meadow a Serf agent
+The hosts are:
 
-The driver is on their network too, so it reaches everything that it must observe; the gateway by its Unix socket.
+    servers      RabbitMQ and PostgreSQL.
+    head-1, …    One scheduler each. The first also runs the gateway and the gossip service.
+    meadow-1, …  One job worker and one Python worker each.
+
+Every host except `servers` runs a Serf agent. The driver process is on the same network, so it can reach everything
+that it observes. It reaches the gateway through a Unix socket.
 """
 
 from __future__ import annotations
@@ -36,25 +38,25 @@ FAST_SETTINGS = {
     "WARRENER_DISPATCH_TIMEOUT": "15s",
     "WARRENER_SHARD_LEASE": "4s",
 }
-"""Short times, so that what is lost is placed anew while a campaign looks."""
+"""Short timeouts, so that lost attempts are requeued within the duration of a campaign."""
 
 _MAIL_SETTINGS = {
     "WARRENER_MAIL_SERVERS": f"plain://127.0.0.1:{PORT}",
     "WARRENER_MAIL_TO": "admin@burrow.example",
-    "WARRENER_ALERT_WINDOW": "2s",  # many hosts are lost at once, and each of their mails is waited for
+    "WARRENER_ALERT_WINDOW": "2s",  # Many hosts fail at once, and the campaign waits for the email about each of them.
 }
 _AUXILIARY_SERVICES = ("gossip", "mailbox")
 _WITHOUT_HOST_ENV = ("mailbox",)
-"""The programs whose surroundings stay as they are."""
+"""The processes that do not get the variables from `get_host_env`."""
 
 
 def _get_no_throttle_settings() -> dict[str, str]:
-    """Return what keeps workers from yielding to a load that is not theirs: all hosts share that of the machine."""
+    """Return the settings that disable load throttling, because all virtual hosts see the load of the whole machine."""
     return {"WARRENER_LOAD_THROTTLE": "false"} if "load_throttle" in Settings.model_fields else {}
 
 
 class ChaosInstallation:
-    """The fleet, its hosts, and what can be done to them; all of it blocks."""
+    """The fleet and its hosts, with methods for injecting faults. All methods block."""
 
     def __init__(
         self,
@@ -67,7 +69,7 @@ class ChaosInstallation:
         settings: Mapping[str, str] | None = None,
         get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _directory, _host: {},
     ) -> None:
-        """`surroundings` are more variables for the programs of a host, by this folder and the host's name."""
+        """Prepare the fleet. `get_host_env(directory, host_name)` returns extra variables for a host's processes."""
         self.directory = directory
         self._get_host_env = get_host_env
         self.history = directory / "history.jsonl"
@@ -82,7 +84,7 @@ class ChaosInstallation:
 
     def __enter__(self) -> Self:
         self.directory.mkdir(parents=True, exist_ok=True)
-        self.directory.chmod(0o755)  # PostgreSQL's own user must be able to reach its folder
+        self.directory.chmod(0o755)  # The PostgreSQL user must be able to reach its data directory.
         create_keys(self.keys)
         with ExitStack() as starting:
             self.hosts = starting.enter_context(VirtualNetwork())
@@ -104,7 +106,7 @@ class ChaosInstallation:
 
     @property
     def settings(self) -> Settings:
-        """Those of a client."""
+        """The settings for a client of this installation."""
         return Settings.read(
             state=self.directory, keys=self.keys, listen=f"unix:{self.socket}", broker=self.rabbitmq.url,
             store=self.postgresql.url,
@@ -138,10 +140,10 @@ class ChaosInstallation:
             self.start(f"job-{worker_host.name}", worker_host, "-m", "warrener_services.job_submission")
             self.start(f"call-{worker_host.name}", worker_host, "-m", "tests.support.load.app")
 
-    # ── programs ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Processes ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def start(self, name: str, host: VirtualHost, *args: str, **settings: str) -> None:
-        """Start a Python program on a host, under a name; returns at once."""
+        """Start a named Python process on a host, without waiting for it."""
         own = {
             "PYTHONPATH": _ROOT,
             "WARRENER_STATE": str(self.get_state_dir(host)),
@@ -161,7 +163,7 @@ class ChaosInstallation:
         self.restart(name)
 
     def restart(self, name: str) -> None:
-        """Start a program as it was started before, if it does not run."""
+        """Start a process again with its previous command and environment, unless it is running."""
         if name in self.processes and self.processes[name].running:
             return
         host, command, env = self._commands[name]
@@ -169,44 +171,44 @@ class ChaosInstallation:
         self.processes[name] = ManagedProcess.start(name, command, log=log, env=env, location=host.location)
 
     def kill(self, name: str) -> None:
-        """Kill -9 one program alone: what it started (runners of jobs) lives on, as it would."""
+        """Send SIGKILL to one process only. Its children, such as job runners, survive as in a real crash."""
         process = self.processes[name]
         if process.running:
             os.kill(process.pid, signal.SIGKILL)
             process.reap()
 
     def signal(self, name: str, number: signal.Signals) -> None:
-        """Send a signal to one program alone."""
+        """Send a signal to one process, but not to its children."""
         with suppress(ProcessLookupError):
             os.kill(self.processes[name].pid, number)
 
     def get_state_dir(self, host: VirtualHost) -> Path:
-        """Return the folder of what a host's programs keep."""
+        """Return the state directory of a host's services."""
         return self.directory / "hosts" / host.name
 
     def list_processes_on(self, host: VirtualHost) -> list[str]:
-        """Return all programs that belong to a host, whether they run or not."""
+        """Return the names of all processes that belong to a host, whether or not they are running."""
         return [name for name, (where, _, _) in self._commands.items() if where is host]
 
     def list_services_on(self, host: VirtualHost) -> list[str]:
-        """Return those that work goes through."""
+        """Return the names of the host's processes that handle work, which excludes gossip and the mail server."""
         return [name for name in self.list_processes_on(host) if name not in _AUXILIARY_SERVICES]
 
     @property
     def services(self) -> list[str]:
         return [name for name in self.processes if name not in _AUXILIARY_SERVICES]
 
-    # ── hosts ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Hosts ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def power_off(self, host: VirtualHost) -> None:
-        """End a host as a power cut does: its connections do not say goodbye."""
+        """Stop a host as a power cut would. Its peers are not notified that its connections have closed."""
         host.cut()
         host.power_off()
         for name in self.list_processes_on(host):
             self.processes[name].reap()
 
     def power_on(self, host: VirtualHost) -> None:
-        """Start a host anew, with everything that was on it."""
+        """Restart a host with its Serf agent and all of its processes."""
         host.heal()
         if host.name in self.agents:
             self.agents[host.name].start()
@@ -214,7 +216,7 @@ class ChaosInstallation:
             self.restart(name)
 
     def list_job_processes(self, runs: Iterable[str] = ()) -> list[str]:
-        """Return the processes that belong to jobs (of these runs, or of any) and still run."""
+        """Describe the running processes that belong to the jobs of these runs, or of any run if none is given."""
         wanted, found = {f"WARRENER_RUN={run}".encode() for run in runs}, []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():

@@ -1,6 +1,6 @@
-"""A mail server that writes down what it is handed, and when: enough of RFC 5321 for a program that sends alerts.
+"""A minimal SMTP server that logs each email to the history. It implements enough of RFC 5321 to receive alerts.
 
-It runs on the host of the program that mails, as a relay does: `python -m tests.chaos.smtp_recorder HISTORY`.
+Like a local relay, it runs on the sender's host: `python -m tests.chaos.smtp_recorder HISTORY`.
 """
 
 from __future__ import annotations

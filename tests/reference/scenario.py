@@ -49,7 +49,7 @@ class Attempt:
 
 
 class Scenario:
-    """Everything that happens is drawn from the seed. `log` has the workflows and each action.
+    """One scenario, derived entirely from its seed. `log` lists the workflows and each action.
 
     Attributes:
         ignored: Checks whose violations are only logged, so that one known fault does not hide others.
@@ -84,7 +84,7 @@ class Scenario:
         self._unchecked: list[RunModel] = []
 
     def run(self) -> None:
-        """Play the scenario. Raises ViolationError if a property does not hold."""
+        """Run the scenario, and raise `ViolationError` if a property does not hold."""
         try:
             self.cluster.run_until_complete(self._play)
         except BusyLoopError as error:
@@ -110,7 +110,7 @@ class Scenario:
                     break
                 await self._work(self.rng.choice([0.3, 0.6, 1]))
                 if any(one.run.is_teardown(one.path) for one in self.attempts.values()) and self.rng.random() < 0.4:
-                    break  # teardown is short, and would rarely be disturbed otherwise
+                    break  # Teardown is short, and would rarely be disturbed otherwise.
             await self._perform_random_action()
             await self._check_results()
         self.failure_rate = 0
@@ -133,7 +133,7 @@ class Scenario:
         for name, maximum in generator.LIMITS.items():
             if name in self.log[0]:
                 await self._request("PUT", f"/limits/{name}", {"most": maximum})
-        self.cluster.advance_time(1)  # the scheduler reads the limits once a second
+        self.cluster.advance_time(1)  # The scheduler reads the limits once per second.
         if "schedule" in self.workflow:
             await self._request("POST", "/schedules", {"workflow": self._nest(self.workflow)})
             self._wait(_SCHEDULE_EVERY_S)
@@ -144,7 +144,7 @@ class Scenario:
         return generator.move_into_subworkflows(workflow, self.moved)
 
     async def _finish_runs(self) -> None:
-        """Resume what the operator has paused, and work until every run has ended."""
+        """Resume the paused runs, and finish attempts until every run has ended."""
         idle_s = 0
         for _ in range(_MAX_STEPS):
             for run in [one for one in self.runs.values() if one.id in self.cluster.engine.state.paused]:
@@ -177,7 +177,7 @@ class Scenario:
     # The operator
 
     async def _perform_random_action(self) -> None:
-        """Do one random thing that suits the state of a random run."""
+        """Perform one random action that is appropriate for the state of a random run."""
         rng = self.rng
         run = rng.choice([*self.runs.values()])
         actions: list[tuple[float, Any]] = [(1, self._restart_scheduler), (1, self._let_time_pass)]
@@ -201,7 +201,7 @@ class Scenario:
         await action(run)
 
     async def _request(self, method: str, path: str, body: Any = None) -> Any:
-        """Return the gateway's answer, or None if the state of the run does not allow the request."""
+        """Return the gateway's response, or `None` if the state of the run does not allow the request."""
         logged = {name: value for name, value in (body or {}).items() if name != "workflow"}
         self._note(f"{method} {path} {json.dumps(logged) if logged else ''}")
         response = await self.cluster.request(method, path, body, self._work_during_request)
@@ -282,7 +282,7 @@ class Scenario:
                 self.runs[answer["run"]].awaits_restart = False
 
     async def _rerun(self, run: RunModel) -> None:
-        """Change the external source, and run a part of a run again."""
+        """Change the external source, and rerun a part of a run."""
         rng, tasks = self.rng, self._nest(run.workflow)["tasks"]
         self.source_version += 1
         body: dict[str, Any] = {"cancel": run.state in ACTIVE and rng.random() < 0.7}
@@ -296,7 +296,7 @@ class Scenario:
         await self._send_rerun(run, body)
 
     async def _send_rerun(self, run: RunModel, body: dict[str, Any]) -> Any:
-        """Send a rerun request, and return the answer, or None if it was refused."""
+        """Send a rerun request, and return the response, or `None` if it was refused."""
         was_active, end_count = run.state in ACTIVE, run.end_count
         monitors = [monitor for monitor in self._monitors.values() if monitor.run is run and was_active]
         for monitor in monitors:
@@ -315,7 +315,7 @@ class Scenario:
         return answer
 
     def _forget_source(self, run: RunModel, name: str) -> None:
-        """Expect that a task which is rerun by name reads the source again, also in its sub-workflows."""
+        """Expect a task that is rerun by name to read the source again, including in its sub-workflows."""
         prefix = join_path("", name)
         for path in [*run.source_versions]:
             if path == prefix or path.startswith(f"{prefix}/"):
@@ -349,7 +349,7 @@ class Scenario:
         self._wait(self.rng.choice([1.5, generator.TIMEOUT_S + 1]))
 
     async def _lose_worker(self, _: RunModel) -> None:
-        """Replace a worker. Its attempts disappear without a report; some of them have saved a checkpoint."""
+        """Replace a worker. Its attempts disappear without a report, and some of them have saved a checkpoint."""
         kind = self.rng.choice([*self.attempts.values()]).dispatch.task_kind
         self._note(f"lose the {kind} worker")
         for ref, attempt in [*self.attempts.items()]:
@@ -386,7 +386,7 @@ class Scenario:
         self.cluster.settle(*self._heartbeats())
 
     async def _work(self, share: float) -> None:
-        """Finish about this share of the attempts, and claim the others. A short call reports without a claim."""
+        """Finish about this fraction of the attempts, and claim the others. A short call reports without a claim."""
         ready = [one for one in self.attempts.values() if one.grant or (one.dispatch.token and not one.is_claimed)]
         finishing = [one for one in ready if self.rng.random() < share] or ready[:1]
         self.rng.shuffle(finishing)
@@ -402,7 +402,7 @@ class Scenario:
         self.cluster.settle(*reports, *self._claims(), *self._heartbeats())
 
     def _finish(self, attempt: Attempt) -> MessageBody:
-        """End an attempt, and return its report."""
+        """Finish an attempt, and return its report."""
         dispatch, run, path = attempt.dispatch, attempt.run, attempt.path
         worker, proof = self.workers[dispatch.task_kind], attempt.grant or dispatch
         del self.attempts[dispatch.ref]
@@ -424,7 +424,7 @@ class Scenario:
         return worker.report(proof, output=output)
 
     def _execute(self, attempt: Attempt) -> Any:
-        """Run the program of an attempt. A job with a checkpoint takes its inputs from there, and leaves it behind."""
+        """Run the program of an attempt. A job uses the inputs in its checkpoint, and leaves the checkpoint behind."""
         args, run = get_program_args(attempt.dispatch.body), attempt.run
         saved = self._maybe_save_checkpoint(attempt, 1)
         if saved is not None:
@@ -442,7 +442,7 @@ class Scenario:
             return None
 
     def _maybe_save_checkpoint(self, attempt: Attempt, probability: float = 0.7) -> Any:
-        """Save a job's arguments in the checkpoint directory that the real worker would give it, unless it has some."""
+        """Save a job's arguments in the checkpoint directory that a real worker would use, unless it has some."""
         dispatch = attempt.dispatch
         if not dispatch.body.get("checkpoint") or not attempt.grant or self.rng.random() >= probability:
             return None
@@ -452,7 +452,7 @@ class Scenario:
     # Observation
 
     def _observe(self) -> None:
-        """Take in what the last tick has published, and check it."""
+        """Process and check the messages that the last tick published."""
         cluster = self.cluster
         events, cluster.events = cluster.events, []
         queues = [queue for queue, names, _ in cluster.routes for _ in names]
@@ -472,14 +472,14 @@ class Scenario:
             if dispatch.ref not in self.attempts:
                 self._note(f"    dispatched: {run.name}{path}")
                 self.attempts[dispatch.ref] = Attempt(dispatch, run, path)
-                # A cancel ends the pause of the run that it reaches, whoever sends it, so that its teardown can run.
+                # Any cancellation ends the pause of the run that it reaches, so that the run's teardown can proceed.
                 if not (run.is_paused and run.is_teardown(path) and self._is_cancelling(dispatch.run)):
                     self._check(properties.check_dispatch, run, path)
                 claimed = [one.path for one in self.attempts.values() if one.run is run and one.grant]
                 for monitor in self._list_monitors(dispatch.run):
                     self._check(monitor.handle_dispatch, path, claimed)
         if dispatches:
-            # The scheduler may have given up an attempt that was never claimed. Its claim will be refused.
+            # The scheduler may have abandoned an attempt that was never claimed. Its claim will be refused.
             live = {row.attempt_ref for row in cluster.engine.state.in_flight.values()}
             running = [(one.run, one.path) for ref, one in self.attempts.items() if one.grant or ref in live]
             self._check(properties.check_parallelism, running)
@@ -487,7 +487,7 @@ class Scenario:
             self._check(properties.check_admission, self.runs.values(), self.backfill_parallel)
 
     def _is_cancelling(self, run_id: str) -> bool:
-        """Return whether a run, or one around it, is being cancelled."""
+        """Return whether a run or one of its ancestors is being cancelled."""
         parent = self._parents.get(run_id)
         return self.cluster.get_run(run_id).state == "cancelling" or (
             parent is not None and self._is_cancelling(parent)
@@ -532,7 +532,7 @@ class Scenario:
             self._unchecked.append(run)
 
     def _locate(self, run_id: str) -> tuple[RunModel, str]:
-        """Return the outermost run of a run, and its path in there."""
+        """Return the outermost run that contains a run, and the run's path within it."""
         if run_id not in self._locations:
             row = self.cluster.get_run(run_id)
             if row.parent is not None:
@@ -551,7 +551,7 @@ class Scenario:
         return self._locations[run_id]
 
     def _list_monitors(self, run_id: str) -> list[FinallyMonitor]:
-        """Return the monitors of a run and of the runs around it."""
+        """Return the monitors of a run and of its ancestors."""
         return [
             self._monitors[run_id],
             *(self._list_monitors(self._parents[run_id]) if run_id in self._parents else ()),

@@ -5,5 +5,5 @@ from __future__ import annotations
 from tests.reference.fresh_runs import check_seed
 
 
-def test_disturbed_runs_have_the_results_of_a_fresh_run() -> None:
+def test_disturbed_run_has_same_results_as_fresh_run() -> None:
     assert sum(map(check_seed, range(6))) >= 3, "too few runs have succeeded"

@@ -23,7 +23,7 @@ def test_generated_scenarios_satisfy_all_properties():
     assert "compared succeeded runs" in sample.stdout
 
 
-def test_a_seed_replays_the_same_actions():
+def test_seed_replays_same_actions():
     done = run_python("-m", "reference", "--processes", 1, "--seed", 7, 8, 7)
     _, first, _, again = ("\n" + done.stdout.partition("\nactions: ")[0]).split("\nworkflow: ")
     assert "dispatched" in first

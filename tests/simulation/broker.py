@@ -119,7 +119,7 @@ class SimBroker:
     # ── Network faults ───────────────────────────────────────────────────────────────────────────────────────
 
     def cut(self, back_after_s: float | None) -> None:
-        """Break the connection, which requeues the unacknowledged deliveries. Reconnect after `back_after_s`, if given."""
+        """Break the connection, which requeues unacknowledged deliveries. Reconnect after `back_after_s` if set."""
         if self._connection is None:
             return
         self._server.trace.add(self._process, "cut")

@@ -40,7 +40,7 @@ class RowCorruptor:
         return {run for run, _ in self._before}
 
     def explains_log_event(self, event: Mapping[str, Any]) -> bool:
-        """Return whether a log event is about a corrupted row. A service may still report one shortly after the repair."""
+        """Return whether a log event is about a corrupted row. Such events may continue after the repair."""
         about = ("quarantined database row that cannot be processed", "cannot process database row")
         return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run, _ in self.tasks)
 

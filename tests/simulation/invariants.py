@@ -115,7 +115,7 @@ class InvariantChecker:
         self._runs, self._tasks = runs, tasks
 
     def _detect_reopened_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
-        """Mark as reopened the child runs of retried tasks, and the runs that were revised after `finally` had begun."""
+        """Mark as reopened the child runs of retried tasks, and runs revised after `finally` had begun."""
         closing = {
             task.run
             for task in self._tasks.values()
@@ -220,7 +220,7 @@ class InvariantChecker:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
-        """Load the dependencies of a run. A task that has started is unaffected if a revision changes its dependencies."""
+        """Load the dependencies of a run. A revision of its dependencies does not affect a task that has started."""
         query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
         needs = self._disk.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
@@ -280,7 +280,7 @@ class InvariantChecker:
                 self._check_join(task, edges[task.n], chained.get(task.n))
 
     def _check_maps(self, run: str, own: dict[int, TaskSnapshot]) -> dict[int, range]:
-        """Check that each map ends with its last item and counts its items correctly. Return the item numbers by map."""
+        """Check that each map counts its items correctly and ends with the last. Return the item numbers by map."""
         chained = {n for _, n, condition in self._needs.get(run, ()) if condition == "each"}
         rows = self._disk.connection.execute(_MAPS, (run,)).fetchall()
         for n, first, size, made, ended, failed, is_open in rows:

@@ -178,7 +178,7 @@ class WorkflowSemanticsChecker:
     # ── Dispatches ───────────────────────────────────────────────────────────────────────────────────────────
 
     def check_dispatch(self, dispatch: Dispatch) -> None:
-        """Check that a dispatch has the correct parameter, the correct map item, and the correctly increased timeout."""
+        """Check that a dispatch has the correct parameter, map item and increased timeout."""
         task = self._tasks[dispatch.run, dispatch.n]
         if task.run in self._corrupted:
             return

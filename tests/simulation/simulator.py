@@ -380,7 +380,7 @@ class Simulator:
     # ── Fault injection ──────────────────────────────────────────────────────────────────────────────────────
 
     def _maybe_inject_fault(self, process: SimProcess | None) -> None:
-        """Inject a fault with a small probability after a step. The process that ran the step is the likeliest victim."""
+        """Occasionally inject a fault after a step. The process that ran the step is the likeliest victim."""
         if self.rng.random() >= self.faults.per_step:
             return
         rng = self.rng
@@ -477,7 +477,7 @@ class Simulator:
         self._schedule_restart(service, 0.0)
 
     def _maybe_block(self) -> None:
-        """With a small probability, block the process that has just read the clock, possibly for longer than a lease."""
+        """Occasionally block the process that has just read the clock, possibly for longer than a lease."""
         if self._blocks.random() < self.faults.block and not self.database.in_transaction:
             for_s = self._blocks.choice((2.0, 15.0, 60.0)) * self._blocks.random()
             self.trace.add(CURRENT_PROCESS.get(), "blocks", f"{for_s:.1f} s")

@@ -59,7 +59,7 @@ class TaskSnapshot:
 
     @property
     def has_failed(self) -> bool:
-        """Whether the task makes its run fail, either because it failed itself or because a run that it awaits failed."""
+        """Whether the task makes its run fail, because either the task or a run that it awaits has failed."""
         return self.state in COUNTS_AS_FAILED or (self.state is TaskState.UPSTREAM_FAILED and self.cause == "awaits")
 
     @property

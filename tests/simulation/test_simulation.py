@@ -35,7 +35,7 @@ runpy.run_module("tests.simulation", run_name="__main__")
 def simulate(
     *arguments: object, program: Sequence[str] = ("-m", "tests.simulation")
 ) -> subprocess.CompletedProcess[str]:
-    """Run the simulation as `scripts/simulate` does, with a fixed hash seed so that sets of strings keep their order."""
+    """Run the simulation as `scripts/simulate` does, with a fixed hash seed so that the order of sets is stable."""
     root = Path(__file__).parents[2]
     process = subprocess.Popen(
         [sys.executable, *program, *map(str, arguments)],

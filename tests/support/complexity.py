@@ -16,7 +16,7 @@ MIN_MEASURABLE_S = 0.001
 def is_superlinear(
     work: Callable[[int], object], small: int, large: int, *, min_measurable_s: float = MIN_MEASURABLE_S
 ) -> bool:
-    """Return whether the large input takes over `MAX_TIME_RATIO` times as long as the small one in every measurement."""
+    """Return whether the large input takes over `MAX_TIME_RATIO` times as long as the small one in every try."""
     return all(
         _measure_cpu_s(work, large) > MAX_TIME_RATIO * max(_measure_cpu_s(work, small), min_measurable_s)
         for _ in range(TRIES)

@@ -67,7 +67,7 @@ class JobExecutorHarness:
         return failed.value
 
     async def start_and_abandon(self, script: str, **body) -> Path:
-        """Start a job, abandon it as a stopping worker would, and return the attempt directory. The job keeps running."""
+        """Start a job, leave it running as an exiting worker would, and return the attempt directory."""
         assignment = self.make_assignment(script, **body)
         directory = self.site.attempts_dir / assignment.ref.file_name
         performing = asyncio.create_task(self.executor.execute(assignment))

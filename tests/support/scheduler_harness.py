@@ -137,7 +137,7 @@ _QUEUES = {
 
 
 class FakeWorker:
-    """A worker that the test controls. It records the scheduler's replies in `grants`, `refusals`, `receipts`, `stops`."""
+    """A worker that the test controls. `grants`, `refusals`, `receipts` and `stops` record the replies to it."""
 
     def __init__(
         self,

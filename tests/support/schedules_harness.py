@@ -93,7 +93,7 @@ class SchedulesHarness(SchedulerHarness):
         return [*reversed(self.transact(lambda tx: tx.occurrences.list_history(name, MAX_DATETIME, 100_000)))]
 
     def format_history(self, time_format: str = "%H:%M") -> list[str]:
-        """Format each occurrence as its logical time, followed by the reason if it was skipped, or else by its state."""
+        """Format each occurrence as its logical time and its state, or the reason if it was skipped."""
         return [
             f"{one.logical_time:{time_format}} {one.reason if one.state == 'skipped' else one.state}"
             for one in self.list_occurrences()

@@ -1,1 +1,1 @@
-"""The campaigns, by the part of a fleet that they break."""
+"""The chaos campaigns, grouped by the part of the fleet that they break."""

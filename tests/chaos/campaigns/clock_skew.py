@@ -1,7 +1,7 @@
-"""`clock`: hosts whose clocks are wrong when their programs start, by an hour to two years, and step while these run.
+"""The `clock` campaign: services start with clocks that are off by an hour to two years, and clocks jump later.
 
-Steady clocks stay true, as on a real host. On every second worker host no program is ever ended: whatever is taken from
-such a host was taken because of a clock, and is wrong.
+Monotonic clocks stay correct, as on a real host. On every second worker host, no service is ever killed. If an attempt
+on such a host is requeued, a wrong clock must have caused it, and that is a violation.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FAKETIME = next(iter(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")), None
 _HOUR_S, _DAY_S = 3_600, 86_400
 _OFFSETS_S = (-800 * _DAY_S, -_DAY_S, -_HOUR_S, _HOUR_S, _DAY_S, 800 * _DAY_S)
 LEASE_S = 12
-"""Longer than both schedulers are away when they start anew together. A shorter one ends whatever the clocks say."""
+"""This is longer than the downtime when both schedulers restart together. A shorter lease would expire regardless."""
 _STEPS_S = (*_OFFSETS_S, -LEASE_S - 1, LEASE_S + 1, 0, 0)
 _REQUEUED_QUERY = """
 SELECT run, name, attempt FROM tasks WHERE kind = 'job' AND name <> 'again' AND attempt > 1 AND run IN
@@ -26,7 +26,7 @@ SELECT run, name, attempt FROM tasks WHERE kind = 'job' AND name <> 'again' AND 
 
 
 def get_faketime_env(directory: Path, host: str) -> dict[str, str]:
-    """Return what makes a program believe in its host's clock, which is wrong from the beginning and may step."""
+    """Return the libfaketime variables that give a process its host's clock, which starts out wrong and may jump."""
     if FAKETIME is None:
         raise SystemExit("chaos clock needs libfaketime; as root: apt-get install faketime")
     if not _get_clock_file(directory, host).exists():
@@ -40,7 +40,7 @@ def get_faketime_env(directory: Path, host: str) -> dict[str, str]:
 
 
 async def inject_clock_skew(campaign: Campaign) -> None:
-    """End all programs of some hosts, and start them under another wrong clock; let the clocks of others step."""
+    """Restart all services of some hosts with a different clock offset, and make the clocks of other hosts jump."""
     installation, rng = campaign.installation, campaign.rng
     steady, restarted = (
         installation.worker_hosts[::2],
@@ -79,7 +79,7 @@ async def _restart_services(campaign: Campaign, host: VirtualHost) -> None:
 
 
 async def _check_no_requeues(campaign: Campaign, steady: set[str]) -> None:
-    """Find the attempts that were taken from hosts where nothing was ended."""
+    """Record a violation for each attempt that was requeued from a host on which nothing was killed."""
     campaign.history.poll()
     where = {(line["run"], line["task"], line["attempt"]): line["host"] for line in campaign.history.starts}
     for row in await campaign.inspector.fetch_rows(_REQUEUED_QUERY) or []:

@@ -1,13 +1,13 @@
-"""`duplicates`: no job runs twice, and none is lost, whatever strikes while it is submitted or runs.
+"""The `duplicates` campaign: no job may run twice or be lost, whatever fails while it is submitted or running.
 
-Of 13 trials, ten are calls of `sbatch` that meet a frozen controller, two are kills of a keeper, and one is a cut of
-its SSH connection. A trial counts only if its fault has met a job.
+Out of every 13 trials, ten call `sbatch` while the Slurm controller is frozen, two kill the active worker of a target,
+and one cuts that worker's SSH connection. A trial counts only if its fault affected a job.
 
-Many sites submit into each freeze. They are batch targets in this process, with short waits; one in 50 has the default
-waits, and a Slurm with its own defaults. A batch in doubt is nearly always found, which leaves the locks untried. So
-the campaign submits a copy of every fifth batch.
+Many sites submit during each freeze. They are batch targets in this process with short timeouts, except that one in 50
+has the default timeouts and a Slurm cluster with default settings. An unconfirmed batch is nearly always found later,
+which would leave the locks untested, so the campaign submits a copy of every fifth batch.
 
-Keepers are the real workers of a fleet, two for each site, with Slurm behind SSH.
+The workers that are killed or cut off are the real workers of a fleet, two per site, and reach Slurm over SSH.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _FAST_TIMEOUTS = BatchTimeouts(
 
 
 class _RecordingCommandRunner(LocalCommandRunner):
-    """A way to Slurm that remembers the calls of `sbatch`, and their answers."""
+    """A command runner that records the calls of `sbatch` and their results."""
 
     def __init__(self, env: Mapping[str, str]) -> None:
         super().__init__(env)
@@ -79,7 +79,7 @@ class _RecordingCommandRunner(LocalCommandRunner):
 
 @dataclass(slots=True)
 class _ControllerFreezeCampaign(TrialRecorder):
-    """Submissions that meet a frozen controller. A freeze goes on for one of `lengths_s` after the last of them."""
+    """Submits jobs to a frozen controller. After the last submission, each freeze lasts for one of `lengths_s`."""
 
     slurm: SlurmServer
     rng: Random
@@ -99,7 +99,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
         await asyncio.sleep(length_s)
         self.slurm.controller.thaw()
         ended = await trials
-        try:  # the folders stay until then: a copy that finds none does not try the lock
+        try:  # Keep the directories until the queue is empty. A copy that finds no directory never tries the lock.
             await wait_until(self._list_queued_jobs, lambda jobs: not jobs, timeout_s=_END_TIMEOUT_S)
         except TimeoutError as error:
             self.record_violation(f"jobs are left in Slurm: {error}", "stuck")
@@ -111,7 +111,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
         return (await asyncio.to_thread(self.slurm.run, "squeue", "-h", "-o", "%i")).split()
 
     async def _run_trial(self, channel: _RecordingCommandRunner) -> tuple[BatchTarget, JobHandle] | None:
-        """Let a new site submit one job, and see it to its end."""
+        """Submit one job from a new site, and wait for it to finish."""
         run = RunId(f"{self.rng.getrandbits(64):016x}")
         site = BatchSite(self.slurm.directory / "sites" / run, self.history.path, self.slurm.env, run, (0.0,))
         site.directory.mkdir(parents=True)
@@ -144,10 +144,10 @@ class _ControllerFreezeCampaign(TrialRecorder):
 
 
 class _SubmissionFaultCampaign(FailoverCampaign):
-    """Kills of keepers and cuts of their connections, each aimed at the jobs of a new run."""
+    """Kills active workers and cuts their SSH connections, each time while the jobs of a new run are in progress."""
 
     async def run_at_site(self, site: int, faults: Iterator[str]) -> None:
-        """Make faults at one site until none is left; the sites share them."""
+        """Inject faults at one site until `faults` is exhausted. All sites share that iterator."""
         async with self.group.make_client() as client:
             try:
                 for fault in faults:
@@ -157,7 +157,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
                 self.record_violation(f"{self.group.get_worker_name(site)}: {error}", "stuck")
 
     async def _inject_fault(self, client: AsyncClient, site: int, fault: str) -> bool:
-        """Make one trial; return False if the moment for it has passed."""
+        """Run one trial. Return false if the right moment for the fault was missed."""
         worker_group, site_dir = self.group, self.group.get_remote_dir(site)
         await self.wait_for_standby(site)
         earlier = set(site_dir.glob("batches/wr*"))
@@ -172,7 +172,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
         if not any(
             worker_group.is_standby(n) for n in range(site, worker_group.size, worker_group.sites) if n != active_worker
         ):
-            return False  # the cut before has led to a take-over, so nobody is left for another one
+            return False  # The previous cut caused a failover, so no standby worker is left for another one.
         phase = "running" if any((one / "owner").exists() for one in attempts) else "submitting"
         number = self.begin_trial(fault, f"host-{active_worker}", run=run, phase=phase)
         await (self._kill(site, active_worker) if fault == "keeper_kills" else self._cut(active_worker))
@@ -184,11 +184,11 @@ class _SubmissionFaultCampaign(FailoverCampaign):
         return True
 
     async def wait_for_standby(self, site: int) -> None:
-        """Let a site have a keeper, and a worker that stands by."""
+        """Wait until a site has an active worker and a standby worker."""
         await wait_until(lambda: self._has_standby(site), timeout_s=_END_TIMEOUT_S)
 
     async def _has_standby(self, site: int) -> bool:
-        """Start the workers of a site that have ended; tell whether one stands by beside its keeper."""
+        """Restart the site's workers that have exited, and return whether it has an active and a standby worker."""
         workers = range(site, self.group.size, self.group.sites)
         for n in workers:
             self.group.start(n)
@@ -206,7 +206,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
         self.group.start(active_worker)
 
     async def _cut(self, active_worker: int) -> None:
-        """Break the connection: at once, or after some answers were lost."""
+        """Reset the SSH connection, either immediately or after dropping responses for a moment."""
         channel = self.group.proxies[active_worker]
         channel.cut("back")
         await asyncio.sleep(self.rng.choice((0.0, self.rng.uniform(0, 2))))
@@ -231,14 +231,14 @@ async def _run_failover_faults(directory: Path, history: HistoryLog, rng: Random
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
-    """Carry the campaign out below a folder, and judge its history."""
+    """Run the campaign in `directory`, and return the report on its history."""
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o755)
     history = HistoryLog(directory / "history.jsonl")
     history.append("campaign", name="duplicates", seed=options.seed)
     cuts, begun = math.ceil((options.trials or (13 if options.short else 1300)) / 13), time.monotonic()
     rngs, as_usual = [Random(f"doubles {options.seed} {n}") for n in range(3)], math.ceil(cuts / 5)
-    # With more at a time, a small host cannot launch them within that time-out, and Slurm holds them.
+    # With more concurrent jobs, a small host cannot launch them within the message timeout, and Slurm holds them.
     hasty = SlurmServer(directory / "quick", cpus=12, extra_config={"MessageTimeout": 2, "MinJobAge": 2})
     quick = _ControllerFreezeCampaign(hasty, rngs[0], _FAST_TIMEOUTS, (3.0, 5.0, 2.0, 4.0, 1.0), history=history)
     usual = _ControllerFreezeCampaign(

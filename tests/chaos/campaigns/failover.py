@@ -1,8 +1,8 @@
-"""`failover`: workers of one name take the jobs of an SSH host over from one another.
+"""The `failover` campaign: workers with the same name take over the jobs of an SSH host from each other.
 
-Each worker seems to be on a host of its own: it does not see the processes of the others, and has its own way to the
-jobs. The one that works is killed, frozen, or cut off from the jobs alone. When another one has taken over, the first
-one comes back, and has to end.
+Each worker appears to be on its own host: it cannot see the processes of the others, and it has its own network path to
+the jobs. The active worker is killed, frozen, or cut off from the SSH host only. Once a standby worker has taken over,
+the previous worker is restored and must exit.
 """
 
 from __future__ import annotations
@@ -41,14 +41,16 @@ LEASE_S = 6.0
 _UNSHARE_PREFIX = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
 _PATH = os.pathsep.join(str(Path(__file__).parents[3] / one) for one in ("", "common", "services"))
 _RECONNECT_TIMEOUT_S = 100.0
-"""A worker that was cut off often logs in once a minute. Only then does it learn that it has to stop."""
+"""After repeated disconnections, a worker reconnects only once per minute. Only then does it learn that it must exit.
+"""
 _END_TIMEOUT_S = 120.0
 
 
 class FailoverGroup:
-    """Workers of one name for the jobs of one SSH host, with a scheduler and a gateway.
+    """A scheduler, a gateway, and several workers with the same name that run jobs on one SSH host.
 
-    Several `sites` on that host are targets, each with its own name and folder. Worker n belongs to site n % sites.
+    With several `sites`, each site is a target on that host with its own name and directory. Worker n belongs to site n
+    % sites.
     """
 
     def __init__(self, directory: Path, size: int = 3, slurm: SlurmServer | None = None, sites: int = 1) -> None:
@@ -75,7 +77,8 @@ class FailoverGroup:
             self.fleet.start("scheduler", "gateway")
             for n in range(self.size):
                 self.start(n)
-                starting.callback(self.kill, n)  # `unshare` ignores SIGTERM: a stop would wait for its whole grace
+                # `unshare` ignores SIGTERM, so a graceful stop would take the whole grace period.
+                starting.callback(self.kill, n)
             self._exit = starting.pop_all()
         return self
 
@@ -92,7 +95,7 @@ class FailoverGroup:
         return self.remote_dir if self.sites == 1 else self.remote_dir / self.get_worker_name(n)
 
     def start(self, n: int) -> None:
-        """Start a worker, unless it runs."""
+        """Start worker `n` unless it is already running."""
         name = f"keeper@{n}"
         if self.fleet.was_started(name) and self.fleet.is_running(name):
             return
@@ -105,7 +108,7 @@ class FailoverGroup:
         )  # fmt: skip
 
     def kill(self, n: int, *, wipe_disk: bool = False) -> None:
-        """Kill -9 a worker; `with_its_disk`: what it had kept for itself is gone, too."""
+        """Send SIGKILL to worker `n`. With `wipe_disk`, also delete its spool."""
         self.fleet.kill(f"keeper@{n}")
         if wipe_disk:
             shutil.rmtree(self.fleet.state / "site" / "spool" / self.get_worker_name(n), ignore_errors=True)
@@ -123,7 +126,7 @@ class FailoverGroup:
         return self.fleet.read_log(f"keeper@{n}")
 
     def read_heartbeat(self, site: int = 0) -> dict[str, Any]:
-        """Return the last words of the keeper; empty if there are none."""
+        """Return the last heartbeat that the site's active worker wrote, or an empty dict if there is none."""
         try:
             heartbeat: dict[str, Any] = json.loads((self._get_heartbeat_dir(site) / "alive").read_text())
         except (OSError, ValueError):
@@ -131,7 +134,7 @@ class FailoverGroup:
         return heartbeat
 
     def is_standby(self, n: int) -> bool:
-        """Tell whether a worker has looked at the words of the keeper of late."""
+        """Return whether worker `n` is running and has recently checked the active worker's heartbeat."""
         try:
             checked_s = (self._get_heartbeat_dir(n) / "by" / f"host-{n}").stat().st_mtime
         except OSError:
@@ -139,7 +142,7 @@ class FailoverGroup:
         return not self.has_ended(n) and time.time() - checked_s < LEASE_S / 3
 
     async def wait_for_active_worker(self, site: int = 0, *, excluding: int | None = None) -> int:
-        """Wait until a worker keeps the jobs, another one than this, and return it."""
+        """Wait until a worker other than `excluding` is active, and return its number."""
         heartbeat = await wait_until(
             partial(self.read_heartbeat, site),
             lambda heartbeat: heartbeat.get("host", f"host-{excluding}") != f"host-{excluding}",
@@ -153,15 +156,15 @@ class FailoverGroup:
 
 @dataclass(slots=True)
 class FailoverCampaign(SubmittingCampaign):
-    """The load, the faults and the audit of this campaign."""
+    """Submits the load, injects the faults and audits the results of the `failover` campaign."""
 
     group: FailoverGroup
     rng: Random
     faulted_worker: int | None = None
-    """The worker that the present trial has silenced."""
+    """The worker that the current trial has killed, frozen or cut off."""
 
     async def submit_forever(self) -> None:
-        """Submit runs for ever."""
+        """Submit runs until cancelled."""
         async with self.group.make_client() as client:
             while True:
                 await self.submit(client, self.make_tasks())
@@ -179,7 +182,7 @@ class FailoverCampaign(SubmittingCampaign):
         return {"argv": ["sh", "-c", script], "env": {"HISTORY": str(self.history.path)}}
 
     async def run_trial(self) -> None:
-        """Let the keeper fall silent in some way, and come back when another one has its name."""
+        """Kill, freeze or cut off the active worker, and restore it after another worker has taken over."""
         worker_group, rng = self.group, self.rng
         active_worker = await worker_group.wait_for_active_worker()
         others = set(range(worker_group.size)) - {active_worker}
@@ -210,7 +213,7 @@ class FailoverCampaign(SubmittingCampaign):
         self.end_trial(fault, f"host-{active_worker}", number)
 
     async def run_trials(self, trials: int, end_within_s: float) -> None:
-        """Make so many trials under load, and audit them."""
+        """Run the given number of trials under load, and audit the results."""
         working = asyncio.create_task(self.submit_forever())
         for _ in range(trials):
             await self.run_trial()
@@ -220,7 +223,7 @@ class FailoverCampaign(SubmittingCampaign):
 
 
 def find_repeated_tasks(history: Path) -> list[str]:
-    """Return the tasks that ran in more than one attempt."""
+    """Describe each task that ran in more than one attempt."""
     attempts = defaultdict(set)
     for line in read_entries(history):
         if line["what"] == "start":
@@ -231,7 +234,7 @@ def find_repeated_tasks(history: Path) -> list[str]:
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
-    """Carry the campaign out below a folder, and judge its history."""
+    """Run the campaign in `directory`, and return the report on its history."""
     directory.mkdir(parents=True, exist_ok=True)
     history = HistoryLog(directory / "history.jsonl")
     history.append("campaign", name="failover", seed=options.seed)

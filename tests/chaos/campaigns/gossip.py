@@ -1,4 +1,7 @@
-"""`gossip`: agents freeze, die, are split from one another, and lie; no live attempt may be taken away for that."""
+"""The `gossip` campaign: Serf agents freeze, die or are partitioned, and membership updates are forged.
+
+None of this may cause a live attempt to be requeued.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _STATUS_TIMEOUT_S = 30.0
 
 @dataclass(slots=True)
 class _MembershipObserver:
-    """The messages about members on the broker: how often each was said to fail, lies not counted."""
+    """Follows the membership updates on the broker, and counts each member's failures. It ignores forged updates."""
 
     exchange: aio_pika.abc.AbstractExchange
     status: dict[str, str] = field(default_factory=dict)
@@ -43,7 +46,7 @@ class _MembershipObserver:
 
 
 async def inject_gossip_faults(campaign: Campaign) -> None:
-    """Let members seem to go and come, by every way there is; each of them each time is a flap."""
+    """Make members appear to fail and recover in every possible way. Each flap of one member counts as a trial."""
     faults: list[Callable[[Campaign, _MembershipObserver, list[VirtualHost]], Awaitable[None]]] = [
         _split,
         _freeze,
@@ -71,13 +74,13 @@ async def inject_gossip_faults(campaign: Campaign) -> None:
 
 
 def _get_max_hosts(campaign: Campaign, fault: str) -> int:
-    """Return how many hosts take part: if most agents are away at once, the others do not agree on that."""
+    """Return how many hosts a fault may affect. If a majority of agents is down, the rest cannot agree on that."""
     worker_hosts = len(campaign.installation.worker_hosts)
     return max(1, worker_hosts // 2) if fault in ("freeze", "kill", "split") else worker_hosts
 
 
 async def _split(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
-    """Cut agents off from all others; workers and their broker see nothing of it."""
+    """Partition the agents from all other agents, without affecting the workers' connections to the broker."""
     for host in hosts:
         await asyncio.to_thread(host.block_port, campaign.installation.agents[host.name].port)
     await _wait_for_status(campaign, observer, hosts, "failed")
@@ -105,7 +108,7 @@ async def _kill(campaign: Campaign, observer: _MembershipObserver, hosts: list[V
 
 
 async def _force(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
-    """Have one agent say of members that they left; they object."""
+    """Make one agent force the members to leave. They are alive, so they refute it."""
     agent = campaign.installation.agents[campaign.installation.scheduler_hosts[0].name]
     for host in hosts:
         try:
@@ -121,7 +124,7 @@ async def _force(campaign: Campaign, observer: _MembershipObserver, hosts: list[
 
 
 async def _lie(campaign: Campaign, observer: _MembershipObserver, hosts: list[VirtualHost]) -> None:
-    """Say on the broker that members failed, again and again, as a compromised member of the fleet could."""
+    """Repeatedly publish forged updates that report the members as failed, as a compromised host could."""
     for _ in range(5):
         await observer.publish_forged(
             MembershipUpdate(members=[MemberInfo(name=host.name, status="failed") for host in hosts])
@@ -140,7 +143,7 @@ async def _wait_for_status(
 
 
 async def _track_max_unreachable(campaign: Campaign) -> None:
-    """Watch how many tasks the hint marks; written down when the watch is over, so that it is known to have worked."""
+    """Record the peak number of unreachable tasks when cancelled, to show that the fault had an effect."""
     maximum = 0
     try:
         while True:

@@ -1,4 +1,4 @@
-"""`hosts`: worker hosts lose their power or their network. `freezes`: they stop, and come back too late."""
+"""The `hosts` and `freezes` campaigns: worker hosts lose power or network, or freeze for longer than their leases."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from tests.support.servers.virtual_hosts import VirtualHost
 
 MAX_DETECTION_S, MAX_MAIL_DELAY_S, MAX_REQUEUE_S = 15.0, 20.0, 40.0
 _LEASE_MARGIN_S = 5.0
-"""How much longer than a lease its owner waits."""
+"""How long the scheduler waits after a lease has expired."""
 _STABLE_AFTER_S = 300.0
-"""For so long after a failure, a flapping host is not yet stable."""
+"""How long after its last failure a flapping host is considered stable again."""
 _SPARED_FROM = 6
-"""From this attempt on, a task may end in peace: after ten losses it would fail, as is promised."""
+"""From this attempt on, a task's host is spared. After ten lost attempts, the task would fail as documented."""
 
 
 @dataclass(slots=True)
 class _HostFailure:
-    """A host that is lost, and what it held: (run, task name, attempt)."""
+    """A failed host, and the attempts that it held as (run, task name, attempt)."""
 
     host: VirtualHost
     fault: str
@@ -37,7 +37,7 @@ class _HostFailure:
 
 
 async def inject_host_failures(campaign: Campaign) -> None:
-    """Lose half of the worker hosts at a time: every second by its power, the others by their cable."""
+    """Fail half of the worker hosts at a time, alternating between a power cut and a pulled cable."""
     left = campaign.get_trial_count(20, 2)
     while left > 0:
         victims = await _choose_victims(campaign, min(left, max(1, len(campaign.installation.worker_hosts) // 2)))
@@ -57,7 +57,7 @@ async def inject_host_failures(campaign: Campaign) -> None:
 
 
 async def _wait_for_requeued_work(campaign: Campaign) -> None:
-    """Wait for the work that was placed anew: else it piles up, until half of the hosts have no slots for it."""
+    """Wait for the requeued tasks to finish. Otherwise they pile up until half of the hosts cannot run them all."""
 
     async def has_ended() -> bool:
         again = "SELECT 1 FROM tasks WHERE name = 'long' AND attempt > 1 AND finished_at IS NULL"
@@ -67,7 +67,7 @@ async def _wait_for_requeued_work(campaign: Campaign) -> None:
 
 
 async def _choose_victims(campaign: Campaign, count: int) -> Sequence[VirtualHost]:
-    """Return hosts that hold long work, once enough of them do; none whose work was lost often before."""
+    """Choose hosts that are running long tasks, once enough of them are. Skip hosts whose tasks were lost often."""
     worker_hosts = campaign.installation.worker_hosts
 
     async def busy() -> list[VirtualHost]:
@@ -85,7 +85,7 @@ async def _choose_victims(campaign: Campaign, count: int) -> Sequence[VirtualHos
 async def _wait_for_busy_host(
     campaign: Campaign, busy: Callable[[], Awaitable[list[VirtualHost]]]
 ) -> list[VirtualHost]:
-    """Wait longer: a host that failed often gets no work for a while."""
+    """Wait longer for any busy host, because a host that has failed often gets no work for a while."""
 
     async def anybody() -> bool:
         return bool(await busy())
@@ -96,7 +96,7 @@ async def _wait_for_busy_host(
 
 
 async def _list_attempts_on(campaign: Campaign, host: VirtualHost) -> list[tuple[str, str, int]]:
-    """Return the long attempts that run on a host."""
+    """Return the attempts of long tasks that are running on a host."""
     rows = await campaign.inspector.fetch_rows(
         "SELECT run, name, attempt FROM tasks WHERE state = 'running' AND name = 'long' AND worker = ANY($1::text[])",
         [f"job-{host.name}", f"call-{host.name}"],
@@ -114,7 +114,7 @@ async def _fail_host(campaign: Campaign, loss: _HostFailure) -> None:
 
 
 async def _wait_for_requeues(campaign: Campaign, losses: Sequence[_HostFailure]) -> None:
-    """Look until everything that was held runs elsewhere, or it is too late."""
+    """Poll until every attempt that the failed hosts held has restarted elsewhere, or until the timeout."""
     ends_s = now_s() + MAX_REQUEUE_S + 10
 
     def open_ones() -> bool:
@@ -132,7 +132,8 @@ async def _wait_for_requeues(campaign: Campaign, losses: Sequence[_HostFailure])
 
 
 def _update_failure(campaign: Campaign, loss: _HostFailure, states: dict[tuple[str, str, int], str]) -> None:
-    loss.held = [one for one in loss.held if states.get(one) != "succeeded"]  # it had just ended when the host went
+    # Ignore attempts that finished just as the host failed.
+    loss.held = [one for one in loss.held if states.get(one) != "succeeded"]
     if loss.detected_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in loss.held):
         loss.detected_s = now_s() - loss.at_s
     held = {(run, task): attempt for run, task, attempt in loss.held}
@@ -145,7 +146,7 @@ def _update_failure(campaign: Campaign, loss: _HostFailure, states: dict[tuple[s
 async def _record_results(campaign: Campaign, losses: Sequence[_HostFailure]) -> None:
     for loss in losses:
         limit = MAX_DETECTION_S if campaign.options.serf else None
-        if loss.held:  # the loss is seen in their states
+        if loss.held:  # The failure is detected through the states of the held attempts.
             campaign.record_metric(f"{loss.fault}: known, s", loss.detected_s, target=loss.host.name, limit=limit)
         for run, task, _ in loss.held:
             took_s = loss.requeued_s.get((run, task))
@@ -161,13 +162,13 @@ async def _record_results(campaign: Campaign, losses: Sequence[_HostFailure]) ->
 
 
 def _was_flapping(campaign: Campaign, loss: _HostFailure) -> bool:
-    """Tell whether the admins were told of late that the host comes and goes: then its failures get no mail."""
+    """Return whether the host was recently reported as flapping, in which case its failures cause no email."""
     mailed_s = campaign.get_mail_delay_s(f"flapping: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
     return mailed_s is not None and mailed_s < _STABLE_AFTER_S
 
 
 def _list_surviving_processes(campaign: Campaign, loss: _HostFailure) -> list[str]:
-    """Return the processes of the lost attempts that still run on the lost host."""
+    """Return the processes of requeued attempts that are still running on the failed host."""
     runs = [run for run, task in loss.requeued_s]
     on_host = {str(pid) for pid in loss.host.pids()}
     return (
@@ -183,7 +184,7 @@ async def _restore_host(campaign: Campaign, loss: _HostFailure) -> None:
         await asyncio.to_thread(campaign.installation.power_on, loss.host)
     else:
         await asyncio.to_thread(loss.host.heal)
-    # Other work avoids a host with a strike as long as there is room elsewhere.
+    # Pin a job to the host. Other work avoids a host with a recent failure while other hosts have capacity.
     await campaign.traffic.submit(campaign.load.make_pinned(loss.host.name))
     took_s = await campaign.wait_for_start(lambda line: line["host"] == loss.host.name, back_s, within_s=60)
     campaign.record_metric(f"{loss.fault}: works again, s", took_s, target=loss.host.name)
@@ -193,7 +194,7 @@ async def _restore_host(campaign: Campaign, loss: _HostFailure) -> None:
 
 
 async def inject_freezes(campaign: Campaign) -> None:
-    """Freeze workers, or their whole hosts, until what they held is placed anew; then let them go on."""
+    """Freeze workers or their whole hosts until their attempts are requeued, and then resume them."""
     lease_s = campaign.options.lease_s or 3.0
     left = campaign.get_trial_count(100, 4)
     while left > 0:

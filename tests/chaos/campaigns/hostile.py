@@ -1,6 +1,7 @@
-"""`hostile`: jobs that turn against their worker, and words of a compromised one; nobody else's run may feel it.
+"""The `hostile` campaign: jobs attack their worker, and a compromised worker forges messages.
 
-The hostile jobs are of another owner, so the audit does not ask for their ends; but what they leave behind counts.
+No other user's run may be affected. The hostile jobs have a different owner, so the audit ignores their final states,
+but it does check what they leave behind.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REP
 from warrener.messages.submissions import RunSubmission
 
 _SCRIPT_PREFIX = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
-"""A job finds its runner's folder by the runner itself, and leaves a mark that it did."""
+"""Finds the runner's directory through the runner process, and creates a marker file to show that it succeeded."""
 
 
 def _make_file_replacing_script(put: str) -> str:
-    """Return a script that puts something in the place of all files that a job was told of, or finds."""
+    """Return a script that runs the command `put` to replace every file that the job knows about or can find."""
     files = "* output.json printed.1 stop end.json"
     spoil = f'for file in {files}; do rm -rf "$file"; {put}; done'
     return f'for folder in $own "$(dirname "$WARRENER_OUTPUT")"; do cd -P "$folder" && {spoil}; done; sleep 1'
@@ -44,14 +45,14 @@ _JOBS = {
     "its runner frozen": "kill -STOP $PPID; sleep 5",
 }
 JOBS = {name: _SCRIPT_PREFIX + script for name, script in _JOBS.items()}
-"""The scripts of hostile jobs; `FOUND` in their environment is the path of the mark."""
+"""The scripts of the hostile jobs. The environment variable `FOUND` holds the path of the marker file."""
 _SHARDS = 64
 _FORGED = "0" * 32
 _NOBODY = "0" * 16
 
 
 async def inject_hostile_jobs(campaign: Campaign) -> None:
-    """Let hostile jobs run and forged words travel, while the load goes on."""
+    """Run hostile jobs and send forged messages while the normal load continues."""
     wanted = list(islice(cycle(JOBS), campaign.get_trial_count(66, len(JOBS))))
     marks = campaign.installation.directory / "found"
     marks.mkdir()
@@ -86,7 +87,7 @@ async def _have_all_ended(campaign: Campaign) -> bool:
 
 
 async def _send_forged_messages(campaign: Campaign) -> None:
-    """Say everything that a worker's rights at the broker allow, some hundred times a second."""
+    """Send every kind of message that a worker's broker permissions allow, several hundred times per second."""
     connection = await aio_pika.connect(campaign.installation.rabbitmq.url)
     async with connection:
         channel = await connection.channel(publisher_confirms=True, on_return_raises=False)
@@ -105,7 +106,7 @@ async def _publish(exchanges: dict[str, AbstractExchange], exchange: str, key: s
 
 
 async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes]]:
-    """Return forged words about tasks that run now, of workers that are there, and of some that are not."""
+    """Return forged messages about running tasks, in the names of both real and invented workers."""
     rng = campaign.rng
     running = await campaign.inspector.fetch_rows(
         "SELECT run, n, attempt, shard, worker, boot FROM tasks WHERE state = 'running' AND worker IS NOT NULL LIMIT 8"

@@ -1,4 +1,4 @@
-"""`messages`: everything that travels comes again: at once, in another order, much later, or dated a day ago."""
+"""The `messages` campaign: every message is replayed, whether at once, out of order, much later, or backdated."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _MARK = "chaos"
 _MAX_CAPTURED = 20_000
 _BATCH = 100
 _PAUSE_S = 0.04
-"""2,500 messages a second: more than the load itself makes."""
+"""This gives 2,500 messages per second, which is more than the load itself produces."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class _CapturedMessage:
 
 
 async def replay_messages(campaign: Campaign) -> None:
-    """Listen to all exchanges, and send what is heard again and again."""
+    """Capture the messages on all exchanges, and publish them again repeatedly."""
     installation, rng = campaign.installation, campaign.rng
     wanted, sent = campaign.get_trial_count(100_000, 3_000), 0
     signer = read_keys(installation.keys).signer
@@ -89,7 +89,7 @@ def _copy(message: AbstractIncomingMessage | aio_pika.Message, body: bytes, **he
 
 
 def _backdate(captured: _CapturedMessage, signer: DispatchSigner) -> _CapturedMessage:
-    """Return orders as if they had been issued yesterday, with a signature that says so; all else as it is."""
+    """Return a dispatch batch that is dated yesterday and validly signed. Return other messages unchanged."""
     if captured.message.type != DispatchBatch.KIND:
         return captured
     body = json.loads(captured.message.body)

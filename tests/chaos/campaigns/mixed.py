@@ -1,4 +1,4 @@
-"""`disk`: a worker's disk fills up. `mixed`: everything, at once, for minutes."""
+"""The `disk` campaign, which fills the disks of workers, and the `mixed` campaign, which combines all faults."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SMALL_DISK_BYTES = 4 * 1024 * 1024
 
 
 async def inject_full_disks(campaign: Campaign) -> None:
-    """Fill the disks of two worker hosts to the last byte, again and again, and make room again."""
+    """Repeatedly fill the disks of two worker hosts completely, and then free the space."""
     hosts = campaign.installation.worker_hosts[:2]
     for _ in range(campaign.get_trial_count(20, 2) // len(hosts)):
         trials = {host: campaign.begin_trial("disk full", host.name) for host in hosts}
@@ -51,7 +51,7 @@ def _fill_disk(directory: Path) -> None:
 
 
 def mount_small_disks(directory: Path) -> None:
-    """Give the first two worker hosts a small disk of their own; called before anything starts."""
+    """Give each of the first two worker hosts its own small disk. This is called before anything starts."""
     for number in (1, 2):
         state = directory / "hosts" / f"meadow-{number}"
         state.mkdir(parents=True)
@@ -62,7 +62,7 @@ def mount_small_disks(directory: Path) -> None:
 
 
 async def inject_mixed_faults(campaign: Campaign) -> None:
-    """Do anything to anybody, up to three things at a time, as long as the minutes last."""
+    """Inject random faults, up to three at a time, for the configured number of minutes."""
     minutes = 0.5 if campaign.options.short else campaign.options.minutes
     ends_s, busy = now_s() + 60 * minutes, set[str]()
     async with asyncio.TaskGroup() as tasks:
@@ -79,7 +79,7 @@ FaultAction = Callable[[], Awaitable[object]]
 
 async def _run_fault(campaign: Campaign, name: str, target: str, inject: FaultAction, busy: set[str]) -> None:
     if name == "kill":
-        await inject()  # writes down by itself
+        await inject()  # `kill_and_restart` records the trial itself.
     else:
         trial = campaign.begin_trial(name, target)
         await inject()
@@ -88,7 +88,7 @@ async def _run_fault(campaign: Campaign, name: str, target: str, inject: FaultAc
 
 
 def _choose_fault(campaign: Campaign) -> tuple[str, str, FaultAction]:
-    """Return a fault, what it hits, and how it is done."""
+    """Return the name of a random fault, its target, and the function that injects it."""
     installation, rng = campaign.installation, campaign.rng
     host = rng.choice([*installation.worker_hosts, *installation.scheduler_hosts])
     worker_host = rng.choice(installation.worker_hosts)
@@ -146,7 +146,7 @@ async def _restart_agent(campaign: Campaign, host: VirtualHost) -> None:
 
 
 async def _corrupt_worker_files(campaign: Campaign, worker_host: VirtualHost) -> None:
-    """Kill a host's worker of jobs, write rubbish over half of what it and its runners keep, and start it again."""
+    """Kill a host's job worker, corrupt about half of its files and those of its runners, and restart it."""
     installation, name = campaign.installation, f"job-{worker_host.name}"
     await asyncio.to_thread(installation.kill, name)
     site = SiteLayout(worker_host.name, installation.get_state_dir(worker_host) / "site")
@@ -155,6 +155,6 @@ async def _corrupt_worker_files(campaign: Campaign, worker_host: VirtualHost) ->
         campaign.record_violation(f"{name} keeps no file where files were to be spoilt")
     for path in files:
         if campaign.rng.random() < 0.5:
-            with suppress(OSError), path.open("r+b") as file:  # its runner may remove it
+            with suppress(OSError), path.open("r+b") as file:  # The runner may delete the file.
                 file.write(campaign.rng.randbytes(campaign.rng.randrange(1, 200)))
     await asyncio.to_thread(installation.restart, name)

@@ -1,4 +1,4 @@
-"""`partitions` and `loss`: services are cut off from the broker or the database, or lose a part of their packets."""
+"""The `partitions` and `loss` campaigns: services are cut off from the broker, or lose some of their packets."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _BROKER_UNAVAILABLE_LOG = '"broker unreachable'
 
 
 async def inject_partitions(campaign: Campaign) -> None:
-    """Cut most worker hosts and a head off from the broker at once, some for long, some briefly."""
+    """Cut most worker hosts and one scheduler host off from the broker simultaneously, for a long or a short time."""
     installation = campaign.installation
     left, number = campaign.get_trial_count(100, 5), 0
     while left > 0:
@@ -86,7 +86,7 @@ def _read_from(path: Path, offset: int) -> str:
 
 
 async def inject_packet_loss(campaign: Campaign) -> None:
-    """Let half of the hosts lose a part of what reaches them, the servers among them now and then."""
+    """Make half of the hosts, sometimes including the server host, drop a fraction of their incoming packets."""
     installation = campaign.installation
     left = campaign.get_trial_count(60, 4)
     everybody = [*installation.worker_hosts, *installation.scheduler_hosts, installation.servers]

@@ -1,7 +1,7 @@
-"""`sites`: jobs with files run by Slurm behind SSH, while all that leads there breaks.
+"""The `sites` campaign: jobs with files run on Slurm over SSH, while every component on the way fails.
 
-Each run has two jobs. The first one makes a file of chance, and the second one checks it. A full disk or a dead node
-may cost a try, and every run has to succeed in the end.
+Each run has two jobs. The first writes a random file, and the second verifies it. A full disk or a dead node may cause
+a retry, but every run must eventually succeed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tests.support.servers.virtual_hosts import VirtualNetwork
 DESCRIPTION = "jobs with files by Slurm behind SSH: keepers, connections, the host, Slurm, nodes and the disk break"
 MINUTES = 25.0
 _END_TIMEOUT_S = 900.0
-"""A job that a killed controller has forgotten is given up after some minutes."""
+"""A job that a killed controller has forgotten is declared lost only after several minutes."""
 _DISK_BYTES = 256 * 1024 * 1024
 _NODES = ("n1", "n2")
 _PRODUCE_SCRIPT = "head -c 1500000 /dev/urandom > data && sha256sum data > sum || exit;"
@@ -67,7 +67,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
         self.end_trial(name, "hpc", number)
 
     async def repair_forever(self) -> None:
-        """Do what systemd and admins do, for ever: start workers that have ended, and resume drained nodes."""
+        """Restart workers that have exited and resume drained nodes, as systemd and administrators would."""
         while True:
             await asyncio.sleep(5)
             for n in range(self.group.size):
@@ -116,12 +116,12 @@ class _RemoteSiteCampaign(FailoverCampaign):
         await self._update_node(self.rng.choice(_NODES), "State=DOWN", "Reason=trial")
 
     async def _update_node(self, node: str, *args: str) -> None:
-        with suppress(ServerError):  # it has that state, or the controller is away
+        with suppress(ServerError):  # The node is already in that state, or the controller is down.
             await asyncio.to_thread(self.slurm.run, "scontrol", "update", f"NodeName={node}", *args)
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
-    """Carry the campaign out below a folder, and judge its history. Its disk ends with the campaign's namespaces."""
+    """Run the campaign in `directory`, and return the report. Its tmpfs disappears with the campaign's namespaces."""
     slurm = SlurmServer(
         directory / "slurm", nodes=len(_NODES), cpus=32, extra_config={"MessageTimeout": 2}, requeue_s=15
     )

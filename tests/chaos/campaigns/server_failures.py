@@ -1,4 +1,4 @@
-"""`broker`, `rebuild` and `database`: what everything else stands on is killed, frozen, cut, or emptied."""
+"""The `broker`, `rebuild` and `database` campaigns: RabbitMQ or PostgreSQL is killed, frozen, cut off or wiped."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.history.log import now_s
 
 MAX_RECOVERY_S, MAX_REBUILD_S = 15.0, 60.0
 _TASKS = 500
-"""Tasks of one run of the volume load."""
+"""The number of tasks in one run of the bulk load."""
 _RUNS_OPEN = 10
 _OPEN = "SELECT count(*) FROM runs WHERE finished_at IS NULL AND tasks >= $1"
 _HANG_UP = (
@@ -25,7 +25,7 @@ _DELETE_ALL = '[rabbit_amqqueue:delete(Q, false, false, <<"chaos">>) || Q <- rab
 
 
 async def inject_broker_faults(campaign: Campaign) -> None:
-    """Break the broker every few seconds while many thousands of tasks go through it."""
+    """Inject a broker fault every few seconds while many thousands of tasks pass through the broker."""
     wanted = campaign.get_trial_count(100_000, 4_000)
     async with _submit_bulk_load(campaign, wanted) as volume:
         number = 0
@@ -46,7 +46,7 @@ async def inject_broker_faults(campaign: Campaign) -> None:
 
 @asynccontextmanager
 async def _submit_bulk_load(campaign: Campaign, tasks: int) -> AsyncIterator[asyncio.Task[None]]:
-    """Submit runs of many calls, a few at a time, until there were so many tasks."""
+    """Submit large runs of calls in the background, a few at a time, up to a total of `tasks` tasks."""
 
     async def submit() -> None:
         for _ in range(0, tasks, _TASKS):
@@ -85,7 +85,7 @@ async def _delete_queues(campaign: Campaign) -> float:
 
 
 async def _wipe(campaign: Campaign) -> float:
-    """Lose the broker with everything that it kept, as with its disk; an empty one comes in its place."""
+    """Kill the broker and restart it without any of its data, as if it had lost its disk."""
     rabbitmq = campaign.installation.rabbitmq
     await asyncio.to_thread(rabbitmq.kill)
     await asyncio.to_thread(shutil.rmtree, rabbitmq.directory / "data", ignore_errors=True)
@@ -97,7 +97,7 @@ BROKER_FAULTS: list[Callable[[Campaign], Awaitable[float]]] = [_kill, _freeze, _
 
 
 async def inject_broker_data_loss(campaign: Campaign) -> None:
-    """Lose a broker that holds thousands of orders, and measure until the last of them is done."""
+    """Wipe a broker that holds thousands of dispatches, and measure the time until all those tasks have finished."""
     installation, wanted = campaign.installation, campaign.get_trial_count(10_000, 1_000)
     async with campaign.traffic.submit_in_background(campaign.load.generate_uniform("calls"), rate=10):
         await campaign.warm_up("call")
@@ -107,7 +107,7 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
         for _ in range(0, wanted, _TASKS):
             tasks.create_task(campaign.traffic.submit(campaign.load.make_large(_TASKS, gate=gate)))
     workers = [name for name in installation.processes if name.startswith("call-")]
-    for name in workers:  # as long as their silence is short, they get orders
+    for name in workers:  # The scheduler keeps dispatching to the workers until it notices that they are dead.
         await asyncio.to_thread(installation.kill, name)
     gate.touch()
 
@@ -130,7 +130,7 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
 
 
 async def _count_tasks(campaign: Campaign, condition: str) -> int:
-    """Count tasks; -1 while the store is away."""
+    """Return the number of tasks that meet an SQL condition, or -1 if the store is unavailable."""
     count = await campaign.inspector.count(f"SELECT count(*) FROM tasks WHERE {condition}")
     return -1 if count is None else count
 
@@ -139,7 +139,7 @@ async def _count_tasks(campaign: Campaign, condition: str) -> int:
 
 
 async def inject_database_faults(campaign: Campaign) -> None:
-    """Restart, kill, freeze or cut the database, and look for half states each time it is back."""
+    """Restart, kill, freeze or cut off the database, and check for inconsistent rows after each recovery."""
     for number in range(campaign.get_trial_count(50, 5)):
         await asyncio.sleep(campaign.rng.uniform(0.3, 1.5))
         fault = DATABASE_FAULTS[number % len(DATABASE_FAULTS)]
@@ -172,7 +172,7 @@ async def _db_freeze(campaign: Campaign) -> None:
 
 
 async def _db_cut(campaign: Campaign) -> None:
-    """Lose all packets between one or all heads and the database, long enough for its transactions to be ended."""
+    """Cut one or all scheduler hosts off from the database, for long enough that it aborts their transactions."""
     installation = campaign.installation
     heads = campaign.rng.choice(
         [installation.scheduler_hosts, installation.scheduler_hosts[:1], installation.scheduler_hosts[-1:]]
@@ -185,7 +185,7 @@ async def _db_cut(campaign: Campaign) -> None:
 
 
 async def _db_hang_up(campaign: Campaign) -> None:
-    """End all its sessions, in the middle of what they do."""
+    """Terminate all database sessions in the middle of their work."""
     for _ in range(5):
         await campaign.inspector.fetch_rows(_HANG_UP)
         await asyncio.sleep(campaign.rng.uniform(0.05, 0.3))

@@ -1,4 +1,4 @@
-"""`kills`: kill -9 of any program, several at once, while work goes on."""
+"""The `kills` campaign: random services are killed with SIGKILL under load, several at a time."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from warrener.core.ids import get_run_shard
 MAX_RECOVERY_S = 5.0
 _OFFERED_PER_S = 4.0
 KILLS_PER_WAVE = 4
-"""Programs that are killed within the same moment."""
+"""The number of services that are killed at about the same time."""
 
 
 async def inject_kills(campaign: Campaign) -> None:
-    """Kill so many programs, in waves; a wave is over when every one of them has begun new work."""
+    """Kill services in waves. A wave ends when each of its services has started new work."""
     names = campaign.installation.services
     left = campaign.get_trial_count(500, 12)
     while left > 0:
@@ -34,9 +34,9 @@ async def inject_kills(campaign: Campaign) -> None:
 async def kill_and_restart(
     campaign: Campaign, name: str, *, delay_s: float, downtime_s: float, limit_s: float | None
 ) -> None:
-    """Kill one program, start it again, and measure when it works again.
+    """Kill one service, restart it, and measure how long it takes to do new work.
 
-    Without a limit, other faults go on meanwhile: the broker alone may be away for half a minute.
+    Pass `limit_s=None` if other faults happen concurrently. The broker alone may then be down for half a minute.
     """
     installation = campaign.installation
     await asyncio.sleep(delay_s)
@@ -56,9 +56,10 @@ async def kill_and_restart(
 async def _time_recovery(
     campaign: Campaign, name: str, is_recovered: Callable[[HistoryEntry], bool], restarted_s: float, within_s: float
 ) -> float | None:
-    """Return how soon a program did new work.
+    """Return the seconds from a service's restart to its first new work.
 
-    A worker is offered more than the load has: which one gets the next task is chance, and no matter of its restart.
+    A worker is offered extra tasks. Which worker gets the next task of the normal load is random, and unrelated to the
+    restart.
     """
     kind = name.partition("-")[0]
     if kind in ("job", "call"):
@@ -74,7 +75,7 @@ async def _time_recovery(
 
 
 async def _make_recovery_check(campaign: Campaign, name: str) -> Callable[[HistoryEntry], bool]:
-    """Return what tells whether a start proves that a program works again."""
+    """Return a predicate that is true for a start entry which proves that the service has recovered."""
     kind, _, host = name.partition("-")
     killed_s, traffic = now_s(), campaign.traffic
 

@@ -1,7 +1,7 @@
-"""`sharing`: owners, classes, limits and GPUs on two schedulers, while programs are killed and frozen.
+"""The `sharing` campaign: owners, classes, limits and GPUs on two schedulers, while services are killed and frozen.
 
-The kernel is the judge. A job locks a file for each thing that it is to have alone: a limit, a GPU, the key of its run.
-If another job has that lock, it fails, and so does its run.
+The kernel verifies mutual exclusion. A job locks a file for each resource that it should hold exclusively: a limit, a
+GPU, or its run's concurrency key. If another job holds that lock, the job fails, and so does its run.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ DESCRIPTION = "owners, classes, limits and GPUs on two schedulers, while program
 MINUTES = 8.0
 _SCHEDULERS = ("scheduler@1", "scheduler@2")
 _WORKERS = {"job_submission@1": "0,1", "job_submission@2": "2,3", "job_submission@3": "4"}
-"""With their GPUs."""
+"""The workers, and the GPUs of each."""
 _SETTINGS = {
     "WARRENER_LEASE": "15s",
     "WARRENER_SHARD_LEASE": "4s",
@@ -47,7 +47,7 @@ _END_TIMEOUT_S = 300.0
 
 @dataclass(slots=True)
 class _SharedResourceCampaign(SubmittingCampaign):
-    """The load and the faults of this campaign."""
+    """Submits the load and injects the faults of the `sharing` campaign."""
 
     fleet: LocalInstallation
     rng: Random
@@ -115,7 +115,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
-    """Carry the campaign out below a folder, and judge its history."""
+    """Run the campaign in `directory`, and return the report on its history."""
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o755)
     history, begun = HistoryLog(directory / "history.jsonl"), time.monotonic()

@@ -1,8 +1,8 @@
-"""`batch`: jobs by Slurm, whose workers die, and whose controller freezes, dies, and loses answers.
+"""The `batch` campaign: jobs run on Slurm while workers die, the controller freezes or dies, and responses are lost.
 
-Each trial has a site of its own with a few attempts, and up to three lives of its worker, in processes of their own,
-often at the same time. People submit batches a second time meanwhile, and cancel jobs by hand. Then a last life hears
-how each attempt ended, and forgets all of them.
+Each trial has its own site with a few attempts. Up to three instances of the site's worker run in separate processes,
+often concurrently. Meanwhile, simulated users submit batches a second time and cancel jobs manually. Then a final
+worker instance collects the result of each attempt and cleans up all of them.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ MINUTES = 10.0
 _CONCURRENCY = 4
 _END_TIMEOUT_S = 90.0
 _REQUEUE_S = 15
-"""A killed controller puts jobs back whose launch it has lost. Slurm's usual two minutes would outlast a trial."""
+"""A killed controller requeues jobs whose launch it has lost. Slurm's default of two minutes would outlast a trial."""
 _FAST_TIMEOUTS = BatchTimeouts(
     batch_window_s=0.1,
     file_poll_s=0.2,
@@ -60,7 +60,7 @@ _PROCESSES = multiprocessing.get_context("forkserver")
 
 @dataclass(frozen=True, slots=True)
 class BatchSite:
-    """A site with its attempts; attempt n runs for `lengths_s[n]`, and exits with n."""
+    """A site and its attempts. Attempt n runs for `lengths_s[n]` seconds and exits with code n."""
 
     directory: Path
     history: Path
@@ -91,7 +91,7 @@ class BatchSite:
 
 
 class _LossyCommandRunner(LocalCommandRunner):
-    """A way on which answers are lost, before or after the question had its effect."""
+    """A command runner that loses some responses, either before or after the command has taken effect."""
 
     def __init__(self, env: Mapping[str, str], rng: Random) -> None:
         super().__init__(env)
@@ -107,7 +107,7 @@ class _LossyCommandRunner(LocalCommandRunner):
 
 
 def _run_worker_instance(site: BatchSite, seed: str, cancels: frozenset[int]) -> None:
-    """Be one life of the worker: start all attempts, cancel some, and write down how they end."""
+    """Act as one worker instance: start all attempts, cancel those in `cancels`, and record how each one ends."""
     rng = Random(seed)
 
     async def one(target: BatchTarget, n: int) -> None:
@@ -126,7 +126,7 @@ def _run_worker_instance(site: BatchSite, seed: str, cancels: frozenset[int]) ->
 
 
 async def start_attempt(target: BatchTarget, site: BatchSite, n: int) -> JobHandle:
-    """Start an attempt as soon as its target takes it."""
+    """Start an attempt, and retry for as long as the target postpones it."""
     while True:
         begun = await target.start(site.get_ref(n), site.make_job(n), metadata="note")
         if isinstance(begun, JobHandle):
@@ -135,7 +135,7 @@ async def start_attempt(target: BatchTarget, site: BatchSite, n: int) -> JobHand
 
 
 async def wait_and_record_end(target: BatchTarget, site: BatchSite, started: JobHandle) -> JobFinished | JobLost:
-    """Wait for the end of an attempt, and write it down."""
+    """Wait for an attempt to end, and record its result in the history."""
     while isinstance(state := (await target.poll([started], 5))[started.ref], JobActive | JobStatusUnknown):
         pass
     append_entry(site.history, "told", run=site.run, task=started.ref.n, said=_describe_end(state))
@@ -152,7 +152,7 @@ class _SlurmCampaign(TrialRecorder):
     directory: Path
     rng: Random
     controller_kills: int = 0
-    """How often the controller was killed: it may forget what it took a moment before."""
+    """How often the controller was killed. A killed controller may forget the jobs that it had just accepted."""
     sites: list[BatchSite] = field(default_factory=list)
 
     async def run_trial(self, seed: str) -> None:
@@ -186,7 +186,7 @@ class _SlurmCampaign(TrialRecorder):
         self.end_trial("lives", run, number)
 
     async def _run_worker_instances(self, site: BatchSite, rng: Random, cancels: frozenset[int]) -> None:
-        """Let lives begin, one after the other or at the same time, and kill each at a random moment."""
+        """Start worker instances, which may overlap in time, and kill each at a random moment."""
 
         async def one(number: int) -> None:
             await asyncio.sleep(rng.uniform(0, 3))
@@ -209,7 +209,7 @@ class _SlurmCampaign(TrialRecorder):
             await target.clean_up(one)
 
     async def _submit_again(self, site: BatchSite, rng: Random) -> None:
-        """Submit the first batch that appears once more, as a person or a lost answer does."""
+        """Submit the first batch that appears a second time, as a user or a retry after a lost response would."""
         await wait_until((site.directory / "batches").exists)
         for batch_dir in await wait_until(lambda: list(BatchStore(site.directory / "batches").iter_batches())):
             await asyncio.sleep(rng.uniform(0, 2))
@@ -234,14 +234,15 @@ class _SlurmCampaign(TrialRecorder):
             ends = [line["said"] for line in lines if line["what"] == "told" and line["task"] == n]
             if why := _find_attempt_problem(n, starts, ends, may_end=n in cancels or cancelled_manually or forgetful):
                 self.record_violation(f"{site.run}, attempt {n}: {why}")
-        # What a life was writing when it was killed is cleared away after an hour.
+        # Ignore hidden files. An instance that was killed while writing them leaves them behind, and they are removed
+        # after an hour.
         left = [str(path) for path in (site.directory / "attempts").glob("[!.]*")]
         left += [str(path) for path in (site.directory / "batches").glob("wr*")]
         if left:
             self.record_violation(f"{site.run}: left behind: {', '.join(left)}")
 
     async def break_controller(self, trials: asyncio.Future[Any]) -> None:
-        """Freeze the controller, or kill it and start it again, until the trials are over; it works in the end."""
+        """Freeze the controller, or kill and restart it, until the trials are done. Leave it running at the end."""
         while not trials.done():
             await asyncio.sleep(self.rng.uniform(1, 8))
             if self.rng.random() < 0.7:
@@ -260,13 +261,13 @@ class _SlurmCampaign(TrialRecorder):
 
 
 async def _resume_node(env: Mapping[str, str]) -> None:
-    """Put the node back into service: a controller that forgot jobs gives their numbers again, and then drains it."""
+    """Resume the node. A controller that has forgotten jobs reuses their IDs, and then drains the node."""
     back = ("scontrol", "update", "NodeName=n1", "State=RESUME")
     await LocalCommandRunner(env).run(BatchCommand(back, lambda answer: answer, timeout_s=5))
 
 
 def _find_attempt_problem(n: int, starts: int, ends: list[list[Any]], *, may_end: bool) -> str:
-    """Say what is wrong with what was told of an attempt; empty if nothing is."""
+    """Describe what is wrong with the reported results of an attempt, or return an empty string."""
     if any(end[0] != ends[0][0] for end in ends):
         return f"its end was told in different ways: {ends}"
     reported = ends[0]
@@ -280,7 +281,7 @@ def _find_attempt_problem(n: int, starts: int, ends: list[list[Any]], *, may_end
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:
-    """Carry the campaign out below a folder, and judge its history."""
+    """Run the campaign in `directory`, and return the report on its history."""
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o755)
     history = HistoryLog(directory / "history.jsonl")
@@ -305,10 +306,10 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
 
 
 async def _check_for_leftovers(campaign: _SlurmCampaign) -> None:
-    """Wait until no job of the trials waits in Slurm, and no process is left.
+    """Wait until no job of the trials is pending in Slurm and none of their processes is left.
 
-    A controller that was killed may say of a job that has ended that it runs, for minutes. It may also queue such
-    a job again; the worker cancels it when it has its next job.
+    For minutes after it was killed, a controller may report a finished job as running. It may also requeue such a job,
+    which the worker then cancels when it handles its next job.
     """
     sites = str(campaign.directory / "sites").encode()
 
@@ -330,7 +331,7 @@ async def _check_for_leftovers(campaign: _SlurmCampaign) -> None:
 
 
 async def _run_one_more_job(site: BatchSite) -> None:
-    """Let a new life of a worker do one more job: only with a job does it ask Slurm."""
+    """Run one more job with a new worker instance, because a worker queries Slurm only while it has a job."""
     target, ref = site.make_target(), site.get_ref(len(site.lengths_s))
     job = Job(argv=("/bin/true",), directory=site.directory / "run", env={})
 

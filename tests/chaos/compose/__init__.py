@@ -1,1 +1,1 @@
-"""The stack of docker-compose.yml: its secrets, its containers, and its trial."""
+"""Tools for the stack in docker-compose.yml: creating its secrets, managing its containers, and its chaos test."""

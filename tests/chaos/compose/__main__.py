@@ -19,7 +19,7 @@ from tests.support.history.report import CampaignReport
 SECRETS = ROOT / ".warrener" / "stack"
 PORTS = Path(__file__).with_name("ports.yml")
 _STARTUP_TIMEOUT_S = 300.0
-"""On a quiet machine with two cores it takes a quarter of a minute; on one that is very busy, minutes."""
+"""Startup takes about 15 seconds on an idle machine with two cores, and minutes on a very busy one."""
 
 _SHOW_MAIL = """
 import email, email.policy, pathlib
@@ -121,7 +121,7 @@ def _run_test(engine: DockerCompose, plan: ComposePlan, history: HistoryLog, *, 
 
 
 def _build_image(engine: DockerCompose) -> None:
-    if engine.compose("build", "mail"):  # the image of all programs
+    if engine.compose("build", "mail"):  # All Warrener services use the same image as `mail`.
         raise StackError("the image could not be built; the builder says why above. Can this machine reach a registry?")
 
 
@@ -154,7 +154,7 @@ def _relative_to_cwd(path: Path) -> Path:
 
 
 class _ProgressPrinter:
-    """Says the same thing once."""
+    """Prints progress messages, and suppresses consecutive duplicates."""
 
     def __init__(self) -> None:
         self._last_message = ""

@@ -1,7 +1,7 @@
-"""The trial: a client submits runs while containers are killed, frozen and cut off; then every run is accounted for.
+"""The chaos test of the Compose stack: a client submits runs while containers are killed, paused and disconnected.
 
-Three accounts must agree: what the client heard, what the jobs noted on the site when they started, and what stands in
-the database. They become one history, which is judged as that of every campaign.
+Three records must agree: the events that the client received, the starts that the jobs logged on the site, and the
+database. They are merged into one history, which is checked like that of any other campaign.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _QUERY_TIMEOUT_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class ComposePlan:
-    """The plan of a trial. Runs that have not ended after `timeout_s` count as stuck."""
+    """The parameters of a test. Runs that have not finished after `timeout_s` count as stuck."""
 
     runs: int
     rate: float
@@ -40,7 +40,7 @@ class ComposePlan:
 
 
 def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) -> CampaignReport:
-    """Try the stack, which must be up and well; brings back at the end whatever was down."""
+    """Test a stack that is up and healthy, and restore all of its containers afterwards."""
     trials, containers = TrialRecorder(history=history), engine.list_containers()
     (dead_letters,) = _query_database(engine, _DEAD_LETTER_COUNT)
     history_path = f"/site/history-{SystemRandom().randrange(10**9)}"
@@ -69,7 +69,7 @@ def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) 
 
 
 def collect_history(engine: DockerCompose, history_path: str, history: HistoryLog) -> None:
-    """Add to a history what the client and the jobs wrote into a file on the site, and what the database has of it."""
+    """Add to `history` the entries that the client and the jobs wrote on the site, and their runs in the database."""
     worker = engine.list_containers()["job-submission-1"].id
     with history.path.open("a") as file:
         file.write(engine.docker("exec", worker, "cat", history_path))
@@ -80,7 +80,7 @@ def collect_history(engine: DockerCompose, history_path: str, history: HistoryLo
 
 
 def _build_client_command(engine: DockerCompose, plan: ComposePlan, history_path: str) -> list[str]:
-    """Return the command of the orchestrator, in a container of its own that no fault meets."""
+    """Return the command that runs the mock orchestrator in its own container, which no fault targets."""
     return engine.build_command(
         "run",
         "--rm",
@@ -115,14 +115,14 @@ def _client_name(engine: DockerCompose) -> str:
 
 
 def _remove(engine: DockerCompose, name: str) -> None:
-    with suppress(StackError):  # mostly it is gone
+    with suppress(StackError):  # Usually the container no longer exists.
         engine.docker("rm", "-f", name)
 
 
 def _inject_faults(
     engine: DockerCompose, plan: ComposePlan, client: subprocess.Popen[bytes], trials: TrialRecorder
 ) -> None:
-    """Inflict one fault after the other while the client has open runs."""
+    """Inject one fault after another until the client exits."""
     services = [name for name in engine.list_services() if name != "mail"]
     for fault in islice(generate_faults(services, Random(plan.seed), short=plan.short), plan.max_faults):
         with suppress(subprocess.TimeoutExpired):
@@ -136,7 +136,7 @@ def _inject_faults(
 
 
 def _query_database(engine: DockerCompose, sql: str) -> Sequence[str]:
-    """Ask the database, from inside its container; return the rows."""
+    """Run a query with psql inside the database container, and return the rows."""
     command = ("psql", "-qAtX", "-U", "warrener", "-d", "warrener", "-c", sql)
 
     def run_query() -> list[str]:

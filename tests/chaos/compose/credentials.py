@@ -1,7 +1,7 @@
-"""The secrets of a stack: made once, kept in one folder that only its owner may enter.
+"""Create the secrets of a Compose stack once, in a directory that only its owner can enter.
 
-The files themselves can be read by everybody (0444): Compose mounts them as they are, and the programs in containers
-are users of their own, whose numbers differ from image to image. On the host the folder (0700) keeps all others out.
+The files themselves are world-readable (0444), because Compose mounts them unchanged and the containers run as users
+whose IDs differ between images. On the host, the directory's mode (0700) keeps other users out.
 """
 
 from __future__ import annotations
@@ -31,20 +31,22 @@ default_policies.operator.parked.queue_pattern = ^parked$
 default_policies.operator.parked.max_length = 10000
 default_policies.operator.parked.max_length_bytes = 67108864
 """
-"""The memory is below the limit of the container, so that RabbitMQ blocks publishers before the kernel kills it.
+"""The RabbitMQ configuration.
 
-The policy comes with the virtual host, at the first start: workers write to `parked`, which only schedulers empty.
+The memory watermark is below the container's limit, so that RabbitMQ blocks publishers before the kernel kills it. The
+policy is created with the virtual host at the first start. It bounds the dead-letter queue `parked`, which workers
+write to and only schedulers consume.
 """
 
 
 def make_secrets(directory: Path) -> list[str]:
-    """Make what is missing, and return its names; what is there stays."""
+    """Create the missing secrets, and return their names. Existing secrets are kept."""
     directory.mkdir(parents=True, exist_ok=True)
     directory.chmod(0o700)
     before = {path.name for path in directory.iterdir()}
     _make_keys(directory)
     of_broker, of_database = _make_password(), _make_password()
-    # Together, as they must fit; a file that somebody removed is made anew with all that belong to it.
+    # Files that share a password are written together. If one of them was deleted, the whole group is recreated.
     _write_all(
         directory,
         {
@@ -69,7 +71,7 @@ def make_secrets(directory: Path) -> list[str]:
 def _make_keys(directory: Path) -> None:
     if any(not (directory / name).exists() for name in KEYS):
         for path in directory.glob("*.key"):
-            path.chmod(0o600)  # else they are refused
+            path.chmod(0o600)  # Keys with wider permissions are rejected.
         create_keys(directory)
 
 
@@ -83,7 +85,7 @@ def _write_all(directory: Path, contents: dict[str, str]) -> None:
 
 
 def _make_certificate(host: str) -> dict[str, str]:
-    """Return a certificate that a host signed for itself, and its key: `HOST.crt`, `HOST.pem`."""
+    """Return a self-signed certificate and its private key, by file name: `HOST.crt` and `HOST.pem`."""
     private = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)])
     now = datetime.now(UTC)

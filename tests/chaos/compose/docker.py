@@ -1,4 +1,4 @@
-"""The container engine, through its commands: which Compose there is, and how the containers of a stack are."""
+"""A wrapper for the Docker and Compose commands, which finds Compose and inspects the containers of a stack."""
 
 from __future__ import annotations
 
@@ -18,14 +18,16 @@ _COMMAND_TIMEOUT_S = 60.0
 
 
 class StackError(Exception):
-    """Something about the stack failed; says what, and what to do."""
+    """An operation on the stack failed. The message explains what failed and what to do."""
 
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """A container of the stack; `health` is empty without a check.
+    """A container of the stack.
 
-    `networks` are those that it is connected to, each with the names that others find it by there.
+    Attributes:
+        health: The status of its health check, or an empty string if it has none.
+        networks: The networks that it is connected to, each with its aliases on that network.
     """
 
     id: str
@@ -40,7 +42,7 @@ class Container:
 
 
 class DockerCompose:
-    """The commands, for one stack: the project of a name, described by files."""
+    """Runs Docker and Compose commands for one Compose project."""
 
     def __init__(self, compose: Sequence[str], project: str, files: Sequence[Path]) -> None:
         self.project = project
@@ -50,7 +52,7 @@ class DockerCompose:
 
     @classmethod
     def detect(cls, *more_files: Path) -> Self:
-        """Find Compose and an engine that answers; raises StackError. STACK_COMPOSE chooses a Compose."""
+        """Find Compose and a running Docker engine, or raise `StackError`. `STACK_COMPOSE` selects the command."""
         compose = _find_compose()
         version = _try_run(["docker", "version", "--format", "{{.Server.Version}}"])
         if version is None:
@@ -63,15 +65,15 @@ class DockerCompose:
         return cls(compose, project, [ROOT / "docker-compose.yml", *more_files])
 
     def compose(self, *args: str) -> int:
-        """Run Compose for people to see; return its exit code."""
+        """Run a Compose command with its output on the terminal, and return the exit code."""
         return subprocess.run([*self._compose, *args], cwd=ROOT, check=False).returncode
 
     def build_command(self, *args: str) -> list[str]:
-        """Return the whole command, to be run otherwise."""
+        """Return a complete Compose command line for the caller to run."""
         return [*self._compose, *args]
 
     def docker(self, *args: str) -> str:
-        """Run docker, and return what it prints; raises StackError."""
+        """Run a Docker command and return its output. Raise `StackError` if it fails."""
         try:
             done = subprocess.run(
                 ["docker", *args], capture_output=True, text=True, check=False, timeout=_COMMAND_TIMEOUT_S
@@ -83,7 +85,7 @@ class DockerCompose:
         return done.stdout
 
     def list_containers(self) -> dict[str, Container]:
-        """Return the containers of the stack by service; those that ran a single command are left out."""
+        """Return the stack's containers by service, excluding one-off containers."""
         label = f"label=com.docker.compose.project={self.project}"
         ids = self.docker("ps", "-aq", "--filter", label).split()
         if not ids:
@@ -96,7 +98,7 @@ class DockerCompose:
         return {container.service: container for container in found}
 
     def list_services(self) -> list[str]:
-        """Return the services that belong to the stack, without those of a profile."""
+        """Return the names of the stack's services, excluding those in a profile."""
         done = subprocess.run(
             self.build_command("config", "--services"), cwd=ROOT, capture_output=True, text=True, check=False
         )
@@ -105,7 +107,7 @@ class DockerCompose:
         return [name for name in done.stdout.split() if name != "orchestrator"]
 
     def wait_until_healthy(self, within_s: float, report: Callable[[str], None]) -> None:
-        """Wait until every service has a container that is well; raises StackError with those that are not."""
+        """Wait until every service has a healthy container. On timeout, raise `StackError` with the unhealthy ones."""
         wanted, give_up = set(self.list_services()), time.monotonic() + within_s
         while unwell := self._list_unhealthy(wanted):
             if time.monotonic() > give_up:
@@ -147,7 +149,7 @@ def _try_run(command: Sequence[str]) -> str | None:
 
 
 def _get_project_name(directory: Path) -> str:
-    """Return the name that Compose itself would take."""
+    """Return the project name that Compose would use by default."""
     return re.sub(r"[^-_a-z0-9]", "", directory.name.lower()).lstrip("-_") or "warrener"
 
 

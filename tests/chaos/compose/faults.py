@@ -1,4 +1,4 @@
-"""The faults of containers, which the trial also undoes: they are killed, frozen, or cut off their networks."""
+"""Inject and undo container faults: containers are killed, paused, or disconnected from their networks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.chaos.compose.docker import Container, DockerCompose, StackError
 _SHORT_S, _LONG_S = 8.0, 40.0
 _FREEZES = 10
 _LONG_SHARE = 0.08
-"""Longer than a lease, so that work is placed anew while its worker may still be about."""
+"""The fraction of faults that outlast a lease, so that attempts are requeued while their worker may still be alive."""
 
 
 class FaultKind(StrEnum):
@@ -27,7 +27,7 @@ class FaultKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault: what is done to which service, after a pause, for how long."""
+    """One fault of one service, which starts after `after_s` and lasts for `for_s`."""
 
     kind: FaultKind
     service: str
@@ -39,7 +39,7 @@ class Fault:
 
 
 def generate_faults(services: Sequence[str], rng: Random, *, short: bool) -> Iterator[Fault]:
-    """Yield faults without end, so that each kind meets each service before any meets it again."""
+    """Yield faults forever. Every kind is applied to every service before any combination is repeated."""
     pairs = [(kind, service) for service in sorted(services) for kind in FaultKind]
     while True:
         rng.shuffle(pairs)
@@ -50,7 +50,7 @@ def generate_faults(services: Sequence[str], rng: Random, *, short: bool) -> Ite
 
 
 def inject_fault(engine: DockerCompose, fault: Fault) -> None:
-    """Let a fault happen, for as long as it takes, and undo it; raises StackError."""
+    """Inject a fault, wait for its duration, and undo it. Raise `StackError` if the service is not running."""
     container = engine.list_containers().get(fault.service)
     if container is None or container.state != "running":
         raise StackError(f"{fault.service} does not run: {container.state if container else 'no container'}")
@@ -62,7 +62,7 @@ def inject_fault(engine: DockerCompose, fault: Fault) -> None:
 
 
 def undo_all(engine: DockerCompose, before: Mapping[str, Container]) -> None:
-    """Bring back whatever is down or cut off; `before` is how it was when nothing was."""
+    """Restore all containers that are stopped, paused or disconnected. `before` is their state without faults."""
     for container in engine.list_containers().values():
         if container.state == "paused":
             engine.docker("unpause", container.id)
@@ -74,7 +74,7 @@ def undo_all(engine: DockerCompose, before: Mapping[str, Container]) -> None:
 def _begin(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
     match kind:
         case FaultKind.KILL:
-            with suppress(StackError):  # it may have ended by itself just now
+            with suppress(StackError):  # The container may have just exited.
                 engine.docker("kill", container.id)
         case FaultKind.PAUSE:
             _pause(engine, container)
@@ -84,7 +84,7 @@ def _begin(engine: DockerCompose, kind: FaultKind, container: Container) -> None
 
 
 def _pause(engine: DockerCompose, container: Container) -> None:
-    """Freeze a container; the kernel may take more than one try while processes begin in it."""
+    """Pause a container. This can take several tries while processes are starting in it."""
     for tries_left in reversed(range(_FREEZES)):
         try:
             engine.docker("pause", container.id)
@@ -99,7 +99,7 @@ def _pause(engine: DockerCompose, container: Container) -> None:
 def _end(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
     match kind:
         case FaultKind.KILL:
-            engine.docker("start", container.id)  # the engine itself restarts no container that was killed by command
+            engine.docker("start", container.id)  # Docker does not restart a container that `docker kill` stopped.
         case FaultKind.PAUSE:
             engine.docker("unpause", container.id)
         case FaultKind.CUT:
@@ -107,7 +107,7 @@ def _end(engine: DockerCompose, kind: FaultKind, container: Container) -> None:
 
 
 def _connect(engine: DockerCompose, container: Container, *, besides: Iterable[str] = ()) -> None:
-    """Connect a container to its networks again, under the names that it had there: they went with the connection."""
+    """Reconnect a container to its networks, and restore the aliases that it lost when it was disconnected."""
     for network in container.networks.keys() - set(besides):
         names = [token for alias in container.networks[network] for token in ("--alias", alias)]
         engine.docker("network", "connect", *names, network, container.id)

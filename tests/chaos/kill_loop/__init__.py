@@ -1,1 +1,1 @@
-"""A storm of kills: every program of a deployment is killed under load, again and again; every run must end once."""
+"""The kill loop: the services of an installation are killed repeatedly under load. Every run must finish once."""

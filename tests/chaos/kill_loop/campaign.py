@@ -1,6 +1,6 @@
-"""A whole storm: a place, traffic on it, the kills, and what the history says at the end.
+"""Run the kill loop on an installation under load, and check the history at the end.
 
-The storm itself: kill, pause, start again, and wait for new work to start, over and over.
+Each iteration kills a random service, waits briefly, restarts the service, and waits for new work to start.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from warrener.db.base import Store
 from warrener.db.store import open_store
 
 RECOVERY_TIMEOUT_S = 30.0
-"""How long to wait for new work after a restart; a program that needs longer is given up."""
+"""How long to wait for new work after a restart. If a service needs longer, the loop gives up."""
 
 STARTUP_TIMEOUT_S = 120.0
-"""How long to wait for the first work of all: seven programs and two servers start at once."""
+"""How long to wait for the first task to start. Seven services and two servers start at the same time."""
 
 
 RESTART_METRIC = "restart to new work, s"
@@ -47,18 +47,18 @@ _HOLD_JOBS = ("job_submission", "up")
 
 @dataclass(slots=True)
 class KillLoop(TrialRecorder):
-    """Kills the programs of a place under its traffic."""
+    """Repeatedly kills and restarts the services of an installation under load."""
 
     installation: KillableInstallation
     traffic: TrafficDriver
     rng: Random
     calm_s: tuple[float, float] = (0.1, 1.5)
-    """Between new work's start and the next kill."""
+    """The range of pauses between the start of new work and the next kill."""
     downtime_s: tuple[float, float] = (0.0, 1.0)
-    """How long a killed program stays away."""
+    """The range of times for which a killed service stays down."""
 
     async def run(self, kills: int) -> None:
-        """Kill so many times; gives up when new work does not start any more."""
+        """Kill and restart a service `kills` times. Stop early if new work no longer starts."""
         if await self.wait_for_start(lambda _line: True, 0.0, within_s=STARTUP_TIMEOUT_S) is None:
             raise SystemExit(
                 f"nothing started within {STARTUP_TIMEOUT_S:g} s; see the logs in {self.installation.logs}"
@@ -75,7 +75,7 @@ class KillLoop(TrialRecorder):
                 return
 
     async def _kill_and_restart(self, name: str, probes: LoadGenerator) -> float | None:
-        """Kill a program and start it again; return how soon after that it did new work."""
+        """Kill and restart a service, and return the seconds from the restart to its first new work."""
         killed_s = now_s()
         await asyncio.to_thread(self.installation.kill, name)
         async with asyncio.TaskGroup() as tasks:
@@ -89,13 +89,13 @@ class KillLoop(TrialRecorder):
             return await self._wait_for_new_work(name, killed_s, restarted_s)
 
     async def _wait_for_new_work(self, name: str, killed_s: float, restarted_s: float) -> float | None:
-        """Wait for the first start of work that was asked for after the kill; return the seconds since the restart."""
+        """Wait for work that was submitted after the kill to start, and return the seconds since the restart."""
         return await self.wait_for_start(
             lambda line: self._shows_recovery(name, line, killed_s), restarted_s, within_s=RECOVERY_TIMEOUT_S
         )
 
     def _shows_recovery(self, name: str, line: HistoryEntry, killed_s: float) -> bool:
-        """Tell whether a start proves that a program which was killed works again."""
+        """Return whether a start entry proves that the killed service has recovered."""
         sent = self.traffic.sent.get(RunId(line["run"]))
         if sent is None or sent.submitted_s < killed_s:
             return False
@@ -111,17 +111,17 @@ class KillLoop(TrialRecorder):
 
 
 END_TIMEOUT_S = 90.0
-"""If no run ends for so long after the last kill, those that are open are lost. A backlog takes the time it takes."""
+"""If no run finishes for this long after the last kill, the rest count as lost. A backlog may take longer in total."""
 
 LONG_JOBS = LoadMix(slow_s=(2.0, 6.0))
-"""The slow ones outlive kills of their worker, under their runners."""
+"""A mix whose slow jobs outlast a kill of their worker, and keep running under their runners."""
 
 _WORKFLOW_WEIGHTS = {"jobs": 7, "calls": 4, "whole": 3}
 
 
 @dataclass(frozen=True, slots=True)
 class ObservedTraffic:
-    """Traffic on a place, and what can be seen of it: its history, and the store."""
+    """The traffic on an installation, together with the history and the store through which it is observed."""
 
     store: Store
     history: HistoryLog
@@ -129,9 +129,9 @@ class ObservedTraffic:
     clients: dict[str, LoadClient]
 
     async def wait_for_report(self, *, within_s: float = END_TIMEOUT_S) -> CampaignReport:
-        """Wait until every run has ended, or none for so long; write down what the store has, and judge."""
+        """Wait until all runs finish or progress stalls for `within_s`, and return the report on the history."""
         left = len(self.traffic.sent)
-        with suppress(TimeoutError):  # what is open by then is lost
+        with suppress(TimeoutError):  # Runs that are still unfinished count as lost.
             while left:
                 left = await wait_until(
                     self._count_unfinished, partial(gt, left), ignore=StoreUnavailableError, timeout_s=within_s
@@ -160,7 +160,7 @@ class ObservedTraffic:
 async def observe_traffic(
     installation: KillableInstallation, directory: Path, rng: Random, *, owner: str = "storm", seed: int = 0
 ) -> AsyncIterator[ObservedTraffic]:
-    """Lend what submits to a place, with a new history in a folder."""
+    """Yield an `ObservedTraffic` for an installation, with a new history in `directory`."""
     history = HistoryLog(directory / "history.jsonl")
     history.append("campaign", name=owner, seed=seed)
     async with (
@@ -173,11 +173,12 @@ async def observe_traffic(
 async def run_kill_loop(
     mode: str, directory: Path, *, kills: int, seed: int, rate: float, within_s: float | None = None
 ) -> CampaignReport:
-    """Raise a storm on a place below a folder, and judge its history.
+    """Run the kill loop on a new installation in `directory`, and return the report on its history.
 
     Raises:
-        TimeoutError: The storm has not ended `within_s` after its programs were started. They are stopped. Tests need
-            this: pytest's timeout raises in whichever task or callback is running, and asyncio can swallow that.
+        TimeoutError: The loop has not ended `within_s` after the services were started. They are stopped. Tests need
+            this, because pytest's timeout raises in whichever task or callback is running, and asyncio can swallow
+            that.
     """
     installation = INSTALLATIONS[mode](directory / mode)
     await asyncio.to_thread(installation.__enter__)

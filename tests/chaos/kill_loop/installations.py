@@ -1,4 +1,4 @@
-"""Where a storm rages: the separate programs of a fleet, or the one process of `warrener up`."""
+"""The installations for the kill loop: a fleet of separate services, or the single process of `warrener up`."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ FAST_SETTINGS = {
     "WARRENER_LEASE": "6s",
     "WARRENER_DISPATCH_TIMEOUT": "15s",
     "WARRENER_SHARD_LEASE": "4s",
-    "WARRENER_LOAD_THROTTLE": "false",  # the storm is the load
+    "WARRENER_LOAD_THROTTLE": "false",  # Workers must not throttle themselves because of the test's own load.
 }
-"""Short times, so that what is lost with a worker is placed anew within the storm."""
+"""Short timeouts, so that the attempts of a killed worker are requeued within the duration of the test."""
 
 
 class KillableInstallation(Protocol):
-    """A deployment whose programs can be killed; all of it blocks. `settings` are those of a client."""
+    """An installation whose processes can be killed. All methods block. `settings` holds the settings for a client."""
 
     settings: Settings
     targets: tuple[str, ...]
@@ -35,16 +35,16 @@ class KillableInstallation(Protocol):
     def __enter__(self) -> Self: ...
     def __exit__(self, *exc_info: object) -> None: ...
     def kill(self, name: str) -> None:
-        """Kill -9 one process alone; runners of jobs live on."""
+        """Send SIGKILL to one process only. Its job runners survive."""
         ...
 
     def restart(self, name: str) -> None:
-        """Start it anew; returns at once."""
+        """Restart a process without waiting for it."""
         ...
 
 
 class MultiProcessInstallation:
-    """One program of each kind, over a private RabbitMQ node and PostgreSQL server."""
+    """One process for each service, with a private RabbitMQ node and PostgreSQL server."""
 
     app = (sys.executable, "-m", "tests.support.load.app")
     targets: tuple[str, ...] = ("scheduler", "job_submission", "app", "gateway", "data_staging", "env_setup")
@@ -74,7 +74,7 @@ class MultiProcessInstallation:
 
 
 class SingleProcessInstallation:
-    """`warrener up`: everything in one process, over SQLite and the in-process broker."""
+    """`warrener up`: all services in one process, with SQLite and the in-process broker."""
 
     targets: tuple[str, ...] = ("up",)
 

@@ -1,1 +1,1 @@
-"""A mock of a gateway's orchestrator: a client that speaks AMQP only, and accounts for its runs."""
+"""A mock of a science gateway's orchestrator: a client that uses only AMQP and accounts for all of its runs."""

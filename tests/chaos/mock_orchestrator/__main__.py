@@ -1,4 +1,4 @@
-"""The command: options, where to run, and the one line at the end."""
+"""The command `scripts/mock_orchestrator`."""
 
 from __future__ import annotations
 
@@ -50,12 +50,13 @@ async def _run(options: argparse.Namespace) -> CampaignReport:
         directory.chmod(0o755)
         history = HistoryLog(options.history or directory / "history.jsonl")
         history.append("campaign", name="orchestrator", seed=options.seed, witness="events")
-        history.path.chmod(0o666)  # jobs may run as somebody else
+        history.path.chmod(0o666)  # Jobs may run as another user.
         seen_by_jobs = options.on != "settings" or options.history is not None
         where = "cluster" if options.shape == "slurm" and options.on != "settings" else options.on
         async with _start_installation(where, directory) as (broker, settings):
             key = read_submit_key(settings.keys_dir)
-            owner = f"mock-{Random().randrange(10**9):09d}"  # a new campaign's runs are new, whatever the seed
+            # Use a new owner, so that the runs are new even if the seed was used before.
+            owner = f"mock-{Random().randrange(10**9):09d}"
             async with AmqpClient(broker, key, owner, Random()) as orchestrator:
                 load = _generate_load(options, history.path if seen_by_jobs else None)
                 await run_campaign(orchestrator, load, history, rate=options.rate, timeout_s=options.timeout)
@@ -91,7 +92,7 @@ def _generate_load(options: argparse.Namespace, history: Path | None) -> list[Lo
 async def _start_installation(
     mode: str, directory: Path, *, with_gateway: bool = False
 ) -> AsyncIterator[tuple[Broker, Settings]]:
-    """Give a broker with a deployment behind it: in this process, on private servers, or the one of WARRENER_BROKER."""
+    """Yield the broker and settings of an installation: embedded, on private servers, or at `WARRENER_BROKER`."""
     if mode == "embedded":
         from tests.support.servers.embedded import start_embedded
 

@@ -1,4 +1,4 @@
-"""A campaign: submit a load at a rate, and follow every run to its end by what the broker says."""
+"""Submit a load at a fixed rate, and follow each run to its final state through the broker's events."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from tests.support.load.traffic import TrafficDriver
 from warrener.core.run_states import FINAL_RUN_STATES
 
 POLL_INTERVAL_S = 3.0
-"""How often to ask for the state of runs whose events did not come: a lost event is no lost run."""
+"""How often to poll the state of runs whose events have not arrived. A lost event does not mean a lost run."""
 _POLL_BATCH_SIZE = 200
 
 
 class RunEndTracker:
-    """The ends that were heard of, by key."""
+    """Tracks the final states that were reported for each run key."""
 
     def __init__(self, history: HistoryLog) -> None:
         self._history = history
@@ -27,29 +27,29 @@ class RunEndTracker:
         self.changed = asyncio.Event()
 
     def record_state(self, key: str, state: str) -> None:
-        """Take in a state; an end is written down when it is first heard."""
+        """Log a final state to the history the first time that it is reported for a key."""
         if state in FINAL_RUN_STATES and state not in self._known.get(key, ()):
             self._known.setdefault(key, set()).add(state)
             self._history.append("heard", key=key, state=state)
             self.changed.set()
 
     def has_unfinished(self, traffic: TrafficDriver) -> bool:
-        """Tell whether something was accepted that has not ended."""
+        """Return whether any accepted run has not finished."""
         return len(self._known) < len(traffic.sent)
 
     def list_unfinished(self, traffic: TrafficDriver) -> list[LoadRequest]:
-        """Return what was accepted and has not ended."""
+        """Return the requests of the accepted runs that have not finished."""
         return [sent.request for sent in traffic.sent.values() if sent.request.run.key not in self._known]
 
 
 async def run_campaign(
     orchestrator: AmqpClient, load: list[LoadRequest], history: HistoryLog, *, rate: float, timeout_s: float
 ) -> None:
-    """Carry a load through; returns when every accepted run has ended, or the time is over."""
+    """Submit the load, and wait until every accepted run has finished or the timeout expires."""
     traffic, ends = TrafficDriver({"broker": AmqpLoadClient(orchestrator)}, history, Random()), RunEndTracker(history)
     listening = asyncio.create_task(_listen(orchestrator, ends))
     try:
-        with suppress(TimeoutError):  # what is open by then is lost; the history says so
+        with suppress(TimeoutError):  # The history will show the unfinished runs as lost.
             async with asyncio.timeout(timeout_s):
                 await traffic.submit_at_rate(iter(load), rate=rate, stop=asyncio.Event())
                 await _wait_for_runs(orchestrator, traffic, ends)
@@ -58,7 +58,7 @@ async def run_campaign(
 
 
 async def _wait_for_runs(orchestrator: AmqpClient, traffic: TrafficDriver, ends: RunEndTracker) -> None:
-    """Wait for the events; now and then ask for the state of what is still open, by submitting it again."""
+    """Wait for the runs' events, and periodically poll the unfinished runs by submitting them again."""
     while ends.has_unfinished(traffic):
         with suppress(TimeoutError):
             async with asyncio.timeout(POLL_INTERVAL_S):
@@ -66,7 +66,7 @@ async def _wait_for_runs(orchestrator: AmqpClient, traffic: TrafficDriver, ends:
                     await ends.changed.wait()
                     ends.changed.clear()
         if still_open := ends.list_unfinished(traffic)[:_POLL_BATCH_SIZE]:
-            workflow = still_open[0].workflow  # all have the same
+            workflow = still_open[0].workflow  # All requests use the same workflow.
             for answer in await orchestrator.submit(workflow, [request.run for request in still_open]):
                 ends.record_state(answer.key, answer.state)
 

@@ -1,10 +1,11 @@
-"""A campaign of data: the clock and events announce partitions, and each of these starts a chain of two runs.
+"""The data set campaign: a schedule and incoming events announce partitions, each of which triggers two chained runs.
 
     schedule → `clock` ┐
                        ├→ raw/KEY → `refine` → fine/KEY → `publish`
     AMQP → source ─────┘
 
-REST sets it up. Events go in by `warrener.in`, and all that is counted comes out of the queue of a subscription.
+The campaign is set up through the REST API. Events enter through the exchange `warrener.in`, and the results are
+counted from the queue of a subscription.
 """
 
 from __future__ import annotations
@@ -29,25 +30,25 @@ from warrener.core.timezones import format_timestamp
 
 _MAX_OCCURRENCES = 500
 _QUIET_S = 1.0
-"""How long to listen for doubles once nothing is missing."""
+"""How long to keep listening for duplicates once everything has arrived."""
 
 Facts = Counter[tuple[str, str, str]]
-"""Each is a sort, a subject and a state, as in ("run", "refine", "failed")."""
+"""Counts of (kind, subject, state) tuples, such as ("run", "refine", "failed")."""
 
 
 class DataCampaign:
-    """Knows beforehand each fire, event, announcement and run, and compares."""
+    """Predicts every occurrence, event, announcement and run, and compares them with what actually happens."""
 
     def __init__(self, broker: Broker, client: AsyncClient, rng: Random, shares: LoadMix) -> None:
         self._broker, self._client, self._rng, self._shares = broker, client, rng, shares
         self._name = f"mock-{Random().randrange(10**9):09d}"
-        """Of its project, its source and its subscription."""
+        """The name of the campaign's project, source and subscription."""
         self._expected: Facts = Counter()
         self._observed: Facts = Counter()
         self._offset = 0
 
     async def run(self, events: int, *, rate: float, timeout_s: float) -> tuple[dict[str, float], list[str]]:
-        """Return the sums, and a sentence for each fact that is lost or doubled."""
+        """Run the campaign, and return the totals and a message for each fact that is lost or duplicated."""
         await wait_until(
             self._client.get_health, lambda health: health.store, ignore=GatewayUnavailableError, timeout_s=timeout_s
         )
@@ -105,7 +106,7 @@ class DataCampaign:
 
     async def _remove_source(self) -> None:
         await self._client.discard_deliveries("source", self._name)
-        with suppress(ConflictError):  # its undecided events count as lost
+        with suppress(ConflictError):  # The source's unprocessed events will count as lost.
             await self._client.remove_source(self._name)
 
     def _expect_chain(self, key: str) -> None:
@@ -124,7 +125,7 @@ class DataCampaign:
             self._expect_chain(key)
             await self._publish(key, body, "taken")
             if self._rng.random() < self._shares.twice:
-                await self._publish(key, body, None)  # the same message is not even stored
+                await self._publish(key, body, None)  # A repeated message with the same ID is not even stored.
                 await self._publish(f"{key}-again", body, "double")
             await asyncio.sleep(1 / rate)
 
@@ -134,13 +135,13 @@ class DataCampaign:
         await self._broker.publish(Message(INGEST_EXCHANGE, self._name, "", body.encode(), message_id))
 
     async def _listen(self, pages: Subscription) -> None:
-        """Count announcements and ends; raises TimeoutError once all have come, and no more."""
+        """Count announcements and finished runs. Raise `TimeoutError` once all have arrived and no more follow."""
         while True:
             is_open = any(sort in ("run", "announcement") for sort, _, _ in self._expected - self._observed)
             deliveries = await asyncio.wait_for(pages.receive(10), None if is_open else _QUIET_S)
             for event in (event for one in deliveries for event in json.loads(one.body)["events"]):
                 if event["offset"] <= self._offset:
-                    continue  # pages come at least once
+                    continue  # Pages are delivered at least once.
                 self._offset = event["offset"]
                 if event["about"] == "data":
                     self._observed["announcement", f"{event['dataset']}/{event['partition']}", event["state"]] += 1
@@ -149,7 +150,7 @@ class DataCampaign:
             await pages.ack(deliveries)
 
     async def _fetch_histories(self) -> Facts:
-        """Ask for the fires and the outcomes of events, which no subscription tells."""
+        """Fetch the schedule's occurrences and the events' outcomes, which subscriptions do not report."""
         client, name = self._client, self._name
         page = await client.list_occurrences("clock", project=name, limit=2 * _MAX_OCCURRENCES)
         (source,) = (one for one in await client.list_consumers("source") if one.name == name)

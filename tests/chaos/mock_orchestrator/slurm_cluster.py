@@ -1,4 +1,4 @@
-"""A fleet whose jobs run by Slurm on a host behind SSH, while what leads there is broken again and again."""
+"""A fleet that runs its jobs on Slurm over SSH, while the worker, the connection and Slurm fail repeatedly."""
 
 from __future__ import annotations
 
@@ -18,12 +18,16 @@ from tests.support.servers.sshd import SshServer
 _WORKER = "job_submission"
 _FAULTS_IN_A_ROW = 10
 _CALM_S = 130.0
-"""A login may have to wait a minute, and a batch in doubt may take another one, which begins anew with each cut."""
+"""The pause between series of faults.
+
+A login may be delayed by a minute. Resolving an unconfirmed batch may take another minute, which restarts with each
+cut.
+"""
 
 
 @asynccontextmanager
 async def start_faulty_cluster(directory: Path, rng: Random) -> AsyncIterator[LocalInstallation]:
-    """Start a fleet and its cluster; until the context ends, the worker is killed, the connection cut, Slurm frozen."""
+    """Start a fleet and its cluster. Until exit, repeatedly kill the worker, cut the connection and freeze Slurm."""
     slurm = SlurmServer(directory / "slurm", cpus=64, extra_config={"MessageTimeout": 2})
     sshd = SshServer(directory / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
     settings = {

@@ -72,7 +72,7 @@ class LoadGenerator:
             yield request if self._rng.random() < 0.7 else self.make_request("timed")
 
     def generate_misbehaving(self) -> Iterator[LoadRequest]:
-        """Yield the runs of `generate_mixed`, jobs with files, and calls that block the loop or raise `BaseException`."""
+        """Yield the runs of `generate_mixed`, jobs with files, and calls that block or raise `BaseException`."""
         for request in self.generate_mixed():
             (workflow_kind,) = self._rng.choices(("", "files", "escapes", "blocks"), (60, 25, 10, 5))
             yield self.make_request(workflow_kind, fails=workflow_kind == "escapes") if workflow_kind else request
@@ -92,7 +92,7 @@ class LoadGenerator:
             yield replace(request, expected=(*request.expected, "failed"))
 
     def generate_leased(self, lease_s: float | None, shortest_s: float, longest_s: float) -> Iterator[LoadRequest]:
-        """Yield long jobs and calls forever, with a lease of `lease_s`, or the installation's default if it is `None`."""
+        """Yield long jobs and calls forever, with a lease of `lease_s`, or the default lease if that is `None`."""
         while True:
             seconds, call = round(self._rng.uniform(shortest_s, longest_s), 1), self._rng.random() < 0.5
             yield self._build_request(workflows.long(self._history, lease_s, call), {"seconds": seconds})

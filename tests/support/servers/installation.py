@@ -117,7 +117,7 @@ class LocalInstallation:
         self.run(name, self._commands[name])
 
     def kill(self, name: str) -> None:
-        """Send SIGKILL to one process only. Its children, such as job runners, survive as they would in a real crash."""
+        """Send SIGKILL to one process only. Its children, such as job runners, survive as in a real crash."""
         process = self._processes[name]
         if process.running:
             os.kill(process.pid, signal.SIGKILL)

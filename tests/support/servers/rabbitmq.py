@@ -148,7 +148,7 @@ class RabbitMQNode:
         return run_command(command, description=f"rabbitmqctl {' '.join(args)}", env=env, cwd=self.directory)
 
     def create_vhost(self) -> str:
-        """Return the URL of an empty virtual host. Virtual hosts are created in batches, because rabbitmqctl is slow."""
+        """Return the URL of an empty virtual host. They are created in batches, because rabbitmqctl is slow."""
         if not self._vhosts_left:
             first = self._vhosts_made
             self._vhosts_made += _VHOSTS_AT_A_TIME

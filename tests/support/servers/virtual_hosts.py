@@ -207,7 +207,7 @@ class VirtualHost:
         return found
 
     def power_off(self) -> None:
-        """Kill all processes on this host. Call `cut` first, or the kernel will notify the peers of their connections."""
+        """Kill all processes on this host. Call `cut` first, or the kernel closes their connections cleanly."""
         while pids := self.pids():
             self.signal(signal.SIGSTOP, pids)
             self.signal(signal.SIGKILL, pids)

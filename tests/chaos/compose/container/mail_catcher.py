@@ -1,4 +1,4 @@
-"""Takes every mail and delivers none: what the stack would send lies in a maildir, for people and tests to look at."""
+"""An SMTP server that stores all of the stack's emails in a maildir for inspection, and delivers none of them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MAX_BYTES = 1024 * 1024
 
 
 class BoundedMailbox(Mailbox):
-    """A maildir that forgets its oldest mails."""
+    """A maildir that keeps only the newest `MAX_MAILS` emails."""
 
     def handle_message(self, message: Message[str, str]) -> None:
         super().handle_message(message)
@@ -28,7 +28,8 @@ class BoundedMailbox(Mailbox):
 
 
 async def main(directory: str) -> None:
-    for name in ("cur", "new", "tmp"):  # a volume is there before its maildir is, and Mailbox makes none then
+    # The volume's directory already exists, and in that case `Mailbox` does not create the subdirectories.
+    for name in ("cur", "new", "tmp"):
         Path(directory, name).mkdir(exist_ok=True)
     box = BoundedMailbox(Path(directory))
     loop = asyncio.get_running_loop()
