@@ -37,7 +37,7 @@ DEFAULT_SECONDS = {
 }
 
 MAKESPAN = "makespan"
-_MAKESPAN_HELP = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."
+_MAKESPAN_HELP = "Replay each FILE, an execution in WfFormat, and compare its makespan with ideal list scheduling."
 
 _FILES = 10_000
 _RUNS = 50
@@ -46,7 +46,7 @@ _VICTIMS = ("schedulers", "workers")
 _MAX_RUNS_PER_S = 1000
 
 SOAK = "soak"
-_SOAK_HELP = "A calm load for a long time: what grows an hour, of memory, files, threads, folders and database."
+_SOAK_HELP = "Measure the hourly growth of memory, files, threads, directories and the database under a long load."
 
 
 def main() -> int:
@@ -182,48 +182,48 @@ def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Measure one thing, and print one line of JSON. Exits with 3 if a goal is missed."
-        " `--against --help`: beside other systems;"
-        " `--against-commit REV`: this checkout and a commit in turns.\n\n" + "\n".join(lines),
+        description="Run one benchmark, and print its results as a line of JSON. Exits with 3 if a goal is missed.\n"
+        "To compare with other systems, see `--against --help`."
+        " To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
     names = [*documented, MAKESPAN, SOAK]
     parser.add_argument("name", choices=names, metavar="NAME", help=", ".join(names))
     parser.add_argument("files", nargs="*", metavar="FILE", help="makespan, locality: executions in WfFormat 1.5")
     parser.add_argument(
         "--on", choices=("embedded", "fleet"), default="embedded",
-        help="embedded: one process, SQLite, in-process broker; fleet: separate processes over a private RabbitMQ node"
-        " and PostgreSQL server, started here",
+        help="embedded: one process, SQLite, in-process broker; fleet: separate processes with a private RabbitMQ node"
+        " and PostgreSQL server",
     )  # fmt: skip
-    parser.add_argument("--by", choices=("rest", "amqp"), default="rest", help="submit: which way in (default rest)")
-    parser.add_argument("--ssh", action="store_true", help="site: from outside, by one SSH connection")
-    parser.add_argument("--clients", type=int, default=64, help="submit: how many at a time (default 64)")
+    parser.add_argument("--by", choices=("rest", "amqp"), default="rest", help="submit: the transport (default rest)")
+    parser.add_argument("--ssh", action="store_true", help="site: reach Slurm through one SSH connection")
+    parser.add_argument("--clients", type=int, default=64, help="submit: concurrent clients (default 64)")
     parser.add_argument(
         "--plain",
         action="store_true",
-        help="submit: one HTTP request for each run, where AsyncClient sends many in one",
+        help="submit: send one HTTP request per run, instead of letting AsyncClient batch them",
     )
     parser.add_argument(
         "--tasks",
         type=int,
         default=0,
-        help="how many at most (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000; jobs 1,000);"
-        " transfer: how many small files (default 10,000); overlap: how many runs (default 50)",
+        help="the maximum number of tasks (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000;"
+        " jobs 1,000); transfer: the number of small files (default 10,000); overlap: the number of runs (default 50)",
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,
-        help="how long facebook is (default 60; 600 is the full test), and a step of ramp (default 30)",
+        help="the duration of facebook (default 60; 600 is the full test), or of one step of ramp (default 30)",
     )  # fmt: skip
-    parser.add_argument("--slots", type=int, default=32, help="makespan: how many tasks run at a time (default 32)")
+    parser.add_argument("--slots", type=int, default=32, help="makespan: the number of concurrent tasks (default 32)")
     parser.add_argument(
         "--bound", type=float, default=20,
-        help="makespan: run times are scaled so that the critical path, or the work divided by the slots, takes so many"
-        " seconds (default 20)",
+        help="makespan: scale the run times so that the larger of the critical path and the work per slot takes this"
+        " many seconds (default 20)",
     )  # fmt: skip
-    parser.add_argument("--repeats", type=int, default=1, help="cache: how often, each time with new keys (default 1)")
-    parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill -9 one in each repeat")
-    parser.add_argument("--minutes", type=float, default=60, help="soak: for how long (default 60)")
-    parser.add_argument("--rate", type=float, default=20, help="soak: how many runs a second (default 20)")
-    parser.add_argument("--timeout", type=float, default=300, help="seconds until it is given up (default 300)")
+    parser.add_argument("--repeats", type=int, default=1, help="cache: the number of repeats with new keys (default 1)")
+    parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill one of these per repeat")
+    parser.add_argument("--minutes", type=float, default=60, help="soak: the duration (default 60)")
+    parser.add_argument("--rate", type=float, default=20, help="soak: runs per second (default 20)")
+    parser.add_argument("--timeout", type=float, default=300, help="abort after this many seconds (default 300)")
     parser.set_defaults(missed=False)
     return _validate_options(parser)
 
@@ -231,13 +231,13 @@ def _parse_options() -> argparse.Namespace:
 def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
     if (options.name in (MAKESPAN, "locality")) != bool(options.files):
-        parser.error("makespan and locality take one FILE or more, and nothing else does")
+        parser.error("makespan and locality need at least one FILE, and the other benchmarks take none")
     if not options.minutes > 0 or not 0 < options.rate <= _MAX_RUNS_PER_S:
-        parser.error(f"--minutes is above 0, and --rate above 0 and at most {_MAX_RUNS_PER_S}")
+        parser.error(f"--minutes must be positive, and --rate must be positive and at most {_MAX_RUNS_PER_S}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):
-        parser.error("--clients is 1 or more, and --plain goes with --by rest")
+        parser.error("--clients must be at least 1, and --plain requires --by rest")
     if min(options.slots, options.repeats) < 1 or not 0 < options.bound < float("inf"):
-        parser.error("--slots and --repeats are 1 or more, and --bound above 0")
+        parser.error("--slots and --repeats must be at least 1, and --bound must be positive")
     return options
 
 
@@ -245,4 +245,4 @@ if __name__ == "__main__":
     try:
         sys.exit(main())
     except KeyboardInterrupt:  # All started processes have been stopped by now.
-        sys.exit("bench: ended before its time")
+        sys.exit("bench: interrupted")

@@ -58,14 +58,16 @@ async def cache(directory: Path, queries: int, repeats: int, kill: Sequence[str]
 
 def _find_violations(counts: Counter[str], queries: int) -> list[str]:
     conditions = {
-        "a query has not succeeded": counts["succeeded"] == queries,
-        "a key has not exactly one result": counts["results"] == counts["executed"] == min(_KEYS, queries),
-        "two attempts of one key were alive": not counts["overlaps"],
-        "the accounting is wrong": queries
+        "a query did not succeed": counts["succeeded"] == queries,
+        "a key does not have exactly one result": counts["results"] == counts["executed"] == min(_KEYS, queries),
+        "two attempts for one key ran at the same time": not counts["overlaps"],
+        "the cache statistics do not add up": queries
         == counts["asked"]
         == counts["returned"] + counts["waited"] + counts["executed"],
         # An attempt can be lost between its grant and its start.
-        "a start is neither executed nor lost": 0 <= counts["starts"] - counts["executed"] <= counts["lost"],
+        "a started attempt is counted as neither executed nor lost": 0
+        <= counts["starts"] - counts["executed"]
+        <= counts["lost"],
     }
     return [description for description, is_true in conditions.items() if not is_true]
 

@@ -27,7 +27,7 @@ def export_commit(commit: str, directory: Path) -> Path:
     directory.chmod(0o755)
     archive = subprocess.run(["git", "archive", commit], cwd=_ROOT, check=True, stdout=subprocess.PIPE)
     subprocess.run(["tar", "x", "-C", str(directory)], input=archive.stdout, check=True)
-    print(f"installing the libraries of {commit}", file=sys.stderr, flush=True)
+    print(f"installing the dependencies of {commit}", file=sys.stderr, flush=True)
     sources = translate_pip_config_to_uv(os.environ) | dict(
         os.environ
     )  # Earlier commits do not pass pip's configuration to uv themselves.

@@ -102,8 +102,8 @@ def _run_benchmark(library: Path, measure: Path, bench: Sequence[str]) -> Result
         running.wait(_EXIT_TIMEOUT_S)
         raise
     if running.returncode not in (0, EXIT_GOAL_MISSED):
-        hint = "" if library == measure else "; if the commit is too old for this measure, try --own-measure"
-        raise SystemExit(f"bench: the benchmark ended with {running.returncode}{hint}")
+        hint = "" if library == measure else "; if the commit is too old for this benchmark, try --own-measure"
+        raise SystemExit(f"bench: the benchmark exited with code {running.returncode}{hint}")
     return [json.loads(line) for line in out.splitlines() if line.startswith(b"{")]
 
 
@@ -114,13 +114,16 @@ def _log(line: str) -> None:
 def _parse_options(args: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     parser = argparse.ArgumentParser(
         prog="bench NAME",
-        description="Measure this checkout, as it stands, and a commit in turns. Prints the medians of every figure and"
-        " their ratios, this checkout to the commit. All other options go to the benchmark.",
+        description="Benchmark the working tree and another commit in turns. Prints the medians of each metric, and the"
+        " ratio of the working tree to the commit. All other options are passed to the benchmark.",
         allow_abbrev=False,
     )
     parser.add_argument("--against-commit", metavar="REV", required=True, help="a commit, branch or tag")
     parser.add_argument(
-        "--rounds", type=int, default=MIN_ROUNDS, help=f"each measures both once (default and least {MIN_ROUNDS})"
+        "--rounds",
+        type=int,
+        default=MIN_ROUNDS,
+        help=f"each round measures both once (default and minimum {MIN_ROUNDS})",
     )
     parser.add_argument(
         "--own-measure",
@@ -130,5 +133,5 @@ def _parse_options(args: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     )
     options, bench = parser.parse_known_args(args)
     if options.rounds < MIN_ROUNDS:
-        parser.error(f"at least {MIN_ROUNDS} rounds are needed, for one figure of a busy machine says little")
+        parser.error(f"at least {MIN_ROUNDS} rounds are needed, because single measurements are too noisy")
     return options, bench

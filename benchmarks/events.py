@@ -33,7 +33,7 @@ async def ingest(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
             )
         await _wait_for_store(installation, lambda tx: tx.events.get_last_offset() >= 2 * tasks)
         seconds, (source,) = time.perf_counter() - begun, await client.list_consumers("source")
-        _expect(source.counts == {"taken": tasks}, f"the source has {source.counts}")
+        _expect(source.counts == {"taken": tasks}, f"the source has the unexpected counts {source.counts}")
         return {
             "events": tasks,
             "events_per_s": round(tasks / seconds),
@@ -58,7 +58,7 @@ async def announcements(installation: BenchmarkInstallation, tasks: int) -> dict
         await _wait_for_store(installation, lambda tx: "consumers" not in tx.events.get_next_due_times())
         seconds, number = time.perf_counter() - begun, rounds * _BATCH_SIZE
         taken = sum(one.counts.get("taken", 0) for one in await client.list_consumers("trigger"))
-        _expect(taken == number, f"the triggers have taken {taken} of {number}")
+        _expect(taken == number, f"the triggers consumed {taken} of {number} announcements")
     memory = {"early_rss_mib": round(sizes_mib[rounds // 5]), "rss_mib": round(installation.get_rss_mib())}
     return {"announcements": number, "per_s": round(number / seconds), **memory}
 
@@ -83,7 +83,7 @@ async def fanout(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
     states = await installation.store.read(
         lambda tx: {state for run in runs if run for state in tx.tasks.count_by_state(run)}
     )
-    _expect(states == {"ready"}, f"the tasks are {states}")
+    _expect(states == {"ready"}, f"the tasks are in the states {states} instead of ready")
     latencies = {"idle_p50_ms": round(median(idle_ms), 1), "busy_p50_ms": round(median(busy_ms), 1)}
     return {"tasks": tasks, "all_waiting_s": round(waiting_s, 1), "all_ready_s": round(seconds, 1), **latencies, **used}
 
@@ -130,4 +130,4 @@ def _get_cpu_us_per_item(
 
 def _expect(holds: bool, otherwise: str) -> None:  # noqa: FBT001 - The arguments mirror those of `assert`.
     if not holds:
-        raise SystemExit(f"{otherwise}: a benchmark measures what works")
+        raise SystemExit(f"{otherwise}, so the results would be invalid")

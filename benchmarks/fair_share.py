@@ -53,7 +53,7 @@ async def limited(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
 async def blocked(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Measure 1,000 no-op calls while a limit of zero blocks `--tasks` higher-priority ones (needs `--on fleet`)."""
     if installation.fleet is None:
-        raise SystemExit("the blocked tasks are written into PostgreSQL: add --on fleet")
+        raise SystemExit("this benchmark inserts tasks directly into PostgreSQL: add --on fleet")
     await _set_limit(installation, TASKS_PER_RUN)
     model = await installation.run(
         make_call_workflow("noop", TASKS_PER_RUN) | {"defaults": {"limits": "all", "priority": 9}}, "model"

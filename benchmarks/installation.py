@@ -101,7 +101,7 @@ class BenchmarkInstallation:
         while open_runs:
             event = await self.client.events.get()
             if event.state == "failed":
-                raise SystemExit(f"the run {event.run} failed: a benchmark measures what works")
+                raise SystemExit(f"the run {event.run} failed, so the results would be invalid")
             if event.state == "succeeded":
                 open_runs.discard(event.run)
 

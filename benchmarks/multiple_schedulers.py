@@ -28,7 +28,7 @@ _WARM_UP = 4_000
 async def schedulers(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Compare the CPU seconds per 1,000 no-op calls with 1 and with 4 schedulers (needs `--on fleet`)."""
     if installation.fleet is None:
-        raise SystemExit("several schedulers need processes of their own: add --on fleet")
+        raise SystemExit("this benchmark runs each scheduler in its own process: add --on fleet")
     one = await _measure(installation, tasks, "one")
     for number in range(2, SCHEDULER_COUNT + 1):
         installation.fleet.start(f"scheduler@{number}")
@@ -38,7 +38,7 @@ async def schedulers(installation: BenchmarkInstallation, tasks: int) -> dict[st
     grown = {name: many[name] - one[name] for name in ("schedulers", "worker", "client")}
     largest = max(grown, key=lambda name: grown[name])
     print(
-        f"of {many['total'] - one['total']:.3f} CPU seconds more per 1,000 tasks the {largest} took "
+        f"of the additional {many['total'] - one['total']:.3f} CPU seconds per 1,000 tasks, the {largest} used "
         f"{grown[largest]:.3f}",
         file=sys.stderr,
     )

@@ -123,7 +123,7 @@ async def _measure_lateness(
             else None
         )
         if started_at is None:
-            raise SystemExit(f"{occurrence.schedule} has not run twice: a benchmark measures what works")
+            raise SystemExit(f"{occurrence.schedule} did not run twice, so the results would be invalid")
         due_at = schedule.get_due_time(occurrence.schedule, occurrence.logical_time)
         fired_s.append((occurrence.at - due_at).total_seconds())
         started_s.append((started_at - due_at).total_seconds())

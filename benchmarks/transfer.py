@@ -91,4 +91,4 @@ async def _run_openssh(server: SshServer, command: str) -> None:
     )  # fmt: skip
     await process.communicate(command.encode())
     if process.returncode:
-        raise RuntimeError(f"sftp ended with {process.returncode}")
+        raise RuntimeError(f"sftp exited with code {process.returncode}")

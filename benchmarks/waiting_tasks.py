@@ -29,7 +29,7 @@ async def waiting(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
     """Measure dispatch rate, CPU, memory and startup with 1,000 to `--tasks` waiting tasks (needs `--on fleet`)."""
     fleet = installation.fleet
     if fleet is None:
-        raise SystemExit("waiting fills the store before the scheduler starts: add --on fleet")
+        raise SystemExit("this benchmark fills the store while the scheduler is stopped: add --on fleet")
     model = await installation.run(make_call_workflow("noop", TASKS_PER_RUN), "waiting-model")
     fleet.start(*_OTHER_SERVICES)
     curve: list[dict[str, float]] = []

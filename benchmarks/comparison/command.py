@@ -20,10 +20,11 @@ from warrener.runtime.logs import configure_logs
 from warrener.runtime.service import get_loop_factory
 
 _HELP = """\
-Measure Warrener and others in turns on one private RabbitMQ node, with the same durability: durable queues,
-persistent messages, publisher confirms, acknowledgement after the work. Only Warrener's submissions are not persistent:
-its client repeats them until they are committed. No-op tasks; bodies of 360 bytes, one task to a message (Warrener: 100
-tasks to a submission, and one). Prints a line of JSON for each, and a table in Markdown."""
+Measure Warrener and other systems in turns on one private RabbitMQ node, with the same durability: durable queues,
+persistent messages, publisher confirms, and acknowledgement after the work. Only Warrener's submissions are not
+persistent, because its client repeats them until they are committed. The tasks do nothing. The other systems send one
+task per message of 360 bytes. Warrener is measured twice, with 100 tasks and with one task per submission. Prints a
+line of JSON for each system, and a Markdown table."""
 
 
 def main(args: Sequence[str]) -> int:
@@ -31,7 +32,7 @@ def main(args: Sequence[str]) -> int:
     try:
         rows = _read_results(options.read) if options.read else _measure(options)
     except KeyboardInterrupt:
-        _log("stopped, and all that was started with it")
+        _log("interrupted; all started processes were stopped")
         return 130
     for row in rows:
         print(to_json(row, rows))
@@ -76,19 +77,28 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
     )
     names = [system.name for system in SYSTEMS if system.command]
     parser.add_argument(
-        "--against", nargs="*", choices=names, required=True, metavar="SYSTEM", help=f"{', '.join(names)}; none: all"
+        "--against",
+        nargs="*",
+        choices=names,
+        required=True,
+        metavar="SYSTEM",
+        help=f"{', '.join(names)} (default: all)",
     )
-    parser.add_argument("--rounds", type=int, default=3, help="each measures every system once (default 3)")
+    parser.add_argument("--rounds", type=int, default=3, help="each round measures every system once (default 3)")
     parser.add_argument(
-        "--tasks", type=int, default=10_000, help="in a round; Celery has fewer, so as to take as long (default 10,000)"
+        "--tasks", type=int, default=10_000, help="tasks per round (default 10,000); slow systems get fewer"
     )
-    parser.add_argument("--singles", type=int, default=100, help="tasks submitted at idle in a round (default 100)")
     parser.add_argument(
-        "--timeout", type=float, default=300, help="seconds; no round that would end later (default 300)"
+        "--singles", type=int, default=100, help="latency samples on the idle system per round (default 100)"
     )
-    parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="draw the medians")
-    parser.add_argument("--read", type=Path, metavar="FILE", help="show lines of JSON printed before, measure nothing")
+    parser.add_argument(
+        "--timeout", type=float, default=300, help="start no round that would end after this many seconds (default 300)"
+    )
+    parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="plot the medians")
+    parser.add_argument(
+        "--read", type=Path, metavar="FILE", help="show the JSON lines of an earlier run without measuring"
+    )
     options = parser.parse_args(args)
     if min(options.rounds, options.tasks // 100, options.singles // 2) < 1:
-        parser.error("at least 1 round, 100 tasks and 2 singles are needed for a figure")
+        parser.error("--rounds must be at least 1, --tasks at least 100, and --singles at least 2")
     return options

@@ -70,16 +70,16 @@ def _submit_and_wait(
     while (done := counts.done) < goal:
         time.sleep(poll_interval_s)
     if done > goal:
-        raise SystemExit(f"{done - goal} tasks ran twice: these figures would be wrong")
+        raise SystemExit(f"{done - goal} tasks ran twice, so the results would be invalid")
 
 
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="driver")
-    parser.add_argument("app", help="module of the library: celery_app, …")
+    parser.add_argument("app", help="the module for the library: celery_app, …")
     parser.add_argument("--tasks", type=int, required=True)
     parser.add_argument("--singles", type=int, required=True, help="tasks submitted one at a time")
-    parser.add_argument("--worker", type=int, required=True, help="id of the workers' first process")
-    parser.add_argument("--figures", type=Path, required=True, help="file to write them to")
+    parser.add_argument("--worker", type=int, required=True, help="the ID of the workers' parent process")
+    parser.add_argument("--figures", type=Path, required=True, help="the output file for the metrics")
     return parser.parse_args()
 
 

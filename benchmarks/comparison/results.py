@@ -22,8 +22,8 @@ class RoundMetrics:
 
 METRIC_NAMES = tuple(field.name for field in fields(RoundMetrics))
 _NOTE = (
-    "In brackets: divided by Warrener's figure of the same round. Warrener takes 100 tasks in a submission, or one as"
-    " the others do. Processor time is that of the programs, without RabbitMQ and PostgreSQL."
+    "The numbers in brackets are ratios to Warrener in the same round. Warrener receives either 100 tasks per"
+    " submission, or one like the other systems. CPU time excludes RabbitMQ and PostgreSQL."
 )
 _DIGITS = {"tasks_per_s": None, "cpu_s_per_1000": 3, "start_p50_ms": 2, "start_p99_ms": 2}
 

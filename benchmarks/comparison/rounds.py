@@ -65,7 +65,7 @@ async def _run_round(fleet: LocalInstallation, row: SystemResult, number: int, l
         async with asyncio.timeout(_ROUND_TIMEOUT_S):
             metrics = await measure(fleet, row, number, limits)
     except TimeoutError:
-        return replace(row, problem=f"not done within {_ROUND_TIMEOUT_S:g} s; its logs were in {fleet.folder}")
+        return replace(row, problem=f"not finished within {_ROUND_TIMEOUT_S:g} s; its logs were in {fleet.folder}")
     except (Exception, SystemExit) as problem:  # noqa: BLE001 - The other systems are measured even if one fails.
         return replace(row, problem=str(problem) or repr(problem))
     return replace(row, rounds=(*row.rounds, metrics))

@@ -37,13 +37,13 @@ WARRENER = ComparedSystem(
     "Warrener",
     persists="every task, its moves and its result, in PostgreSQL",
     persists_label="keeps all, in PostgreSQL",
-    settings="a scheduler, a worker with 100 slots; 100 tasks in a submission, 20 submissions at once",
+    settings="one scheduler, one worker with 100 slots; 100 tasks per submission, 20 concurrent submissions",
 )
 WARRENER_UNBATCHED = replace(
     WARRENER,
     name="warrener-singly",
     title="Warrener, one by one",
-    settings="the same; one task in a submission, as the others have it, 100 submissions at once",
+    settings="the same, but one task per submission like the other systems, and 100 concurrent submissions",
     share=0.6,
 )
 SYSTEMS = (
@@ -53,7 +53,7 @@ SYSTEMS = (
         "faststream",
         "FastStream",
         persists="nothing",
-        settings="1 process on uvloop, 100 messages prefetched, acknowledges by hand when the work is done;"
+        settings="1 process on uvloop, 100 messages prefetched, manual acknowledgement after the work;"
         " 100 confirms in flight",
         app="faststream_app",
         command=("faststream", "run", "benchmarks.comparison.faststream_app:app", "--log-level", "warning"),
@@ -63,7 +63,7 @@ SYSTEMS = (
         "Taskiq",
         persists="nothing",
         settings="1 process on uvloop, 100 messages prefetched and 100 tasks at once, orjson, `--ack-type"
-        " when_executed`, a classic queue as all others have; 100 confirms in flight",
+        " when_executed`, a classic queue like the other systems; 100 confirms in flight",
         app="taskiq_app",
         command=(
             "taskiq", "worker", "benchmarks.comparison.taskiq_app:broker", "--workers", "1", "--max-async-tasks", "100",
@@ -83,7 +83,7 @@ SYSTEMS = (
         "celery",
         "Celery",
         persists="nothing",
-        settings="1 process, the pool `threads` with 8 (quicker here than its default, `prefork`), 128 messages"
+        settings="1 process, the pool `threads` with 8 (faster here than its default, `prefork`), 128 messages"
         " prefetched, `acks_late`, `confirm_publish`, no gossip, no mingle; 8 threads submit, each waiting for its"
         " confirms",
         app="celery_app",

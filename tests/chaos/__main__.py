@@ -57,7 +57,7 @@ def _run_campaign(options: argparse.Namespace) -> int:
         )
         verdict = asyncio.run(campaign)
     except KeyboardInterrupt:
-        print(f"chaos: stopped; nothing was audited. The history so far is in {directory}", file=sys.stderr)
+        print(f"chaos: interrupted before the audit. The history so far is in {directory}", file=sys.stderr)
         return 130
     except ServerError as error:
         print(f"chaos: {error}", file=sys.stderr)
@@ -71,25 +71,29 @@ def _run_campaign(options: argparse.Namespace) -> int:
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="chaos",
-        description="Break a fleet on several hosts (network namespaces) on purpose, under load, and check that it"
-        " keeps its promises. Needs root.",
-        epilog="Ends with a table (on standard error) and one line of JSON; non-zero when anything was lost, doubled,"
-        " stuck, unexpected or late. The same seed gives the same load and the same faults; when they hit depends on"
-        " the machine.",
+        description="Inject faults into a fleet on virtual hosts (network namespaces) under load, and check that its"
+        " guarantees hold. Requires root.",
+        epilog="Prints a table to standard error and one line of JSON to standard output. The exit code is non-zero if"
+        " anything was lost, doubled, stuck, unexpected or late. The same seed gives the same load and the same faults,"
+        " but their timing depends on the machine.",
     )
     campaigns = parser.add_subparsers(dest="campaign", required=True, metavar="campaign")
     descriptions = {name: (plan.description, plan.minutes) for name, plan in PLANS.items()}
     descriptions |= {name: (description, minutes) for name, (_, description, minutes) in _STANDALONE_CAMPAIGNS.items()}
     for name, (description, minutes) in descriptions.items():
         one = campaigns.add_parser(name, help=f"{description} (about {minutes:g} min)", description=description)
-        one.add_argument("--trials", type=int, help="how many; each campaign has its own default")
-        one.add_argument("--seed", type=int, default=1, help="of load and faults (default 1)")
-        one.add_argument("--short", action="store_true", help="a few trials, to see that all of it works")
-        one.add_argument("--dir", type=Path, help="for history and logs; default: a new one in the temporary directory")
-        one.add_argument("--minutes", type=float, default=5.0, help="how long `mixed` goes on (default 5)")
-        one.add_argument("--lease", type=float, help="seconds of the leases in `freezes` (default 3)")
-        one.add_argument("--without-serf", action="store_true", help="no gossip at all: leases alone tell")
-    checked = campaigns.add_parser("check", help="read a history and judge it again")
+        one.add_argument("--trials", type=int, help="the number of trials (the default depends on the campaign)")
+        one.add_argument("--seed", type=int, default=1, help="the seed for the load and the faults (default 1)")
+        one.add_argument("--short", action="store_true", help="run only a few trials, as a smoke test")
+        one.add_argument(
+            "--dir", type=Path, help="the directory for the history and logs (default: a new temporary one)"
+        )
+        one.add_argument("--minutes", type=float, default=5.0, help="the duration of `mixed` (default 5)")
+        one.add_argument("--lease", type=float, help="the lease duration in `freezes`, in seconds (default 3)")
+        one.add_argument(
+            "--without-serf", action="store_true", help="run without Serf, so that only leases detect failures"
+        )
+    checked = campaigns.add_parser("check", help="check an existing history again")
     checked.add_argument("file", type=Path)
     return parser.parse_args()
 

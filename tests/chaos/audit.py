@@ -24,24 +24,24 @@ _CONNECTION_ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, Ti
 _FINAL = "('succeeded', 'failed', 'cancelled', 'expired', 'upstream_failed', 'skipped')"
 
 INCONSISTENCY_QUERY = f"""
-SELECT 'run ' || r.id || ' counts ' || r.unfinished || ' unfinished tasks, and has ' || count(t.n) AS wrong
+SELECT 'run ' || r.id || ' counts ' || r.unfinished || ' unfinished tasks, but has ' || count(t.n) AS wrong
   FROM runs r LEFT JOIN tasks t ON t.run = r.id AND t.finished_at IS NULL
   WHERE r.state <> 'accepted' GROUP BY r.id, r.unfinished HAVING r.unfinished <> count(t.n)
 UNION ALL
-SELECT 'run ' || r.id || ' is ' || r.state || ', and its task ' || t.name || ' is ' || t.state
+SELECT 'run ' || r.id || ' is ' || r.state || ', but its task ' || t.name || ' is ' || t.state
   FROM runs r JOIN tasks t ON t.run = r.id WHERE r.finished_at IS NOT NULL AND t.finished_at IS NULL
 UNION ALL
-SELECT 'task ' || run || '/' || name || ' is ' || state || ' and ' ||
-       CASE WHEN finished_at IS NULL THEN 'has no' ELSE 'has an' END || ' end'
+SELECT 'task ' || run || '/' || name || ' is ' || state || ' but ' ||
+       CASE WHEN finished_at IS NULL THEN 'has no' ELSE 'has an' END || ' end time'
   FROM tasks WHERE (state IN {_FINAL}) <> (finished_at IS NOT NULL)
 UNION ALL
-SELECT 'task ' || run || '/' || name || ' is ' || state || ' and nobody holds it'
+SELECT 'task ' || run || '/' || name || ' is ' || state || ' but no worker holds it'
   FROM tasks WHERE state IN ('running', 'unreachable') AND (worker IS NULL OR boot IS NULL OR due_at IS NULL)
 UNION ALL
-SELECT 'task ' || run || '/' || name || ' waits for nothing, and nothing will make it ready'
+SELECT 'task ' || run || '/' || name || ' is waiting but has no unmet dependency and no timer'
   FROM tasks WHERE state = 'waiting' AND unmet = 0 AND due_at IS NULL
 UNION ALL
-SELECT 'task ' || t.run || '/' || t.name || ' waits for ' || t.unmet || ' tasks, and needs ' || count(u.n)
+SELECT 'task ' || t.run || '/' || t.name || ' counts ' || t.unmet || ' unmet dependencies, but has ' || count(u.n)
   FROM tasks t JOIN needs n ON n.run = t.run AND n.n = t.n
   JOIN tasks u ON u.run = n.run AND u.n = n.upstream AND u.state <> 'succeeded'
   WHERE t.state = 'waiting' AND t.unmet > 0 GROUP BY t.run, t.n, t.name, t.unmet HAVING t.unmet <> count(u.n)
@@ -106,7 +106,7 @@ async def audit_installation(
     for row in dead_letters:
         history.append("parked", reason=row["reason"], times=row["times"])
     for process in await _find_leaked_processes(installation):
-        history.append("wrong", text=f"a process of a job that has ended: {process}", kind="stuck")
+        history.append("wrong", text=f"a process of a finished job is still running: {process}", kind="stuck")
 
 
 async def _find_leaked_processes(installation: ChaosInstallation) -> list[str]:
@@ -142,7 +142,7 @@ class SubmittingCampaign(TrialRecorder):
         try:
             await inspector.wait_for_all_runs(end_within_s)
         except TimeoutError:
-            self.record_violation("runs are open after the end", "stuck")
+            self.record_violation("some runs are still unfinished after the campaign", "stuck")
         for row in await inspector.fetch_rows(build_stored_runs_query("TRUE")) or []:
             self.history.append("stored", **json.loads(row["line"]))
         self.history.append("strays", count=await inspector.count("SELECT count(*) FROM strays") or 0)

@@ -97,7 +97,7 @@ class Campaign(TrialRecorder):
         while wanted:
             wanted -= {(line["kind"], line["host"]) for line in self.history.poll()}
             if now_s() - started_s > 150:
-                raise SystemExit(f"nothing starts on {sorted(wanted)}; see the logs in {self.installation.directory}")
+                raise SystemExit(f"no task started on {sorted(wanted)}; see the logs in {self.installation.directory}")
             await asyncio.sleep(_POLL_INTERVAL_S)
 
 

@@ -36,10 +36,10 @@ def _make_misbehaving_load(load: LoadGenerator, _: CampaignOptions) -> Iterator[
 
 
 PLANS: dict[str, CampaignPlan] = {
-    "kills": CampaignPlan(inject_kills, "kill -9 of any program under load", minutes=8),
+    "kills": CampaignPlan(inject_kills, "random services are killed with SIGKILL under load", minutes=8),
     "hosts": CampaignPlan(
         inject_host_failures,
-        "worker hosts lose their power, or their cable is pulled",
+        "worker hosts lose power, or their network cable is pulled",
         minutes=6,
         worker_hosts=10,
         slots=8,
@@ -50,7 +50,7 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "freezes": CampaignPlan(
         inject_freezes,
-        "workers or whole hosts freeze beyond their leases, and come back",
+        "workers or whole hosts freeze for longer than their leases, and then resume",
         minutes=4,
         worker_hosts=9,
         slots=6,
@@ -59,7 +59,7 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "broker": CampaignPlan(
         inject_broker_faults,
-        "the broker is killed, frozen, emptied, or loses its disk",
+        "the broker is killed or frozen, or loses its queues or its disk",
         minutes=5,
         worker_hosts=3,
         slots=100,
@@ -67,7 +67,7 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "rebuild": CampaignPlan(
         inject_broker_data_loss,
-        "a broker that holds 10,000 orders loses its disk",
+        "a broker that holds 10,000 dispatches loses its disk",
         minutes=2,
         worker_hosts=4,
         slots=2_500,
@@ -80,7 +80,7 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "messages": CampaignPlan(
         replay_messages,
-        "messages come again: doubled, reordered, a day old",
+        "messages are duplicated, reordered, or replayed with yesterday's date",
         minutes=3,
         worker_hosts=3,
         slots=8,
@@ -88,7 +88,7 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "gossip": CampaignPlan(
         inject_gossip_faults,
-        "Serf agents freeze, die, are split, and lie",
+        "Serf agents freeze, die or are partitioned, and membership updates are forged",
         minutes=9,
         worker_hosts=10,
         slots=8,
@@ -99,13 +99,13 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "database": CampaignPlan(
         inject_database_faults,
-        "the database is killed, restarted, frozen, cut",
+        "the database is killed, restarted, frozen or cut off",
         minutes=6,
         worker_hosts=3,
         slots=8,
         rate=8,
     ),
-    "loss": CampaignPlan(inject_packet_loss, "hosts lose a part of their packets", minutes=3, worker_hosts=5, rate=6),
+    "loss": CampaignPlan(inject_packet_loss, "hosts lose some of their packets", minutes=3, worker_hosts=5, rate=6),
     "disk": CampaignPlan(
         inject_full_disks,
         "disks of worker hosts fill up",
@@ -117,7 +117,7 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "clock": CampaignPlan(
         inject_clock_skew,
-        "programs start under clocks that are hours or years off, and clocks step",
+        "services start with clocks that are off by hours or years, and clocks jump",
         minutes=4,
         load=lambda load, _: load.generate_timed(),
         get_host_env=get_faketime_env,
@@ -125,13 +125,18 @@ PLANS: dict[str, CampaignPlan] = {
     ),
     "hostile": CampaignPlan(
         inject_hostile_jobs,
-        "jobs and calls attack their workers, and a worker everybody",
+        "jobs and calls attack their workers, and a compromised worker forges messages",
         minutes=3,
         slots=8,
         rate=4,
         load=_make_misbehaving_load,
     ),
     "mixed": CampaignPlan(
-        inject_mixed_faults, "everything, at once", minutes=7, worker_hosts=4, rate=6, load=_make_misbehaving_load
+        inject_mixed_faults,
+        "random faults of all kinds, several at a time",
+        minutes=7,
+        worker_hosts=4,
+        rate=6,
+        load=_make_misbehaving_load,
     ),
 }

@@ -28,7 +28,7 @@ SELECT run, name, attempt FROM tasks WHERE kind = 'job' AND name <> 'again' AND 
 def get_faketime_env(directory: Path, host: str) -> dict[str, str]:
     """Return the libfaketime variables that give a process its host's clock, which starts out wrong and may jump."""
     if FAKETIME is None:
-        raise SystemExit("chaos clock needs libfaketime; as root: apt-get install faketime")
+        raise SystemExit("The clock campaign needs libfaketime. Run as root: apt-get install faketime")
     if not _get_clock_file(directory, host).exists():
         _set_clock_offset(directory, host, Random(host).choice(_OFFSETS_S))
     return {
@@ -54,7 +54,7 @@ async def inject_clock_skew(campaign: Campaign) -> None:
         await asyncio.gather(*(_restart_services(campaign, host) for host in hosts if host in restarted))
         changed_s = now_s()
         took_s = await campaign.wait_for_new_work(changed_s)
-        campaign.record_metric("new work under other clocks, s", took_s, target="everybody")
+        campaign.record_metric("clock change to new work, s", took_s, target="all hosts")
         await asyncio.sleep(rng.uniform(3, 6))
         for host, trial in trials.items():
             campaign.end_trial("clock", host.name, trial)
@@ -87,7 +87,7 @@ async def _check_no_requeues(campaign: Campaign, steady: set[str]) -> None:
             host = where.get((row["run"], row["name"], attempt))
             if host in steady:
                 campaign.record_violation(
-                    f"{row['run']}/{row['name']}/{attempt} was taken from {host}, which lived", "doubled"
+                    f"{row['run']}/{row['name']}/{attempt} was requeued although {host} was healthy", "doubled"
                 )
 
 

@@ -43,7 +43,7 @@ from warrener.targets.batch.target import BatchTarget
 
 T = TypeVar("T")
 
-DESCRIPTION = "no job runs twice: submissions meet a frozen Slurm, keepers are killed, SSH connections are cut"
+DESCRIPTION = "no job runs twice while Slurm freezes, active workers are killed and SSH connections are cut"
 MINUTES = 13.0
 _SUBMISSIONS_PER_FREEZE = 70
 _MAX_FAILOVER_SITES = 14
@@ -102,7 +102,7 @@ class _ControllerFreezeCampaign(TrialRecorder):
         try:  # Keep the directories until the queue is empty. A copy that finds no directory never tries the lock.
             await wait_until(self._list_queued_jobs, lambda jobs: not jobs, timeout_s=_END_TIMEOUT_S)
         except TimeoutError as error:
-            self.record_violation(f"jobs are left in Slurm: {error}", "stuck")
+            self.record_violation(f"jobs remain in Slurm's queue: {error}", "stuck")
         for target, started in filter(None, ended):
             await target.clean_up(started)
 
@@ -127,11 +127,11 @@ class _ControllerFreezeCampaign(TrialRecorder):
                     self.count("copies_by_hand")
                 end = await wait_and_record_end(target, site, started)
         except TimeoutError:
-            self.record_violation(f"{run}: not over after {_END_TIMEOUT_S:g} s", "lost")
+            self.record_violation(f"{run}: not finished after {_END_TIMEOUT_S:g} s", "lost")
             return None
         self.history.poll()
         if isinstance(end, JobLost) or end.exit_code or all(line["run"] != run for line in self.history.starts):
-            self.record_violation(f"{run}: its job has not run to its end: {end}", "lost")
+            self.record_violation(f"{run}: its job did not run to completion: {end}", "lost")
         happened = {
             "frozen_submissions": True,
             "frozen_with_default_waits": self.timeouts == DEFAULT_BATCH_TIMEOUTS,

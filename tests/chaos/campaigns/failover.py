@@ -34,7 +34,7 @@ from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 
-DESCRIPTION = "workers of one name, which take the jobs of an SSH host over from one another"
+DESCRIPTION = "workers with the same name take over the jobs of an SSH host from each other"
 MINUTES = 30.0
 NAME = "hpc"
 LEASE_S = 6.0
@@ -206,7 +206,7 @@ class FailoverCampaign(SubmittingCampaign):
         try:
             await wait_until(lambda: worker_group.has_ended(active_worker), timeout_s=_RECONNECT_TIMEOUT_S)
         except TimeoutError:
-            self.record_violation(f"host-{active_worker} goes on after its name was taken ({fault})", "stuck")
+            self.record_violation(f"host-{active_worker} is still running after the failover ({fault})", "stuck")
             worker_group.kill(active_worker)
         worker_group.start(active_worker)
         self.faulted_worker = None
@@ -228,9 +228,7 @@ def find_repeated_tasks(history: Path) -> list[str]:
     for line in read_entries(history):
         if line["what"] == "start":
             attempts[line["run"], line["task"]].add(line["attempt"])
-    return [
-        f"{run}/{task}: attempts {sorted(some)} have run" for (run, task), some in attempts.items() if len(some) > 1
-    ]
+    return [f"{run}/{task}: attempts {sorted(some)} all ran" for (run, task), some in attempts.items() if len(some) > 1]
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:

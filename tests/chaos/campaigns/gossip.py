@@ -68,7 +68,7 @@ async def inject_gossip_faults(campaign: Campaign) -> None:
             unreachable.cancel()
             flaps = len(hosts) if name == "lie" else sum(observer.failure_counts.values()) - before
             left -= max(flaps, 1)
-            campaign.record_metric(f"{name}: members seen to go", flaps, target=name)
+            campaign.record_metric(f"{name}: members reported as failed", flaps, target=name)
             campaign.end_trial(name, name, trial, trials=flaps)
             await asyncio.sleep(campaign.rng.uniform(1, 2))
 
@@ -174,5 +174,5 @@ async def _observe_membership(campaign: Campaign) -> AsyncIterator[_MembershipOb
             return all(observer.status.get(host.name) == "alive" for host in worker_hosts)
 
         if await campaign.time_until(all_known, within_s=30) is None:
-            campaign.record_violation("gossip does not say that every host is alive, before anything was done to it")
+            campaign.record_violation("gossip did not report every host as alive before the first fault")
         yield observer

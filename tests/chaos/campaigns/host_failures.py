@@ -91,7 +91,7 @@ async def _wait_for_busy_host(
         return bool(await busy())
 
     if await campaign.time_until(anybody, within_s=120) is None:
-        raise SystemExit(f"no host gets any work any more; see the logs in {campaign.installation.directory}")
+        raise SystemExit(f"no host is receiving work any more; see the logs in {campaign.installation.directory}")
     return await busy()
 
 
@@ -147,17 +147,17 @@ async def _record_results(campaign: Campaign, losses: Sequence[_HostFailure]) ->
     for loss in losses:
         limit = MAX_DETECTION_S if campaign.options.serf else None
         if loss.held:  # The failure is detected through the states of the held attempts.
-            campaign.record_metric(f"{loss.fault}: known, s", loss.detected_s, target=loss.host.name, limit=limit)
+            campaign.record_metric(f"{loss.fault}: detected, s", loss.detected_s, target=loss.host.name, limit=limit)
         for run, task, _ in loss.held:
             took_s = loss.requeued_s.get((run, task))
-            campaign.record_metric(f"{loss.fault}: placed anew, s", took_s, target=f"{run}/{task}", limit=MAX_REQUEUE_S)
+            campaign.record_metric(f"{loss.fault}: requeued, s", took_s, target=f"{run}/{task}", limit=MAX_REQUEUE_S)
         mailed_s = campaign.get_mail_delay_s(loss.host.name, loss.at_s)
         if campaign.history.mails and not _was_flapping(campaign, loss):
             campaign.record_metric(
-                f"{loss.fault}: mail handed over, s", mailed_s, target=loss.host.name, limit=MAX_MAIL_DELAY_S
+                f"{loss.fault}: email sent, s", mailed_s, target=loss.host.name, limit=MAX_MAIL_DELAY_S
             )
         for process in await asyncio.to_thread(_list_surviving_processes, campaign, loss):
-            campaign.record_violation(f"{loss.host.name} still works on what is placed anew: {process}", "stuck")
+            campaign.record_violation(f"{loss.host.name} still runs a requeued task: {process}", "stuck")
         campaign.end_trial(loss.fault, loss.host.name, loss.trial)
 
 
@@ -187,7 +187,7 @@ async def _restore_host(campaign: Campaign, loss: _HostFailure) -> None:
     # Pin a job to the host. Other work avoids a host with a recent failure while other hosts have capacity.
     await campaign.traffic.submit(campaign.load.make_pinned(loss.host.name))
     took_s = await campaign.wait_for_start(lambda line: line["host"] == loss.host.name, back_s, within_s=60)
-    campaign.record_metric(f"{loss.fault}: works again, s", took_s, target=loss.host.name)
+    campaign.record_metric(f"{loss.fault}: recovered, s", took_s, target=loss.host.name)
 
 
 # ── freezes ──────────────────────────────────────────────────────────────────────────────────────────────────────

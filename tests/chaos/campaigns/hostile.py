@@ -68,16 +68,16 @@ async def inject_hostile_jobs(campaign: Campaign) -> None:
                 for kind in ("job", "call"):
                     took_s = await campaign.wait_for_new_work(started_s, kind=kind)
                     campaign.record_metric(
-                        "others' new work beside it, s", took_s, target=f"{kind} beside {name}", limit=15
+                        "new work of other users, s", took_s, target=f"{kind} during {name}", limit=15
                     )
                 campaign.end_trial(name, "jobs", trial)
         forging.cancel()
     ended_s = await campaign.time_until(lambda: _have_all_ended(campaign), within_s=120)
-    campaign.record_metric("hostile jobs ended after, s", ended_s, target="the last of them")
+    campaign.record_metric("hostile jobs finished after, s", ended_s, target="the last job")
     for number, name in enumerate(wanted):
         if not (marks / str(number)).exists():
             campaign.record_violation(
-                f"hostile-{number} ({name}) did not find the folder of its attempt, and attacked nothing"
+                f"hostile-{number} ({name}) did not find its attempt directory, so it attacked nothing"
             )
 
 

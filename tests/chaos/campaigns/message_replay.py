@@ -55,7 +55,7 @@ async def replay_messages(campaign: Campaign) -> None:
             )
             sent += len(dated)
             del captured[: max(0, len(captured) - _MAX_CAPTURED)]
-    campaign.end_trial("come again", "messages", 0, trials=sent)
+    campaign.end_trial("replay", "messages", 0, trials=sent)
 
 
 async def _capture_messages(campaign: Campaign, channel: AbstractChannel, captured: list[_CapturedMessage]) -> None:

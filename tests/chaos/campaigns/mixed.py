@@ -36,7 +36,7 @@ async def inject_full_disks(campaign: Campaign) -> None:
         free_s = now_s()
         for host in hosts:
             took_s = await campaign.wait_for_new_work(free_s, kind="job", host=host.name)
-            campaign.record_metric("jobs again after room was made, s", took_s, target=host.name)
+            campaign.record_metric("space freed to new job, s", took_s, target=host.name)
             campaign.end_trial("disk full", host.name, trials[host])
 
 
@@ -106,7 +106,7 @@ def _choose_fault(campaign: Campaign) -> tuple[str, str, FaultAction]:
         (2, "cable", host.name, lambda: _apply_temporarily(campaign, host.unplug, host.heal, 2, 15)),
         (2, "cut", host.name, lambda: _apply_temporarily(campaign, host.cut, host.heal, 2, 15)),
         (2, "freeze host", host.name, lambda: _apply_temporarily(campaign, host.freeze, host.thaw, 1, 15)),
-        (2, "freeze program", host.name, lambda: _freeze_service(campaign, name)),
+        (2, "freeze service", host.name, lambda: _freeze_service(campaign, name)),
         (2, "loss", host.name, lambda: _apply_temporarily(campaign, lambda: host.drop_packets(0.2), host.heal, 3, 10)),
         (2, "agent", host.name, lambda: _restart_agent(campaign, host)),
         (2, "spoilt files", worker_host.name, lambda: _corrupt_worker_files(campaign, worker_host)),
@@ -152,7 +152,7 @@ async def _corrupt_worker_files(campaign: Campaign, worker_host: VirtualHost) ->
     site = SiteLayout(worker_host.name, installation.get_state_dir(worker_host) / "site")
     files = sorted((*site.attempts_dir.glob("*/*"), *site.get_spool_dir(WorkerName(name)).glob("*")))
     if not files:
-        campaign.record_violation(f"{name} keeps no file where files were to be spoilt")
+        campaign.record_violation(f"{name} has no files to corrupt")
     for path in files:
         if campaign.rng.random() < 0.5:
             with suppress(OSError), path.open("r+b") as file:  # The runner may delete the file.

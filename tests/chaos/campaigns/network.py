@@ -57,12 +57,10 @@ async def _partition_hosts(
     took = await asyncio.gather(*(campaign.wait_for_start(proofs[name], healed_s, within_s=40) for name in names))
     for name, took_s in zip(names, took, strict=True):
         if noticed:
-            campaign.record_metric("partition noticed, s", seen.get(name), target=name, limit=MAX_DETECTION_S)
-        campaign.record_metric("works again after healing, s", took_s, target=name, limit=MAX_RECOVERY_S)
+            campaign.record_metric("partition detected, s", seen.get(name), target=name, limit=MAX_DETECTION_S)
+        campaign.record_metric("partition healed to new work, s", took_s, target=name, limit=MAX_RECOVERY_S)
         if took_s is None:
-            campaign.record_violation(
-                f"{name} is connected or not, and takes no work 40 s after its partition was healed", "stuck"
-            )
+            campaign.record_violation(f"{name} has done no work 40 s after its partition was healed", "stuck")
         campaign.end_trial("partition", name, trials[name])
 
 
@@ -99,7 +97,7 @@ async def inject_packet_loss(campaign: Campaign) -> None:
             await asyncio.to_thread(host.drop_packets, share)
         lossy_s = now_s()
         took_s = await campaign.wait_for_new_work(lossy_s)
-        campaign.record_metric("new work while packets are lost, s", took_s, target="everybody")
+        campaign.record_metric("new work during packet loss, s", took_s, target="all hosts")
         await asyncio.sleep(campaign.rng.uniform(5, 10))
         for host in hosts:
             await asyncio.to_thread(host.heal)

@@ -25,7 +25,7 @@ from tests.support.servers.process import ServerError, run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork
 
-DESCRIPTION = "jobs with files by Slurm behind SSH: keepers, connections, the host, Slurm, nodes and the disk break"
+DESCRIPTION = "jobs with files run on Slurm over SSH while workers, connections, host, Slurm, nodes and disk fail"
 MINUTES = 25.0
 _END_TIMEOUT_S = 900.0
 """A job that a killed controller has forgotten is declared lost only after several minutes."""
@@ -53,7 +53,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
 
     async def run_trial(self) -> None:
         faults: dict[str, tuple[int, Callable[[], Awaitable[None]]]] = {
-            "connection reset": (6, self._reset), "host away": (2, self._drop_host), "disk full": (2, self._fill_disk),
+            "connection reset": (6, self._reset), "host down": (2, self._drop_host), "disk full": (2, self._fill_disk),
             "cache damaged": (3, self._damage_cache), "controller frozen": (2, self._freeze_controller),
             "controller killed": (1, self._kill_controller), "node down": (1, self._take_node_down),
         }  # fmt: skip

@@ -38,10 +38,10 @@ async def inject_broker_faults(campaign: Campaign) -> None:
             for kind in ("job", "call"):
                 took_s = await campaign.wait_for_new_work(back_s, kind=kind)
                 campaign.record_metric(
-                    f"{fault.__name__.strip('_')}: flow again, s", took_s, target=kind, limit=MAX_RECOVERY_S
+                    f"{fault.__name__.strip('_')}: recovered, s", took_s, target=kind, limit=MAX_RECOVERY_S
                 )
             campaign.end_trial(fault.__name__.strip("_"), "broker", trial, trials=0)
-    campaign.end_trial("tasks through a broken broker", "broker", 0, trials=wanted)
+    campaign.end_trial("tasks during broker faults", "broker", 0, trials=wanted)
 
 
 @asynccontextmanager
@@ -119,13 +119,15 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
 
     if await campaign.time_until(are_dispatched, within_s=30) is None:
         count = await _count_tasks(campaign, "state = 'ordered'")
-        campaign.record_violation(f"only {count} of {wanted} orders were out when the broker was lost")
+        campaign.record_violation(f"only {count} of {wanted} tasks were dispatched before the broker was wiped")
     trial = campaign.begin_trial("wipe", "broker", orders=wanted)
     back_s = await _wipe(campaign)
     for name in workers:
         await asyncio.to_thread(installation.restart, name)
     rebuilt_s = None if await campaign.time_until(none_open, within_s=150) is None else now_s() - back_s
-    campaign.record_metric("all orders rebuilt and done, s", rebuilt_s, target=f"{wanted} orders", limit=MAX_REBUILD_S)
+    campaign.record_metric(
+        "all tasks redispatched and done, s", rebuilt_s, target=f"{wanted} tasks", limit=MAX_REBUILD_S
+    )
     campaign.end_trial("wipe", "broker", trial, trials=wanted)
 
 
@@ -148,7 +150,7 @@ async def inject_database_faults(campaign: Campaign) -> None:
         await fault(campaign)
         back_s = now_s()
         took_s = await campaign.wait_for_new_work(back_s)
-        campaign.record_metric(f"{name}: new work again, s", took_s, target="database")
+        campaign.record_metric(f"{name}: recovered, s", took_s, target="database")
         for sentence in await campaign.inspector.find_inconsistencies():
             campaign.record_violation(f"after {name}: {sentence}")
         campaign.end_trial(name, "database", trial)

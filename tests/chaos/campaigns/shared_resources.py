@@ -25,7 +25,7 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import UnavailableError
 
-DESCRIPTION = "owners, classes, limits and GPUs on two schedulers, while programs are killed and frozen"
+DESCRIPTION = "owners, classes, limits and GPUs on two schedulers, while services are killed and frozen"
 MINUTES = 8.0
 _SCHEDULERS = ("scheduler@1", "scheduler@2")
 _WORKERS = {"job_submission@1": "0,1", "job_submission@2": "2,3", "job_submission@3": "4"}
@@ -67,7 +67,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
             await self._inject_fault()
         await self.audit(self.fleet, _END_TIMEOUT_S)
         if taken := [one.name for one in await client.list_limits() if one.used]:
-            self.record_violation(f"{taken} are taken after the end", "stuck")
+            self.record_violation(f"the limits {taken} are still in use after the campaign", "stuck")
 
     async def _inject_fault(self) -> None:
         name = self.rng.choice((*_SCHEDULERS, *_SCHEDULERS, *_WORKERS))

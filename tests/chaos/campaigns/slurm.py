@@ -38,7 +38,7 @@ from warrener.targets.batch.target import BatchTarget
 
 T = TypeVar("T")
 
-DESCRIPTION = "jobs by Slurm: workers die, its controller freezes and dies, answers are lost"
+DESCRIPTION = "jobs run on Slurm while workers die, the controller freezes or dies, and responses are lost"
 MINUTES = 10.0
 _CONCURRENCY = 4
 _END_TIMEOUT_S = 90.0
@@ -179,7 +179,7 @@ class _SlurmCampaign(TrialRecorder):
                 site, cancels, cancelled_manually=cancelled_manually, forgetful=self.controller_kills > controller_kills
             )
         except TimeoutError:
-            self.record_violation(f"{run}: not over after {_END_TIMEOUT_S:g} s", "stuck")
+            self.record_violation(f"{run}: not finished after {_END_TIMEOUT_S:g} s", "stuck")
         finally:
             for operator in operators:
                 operator.cancel()
@@ -269,14 +269,14 @@ async def _resume_node(env: Mapping[str, str]) -> None:
 def _find_attempt_problem(n: int, starts: int, ends: list[list[Any]], *, may_end: bool) -> str:
     """Describe what is wrong with the reported results of an attempt, or return an empty string."""
     if any(end[0] != ends[0][0] for end in ends):
-        return f"its end was told in different ways: {ends}"
+        return f"its result was reported inconsistently: {ends}"
     reported = ends[0]
     if reported == [n, None, None]:
-        return "" if starts == 1 else f"it ended, and ran {starts} times"
+        return "" if starts == 1 else f"it finished normally, but ran {starts} times"
     return (
         ""
         if (may_end or reported[0] == "lost") and starts <= 1
-        else f"it ran {starts} times, and was told as {reported}"
+        else f"it ran {starts} times, and was reported as {reported}"
     )
 
 

@@ -45,7 +45,7 @@ def main() -> int:
 
 def _keys(_: argparse.Namespace) -> int:
     made = make_secrets(SECRETS)
-    new = f"new: {', '.join(made)}" if made else "none was missing"
+    new = f"created: {', '.join(made)}" if made else "none were missing"
     print(f"The secrets of the stack are in {SECRETS}; {new}")
     return 0
 
@@ -57,7 +57,7 @@ def _up(options: argparse.Namespace) -> int:
     _build_image(engine)
     built_s = time.monotonic() - begun
     if engine.compose("up", "-d", "--no-build", "--remove-orphans"):
-        raise StackError(f"{engine.compose_name} could not start the stack; it says why above")
+        raise StackError(f"{engine.compose_name} could not start the stack; see its output above")
     engine.wait_until_healthy(_STARTUP_TIMEOUT_S, _ProgressPrinter().report)
     print(_format_banner(built_s, time.monotonic() - begun - built_s, ports=options.ports))
     return 0
@@ -105,7 +105,7 @@ def _test(options: argparse.Namespace) -> int:
     finally:
         if options.down:
             engine.compose("down", "--remove-orphans", "--volumes")
-    print(f"FAILED; again with --seed {plan.seed}" if code else "every run is accounted for")
+    print(f"FAILED; repeat with --seed {plan.seed}" if code else "every run is accounted for")
     return code
 
 
@@ -114,7 +114,7 @@ def _run_test(engine: DockerCompose, plan: ComposePlan, history: HistoryLog, *, 
     if build:
         _build_image(engine)
     if engine.compose("up", "-d", "--no-build"):
-        raise StackError(f"{engine.compose_name} could not start the stack; it says why above")
+        raise StackError(f"{engine.compose_name} could not start the stack; see its output above")
     engine.wait_until_healthy(_STARTUP_TIMEOUT_S, _ProgressPrinter().report)
     print(f"{plan.runs} runs on {engine.compose_name}, --seed {plan.seed}", file=sys.stderr)
     return run_campaign(engine, plan, history)
@@ -122,13 +122,13 @@ def _run_test(engine: DockerCompose, plan: ComposePlan, history: HistoryLog, *, 
 
 def _build_image(engine: DockerCompose) -> None:
     if engine.compose("build", "mail"):  # All Warrener services use the same image as `mail`.
-        raise StackError("the image could not be built; the builder says why above. Can this machine reach a registry?")
+        raise StackError("the image could not be built; see the output above. Can this machine reach a registry?")
 
 
 def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
     port = os.environ.get("STACK_PORT", "8080")
     lines = [
-        f"The stack is up: built in {built_s:.0f} s, well after {started_s:.0f} s more.",
+        f"The stack is up: built in {built_s:.0f} s, healthy after another {started_s:.0f} s.",
         "",
         f"  export PATH={ROOT}/.venv/bin:$PATH",
         f"  export WARRENER_GATEWAY=http://127.0.0.1:{port}",
@@ -137,8 +137,8 @@ def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
         "  warrener workers",
         "",
         "  scripts/stack ps | logs [SERVICE] | mail | test",
-        "  scripts/stack down               stops it; what was accepted goes on at the next start",
-        "  scripts/stack down --volumes     and forgets everything",
+        "  scripts/stack down               stops it; accepted runs continue at the next start",
+        "  scripts/stack down --volumes     also deletes all of its data",
     ]
     if ports:
         lines[1:1] = [
@@ -167,38 +167,38 @@ class _ProgressPrinter:
 
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="stack", description="Every program of Warrener and its servers, in containers."
+        prog="stack", description="Run all of Warrener's services and their servers in containers."
     )
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
-    up = commands.add_parser("up", help="make the secrets, build, start, and wait until everything is well")
+    up = commands.add_parser("up", help="create the secrets, build and start the stack, and wait until it is healthy")
     up.add_argument("--ports", action="store_true", help="also publish RabbitMQ and PostgreSQL on 127.0.0.1")
     up.set_defaults(do=_up)
 
     down = commands.add_parser("down", help="stop and remove the containers")
-    down.add_argument("--volumes", action="store_true", help="and everything that they kept")
+    down.add_argument("--volumes", action="store_true", help="also delete their data")
     down.set_defaults(do=_down)
 
-    commands.add_parser("ps", help="say how every container is").set_defaults(do=_ps)
+    commands.add_parser("ps", help="show the state of each container").set_defaults(do=_ps)
 
-    logs = commands.add_parser("logs", help="show what the programs say")
+    logs = commands.add_parser("logs", help="show the logs of the services")
     logs.add_argument("services", nargs="*", metavar="SERVICE")
     logs.add_argument("-f", "--follow", action="store_true")
     logs.set_defaults(do=_logs)
 
-    commands.add_parser("mail", help="show the mails that were caught").set_defaults(do=_mail)
-    commands.add_parser("keys", help="make the secrets that `docker compose up` needs").set_defaults(do=_keys)
+    commands.add_parser("mail", help="show the emails that the stack has sent").set_defaults(do=_mail)
+    commands.add_parser("keys", help="create the secrets that `docker compose up` needs").set_defaults(do=_keys)
 
     test = commands.add_parser(
         "test",
-        help="run a load while containers are killed, frozen and cut off, and account for every run",
-        epilog="Exits with 1 unless every run ended once, as it should, by the client's account and the database's.",
+        help="submit runs while containers are killed, paused and disconnected, and account for every run",
+        epilog="Exits with 1 unless both the client and the database saw every run finish once, as expected.",
     )
-    test.add_argument("--runs", type=int, help="how many (default 500; 40 with --short)")
+    test.add_argument("--runs", type=int, help="the number of runs (default 500, or 40 with --short)")
     test.add_argument("--seed", type=int, help="the same seed gives the same load and the same faults")
-    test.add_argument("--short", action="store_true", help="a minute or two instead of ten")
-    test.add_argument("--no-build", dest="build", action="store_false", help="take the image that is there")
-    test.add_argument("--down", action="store_true", help="then remove the stack, with everything that it kept")
+    test.add_argument("--short", action="store_true", help="run for a minute or two instead of ten")
+    test.add_argument("--no-build", dest="build", action="store_false", help="use the existing image")
+    test.add_argument("--down", action="store_true", help="remove the stack and its data afterwards")
     test.set_defaults(do=_test)
     return parser.parse_args()
 

@@ -52,18 +52,16 @@ def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) 
         _inject_faults(engine, plan, client, trials)
         client.wait(timeout=plan.timeout_s + _HEALTH_TIMEOUT_S)
     except subprocess.TimeoutExpired:
-        trials.record_violation("the client did not come to its end")
+        trials.record_violation("the client did not finish in time")
     finally:
         undo_all(engine, containers)
         _remove(engine, _client_name(engine))
         client.wait()
     engine.wait_until_healthy(_HEALTH_TIMEOUT_S, lambda _: None)
     if client.returncode:
-        trials.record_violation(
-            f"the client's own account does not meet (exit code {client.returncode}); it says why above"
-        )
+        trials.record_violation(f"the client's own check failed (exit code {client.returncode}); see its output above")
     if _query_database(engine, _DEAD_LETTER_COUNT) != [dead_letters]:
-        trials.record_violation("messages were parked")
+        trials.record_violation("messages were dead-lettered")
     collect_history(engine, history_path, history)
     return check_history(history.path)
 

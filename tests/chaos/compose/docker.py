@@ -58,7 +58,7 @@ class DockerCompose:
         if version is None:
             where = os.environ.get("DOCKER_HOST", "its usual socket")
             raise StackError(
-                f"no Docker engine answers at {where}: start it (on Debian: apt-get install docker.io, then as root"
+                f"no Docker engine responds at {where}: start it (on Debian: apt-get install docker.io, then as root"
                 " service docker start), or set DOCKER_HOST"
             )
         project = os.environ.get("COMPOSE_PROJECT_NAME") or _get_project_name(ROOT)
@@ -79,7 +79,7 @@ class DockerCompose:
                 ["docker", *args], capture_output=True, text=True, check=False, timeout=_COMMAND_TIMEOUT_S
             )
         except subprocess.TimeoutExpired as error:
-            raise StackError(f"docker {' '.join(args)}: no answer within {_COMMAND_TIMEOUT_S:.0f} s") from error
+            raise StackError(f"docker {' '.join(args)}: no response within {_COMMAND_TIMEOUT_S:.0f} s") from error
         if done.returncode:
             raise StackError(f"docker {' '.join(args)}: {done.stderr.strip() or done.stdout.strip()}")
         return done.stdout
@@ -113,7 +113,7 @@ class DockerCompose:
             if time.monotonic() > give_up:
                 first = min(unwell).split(" ")[0]
                 raise StackError(
-                    f"not well after {within_s:.0f} s: {', '.join(sorted(unwell))}; see `scripts/stack logs {first}`"
+                    f"not healthy after {within_s:.0f} s: {', '.join(sorted(unwell))}; see `scripts/stack logs {first}`"
                 )
             report(f"waiting for {len(unwell)} of {len(wanted)}: {', '.join(sorted(unwell))}")
             time.sleep(1.0)
@@ -134,9 +134,9 @@ def _find_compose() -> Sequence[str]:
         if _try_run([*command, "version"]) is not None:
             return command
     raise StackError(
-        "there is no Compose: install docker compose v2 (the plugin of Docker) or docker-compose 1.29"
+        "Compose was not found: install the Docker Compose v2 plugin or docker-compose 1.29"
         if not wanted
-        else f"STACK_COMPOSE={wanted} does not run"
+        else f"STACK_COMPOSE={wanted} cannot be run"
     )
 
 

@@ -53,7 +53,7 @@ def inject_fault(engine: DockerCompose, fault: Fault) -> None:
     """Inject a fault, wait for its duration, and undo it. Raise `StackError` if the service is not running."""
     container = engine.list_containers().get(fault.service)
     if container is None or container.state != "running":
-        raise StackError(f"{fault.service} does not run: {container.state if container else 'no container'}")
+        raise StackError(f"{fault.service} is not running: {container.state if container else 'no container'}")
     _begin(engine, fault.kind, container)
     try:
         time.sleep(fault.for_s)

@@ -27,16 +27,16 @@ def main() -> int:
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="storm",
-        description="Kill -9 the programs of a deployment under load, start them again, and account for every run.",
-        epilog="Ends with one line of JSON; non-zero when a run was lost or doubled, ended otherwise than it should, or"
-        " an attempt of a job started twice.",
+        description="Repeatedly kill and restart an installation's services under load, and account for every run.",
+        epilog="Prints one line of JSON. The exit code is non-zero if a run was lost, duplicated or ended in the wrong"
+        " state, or if an attempt of a job started twice.",
     )
-    parser.add_argument("--kills", type=int, default=40, help="how many (default 40)")
+    parser.add_argument("--kills", type=int, default=40, help="the number of kills (default 40)")
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load and the same kills")
     parser.add_argument("--rate", type=float, default=4, help="runs submitted per second (default 4)")
     parser.add_argument(
         "--on", choices=("embedded", "fleet"), default="embedded",
-        help="`warrener up`, killed as a whole, or one program of each kind over a private RabbitMQ and PostgreSQL",
+        help="embedded: kill `warrener up` as a whole; fleet: separate services on private RabbitMQ and PostgreSQL",
     )  # fmt: skip
     return parser.parse_args()
 

@@ -61,7 +61,7 @@ class KillLoop(TrialRecorder):
         """Kill and restart a service `kills` times. Stop early if new work no longer starts."""
         if await self.wait_for_start(lambda _line: True, 0.0, within_s=STARTUP_TIMEOUT_S) is None:
             raise SystemExit(
-                f"nothing started within {STARTUP_TIMEOUT_S:g} s; see the logs in {self.installation.logs}"
+                f"no task started within {STARTUP_TIMEOUT_S:g} s; see the logs in {self.installation.logs}"
             )
         probes = LoadGenerator(self.history.path, self.rng, name="probe")
         for _ in range(kills):

@@ -132,42 +132,42 @@ async def _connect(settings: Settings) -> AsyncIterator[Broker]:
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="mock_orchestrator",
-        description="Submit runs through the broker, follow each to its end, and account for every one.",
-        epilog="Ends with one line of JSON; non-zero when the sums do not meet: accepted = succeeded + failed +"
-        " cancelled, each as expected, none lost, none doubled (two runs or two ends for one key, or an attempt of a"
-        " job that started twice).",
+        description="Submit runs through the broker, follow each one until it finishes, and account for all.",
+        epilog="Prints one line of JSON. The exit code is non-zero unless every accepted run succeeded, failed or was"
+        " cancelled as expected, and none was lost or doubled. Doubled means two runs or two final states for one key,"
+        " or an attempt of a job that started twice.",
     )
-    parser.add_argument("--runs", type=int, default=200, help="how many (default 200)")
+    parser.add_argument("--runs", type=int, default=200, help="the number of runs (default 200)")
     parser.add_argument("--rate", type=float, default=50, help="runs submitted per second (default 50)")
-    parser.add_argument("--fail", type=_parse_fraction, default=0.1, help="share that fails, 0 to 1 (default 0.1)")
-    parser.add_argument("--slow", type=_parse_fraction, default=0.05, help="share that is slow (default 0.05)")
-    parser.add_argument("--slow-s", type=float, default=2.0, help="how long the slow ones take, in seconds (default 2)")
+    parser.add_argument("--fail", type=_parse_fraction, default=0.1, help="the fraction that fails (default 0.1)")
+    parser.add_argument("--slow", type=_parse_fraction, default=0.05, help="the fraction that is slow (default 0.05)")
+    parser.add_argument("--slow-s", type=float, default=2.0, help="the seconds that a slow run takes (default 2)")
     parser.add_argument(
-        "--cancel", type=_parse_fraction, default=0.0, help="share that is cancelled at once (default 0)"
+        "--cancel", type=_parse_fraction, default=0.0, help="the fraction that is cancelled immediately (default 0)"
     )
     parser.add_argument(
-        "--twice", type=_parse_fraction, default=0.05, help="share that is submitted twice (default 0.05)"
+        "--twice", type=_parse_fraction, default=0.05, help="the fraction that is submitted twice (default 0.05)"
     )
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load")
-    parser.add_argument("--timeout", type=float, default=300, help="seconds until what is open counts as lost")
+    parser.add_argument("--timeout", type=float, default=300, help="seconds until unfinished runs count as lost")
     parser.add_argument(
         "--shape", choices=("jobs", "whole", "branches", "maps", "classes", "slurm", "datasets"), default="jobs",
-        help="what a run is: two jobs (the default); with an environment and a staged file before them; branches with"
-        " a failure that is made up for; a job for each of eight items, and one that has all their results; an"
-        " urgent, a heavy batch and a plain job, with requirements and a key of concurrency; or an"
-        " experiment on a cluster that is started for it: environment, file staged in, job by Slurm on a host behind"
-        " SSH, result staged out, while the worker there, its connection and Slurm's controller break down."
-        " datasets: --runs events by AMQP and the fires of a schedule each start a chain of data sets and runs; it"
-        " needs a gateway, and knows neither --slow nor --cancel",
+        help="the workflow to run. jobs (the default): two jobs. whole: an environment, a staged file and two jobs."
+        " branches: a switch, and a failure that another task handles. maps: a job for each of eight items, and one"
+        " that checks their results. classes: an urgent job, a large batch job and a plain job, with requirements and"
+        " a concurrency key. slurm: build an environment, stage a file in, run a job on a private Slurm cluster over"
+        " SSH and stage the result out, while the worker, its connection and the Slurm controller fail. datasets:"
+        " --runs AMQP events and the occurrences of a schedule each start a chain of data sets and runs; this needs a"
+        " gateway, and ignores --slow and --cancel",
     )  # fmt: skip
     parser.add_argument(
         "--history", type=Path, metavar="PATH",
-        help="with --on settings: a file that jobs and this program share, where each attempt notes its start",
+        help="with --on settings: a file that this client shares with the jobs, in which each attempt logs its start",
     )  # fmt: skip
     parser.add_argument(
         "--on", choices=("embedded", "fleet", "settings"), default=_get_default_mode(),
-        help="in this process, on private servers started here, or the deployment that WARRENER_BROKER and"
-        " WARRENER_KEYS name (the default when WARRENER_BROKER is set; else embedded)",
+        help="embedded: in this process; fleet: on private servers; settings: the installation that WARRENER_BROKER"
+        " and WARRENER_KEYS point to (default: settings if WARRENER_BROKER is set, otherwise embedded)",
     )  # fmt: skip
     return parser.parse_args()
 
@@ -179,7 +179,7 @@ def _get_default_mode() -> str:
 def _parse_fraction(text: str) -> float:
     share = float(text)
     if not 0 <= share <= 1:
-        raise argparse.ArgumentTypeError(f"{text} is no share: give a number from 0 to 1")
+        raise argparse.ArgumentTypeError(f"{text} is not a fraction between 0 and 1")
     return share
 
 
