@@ -3513,7 +3513,7 @@ components:
       title: SensorResult
       type: object
     Severity:
-      description: The urgency of an alert. Quiet hours hold back all but critical ones.
+      description: The urgency of an alert. During quiet hours, only critical alerts are sent.
       enum:
       - critical
       - error

@@ -32,7 +32,7 @@ def temporary_vhost(broker_url: str) -> Iterator[str]:
     """
     broker = URL(broker_url)
     user, password = broker.user or "guest", broker.password or "guest"
-    default_url = URL.build(scheme="http", host=broker.host, port=_MANAGEMENT_PORT)
+    default_url = URL.build(scheme="http", host=broker.host or "localhost", port=_MANAGEMENT_PORT)
     management_url = os.environ.get(RABBITMQ_MANAGEMENT_URL) or str(default_url)
     name = _random_name()
     with httpx.Client(base_url=management_url, auth=(user, password), timeout=60, trust_env=False) as api:
