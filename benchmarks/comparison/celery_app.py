@@ -30,12 +30,12 @@ class CountedRequest(Request):
 
     def acknowledge(self) -> None:
         super().acknowledge()
-        counter.done()
+        counter.record_done()
 
 
 @app.task(name="noop", Request=CountedRequest)
 def noop(_filler: str) -> None:
-    counter.started()
+    counter.record_start()
 
 
 @contextmanager

@@ -22,7 +22,7 @@ class CountingMiddleware(dramatiq.Middleware):
     """Counts a message once it is acknowledged."""
 
     def after_ack(self, _broker: dramatiq.Broker, _message: dramatiq.MessageProxy) -> None:
-        counter.done()
+        counter.record_done()
 
 
 broker = RabbitmqBroker(url=BROKER_URL, confirm_delivery=True)
@@ -32,7 +32,7 @@ dramatiq.set_broker(broker)
 
 @dramatiq.actor(queue_name="bench")
 def noop(_filler: str) -> None:
-    counter.started()
+    counter.record_start()
 
 
 @contextmanager

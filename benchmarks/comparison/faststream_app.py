@@ -23,9 +23,9 @@ app = FastStream(broker)
 
 @broker.subscriber(QUEUE, ack_policy=AckPolicy.MANUAL)
 async def noop(_filler: str, message: RabbitMessage) -> None:
-    counter.started()
+    counter.record_start()
     await message.ack()
-    counter.done()
+    counter.record_done()
 
 
 async def _start() -> None:

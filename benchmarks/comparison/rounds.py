@@ -65,7 +65,7 @@ async def _run_round(fleet: LocalInstallation, row: SystemResult, number: int, l
         async with asyncio.timeout(_ROUND_TIMEOUT_S):
             metrics = await measure(fleet, row, number, limits)
     except TimeoutError:
-        return replace(row, problem=f"not finished within {_ROUND_TIMEOUT_S:g} s; its logs were in {fleet.folder}")
+        return replace(row, problem=f"not finished within {_ROUND_TIMEOUT_S:g} s; its logs were in {fleet.directory}")
     except (Exception, SystemExit) as problem:  # noqa: BLE001 - The other systems are measured even if one fails.
         return replace(row, problem=str(problem) or repr(problem))
     return replace(row, rounds=(*row.rounds, metrics))
@@ -100,7 +100,7 @@ async def _measure_other_system(
         missing = program.relative_to(CHECKOUT)
         raise ServerError(f"not installed: {missing} is missing; remove .warrener/peers and run: scripts/setup peers")
     broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
-    directory = fleet.folder / f"{row.system.name}-{number}"
+    directory = fleet.directory / f"{row.system.name}-{number}"
     (directory / "tally").mkdir(parents=True)
     env = {
         "BENCH_BROKER": broker,

@@ -25,7 +25,7 @@ class CountingMiddleware(TaskiqMiddleware):
     """Counts a message in `post_save`, which follows the acknowledgement with `--ack-type when_executed`."""
 
     def post_save(self, _message: TaskiqMessage, _result: TaskiqResult[Any]) -> None:
-        counter.done()
+        counter.record_done()
 
 
 broker = (
@@ -38,7 +38,7 @@ broker = (
 
 @broker.task("noop")
 async def noop(_filler: str) -> None:
-    counter.started()
+    counter.record_start()
 
 
 def connect() -> AbstractContextManager[Submit]:
