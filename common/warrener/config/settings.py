@@ -567,7 +567,8 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
             return cls.model_validate({**PRESETS.get(values.get("preset", "laptop"), {}), **values})
         except ValidationError as error:
             problems = [
-                f"WARRENER_{field.upper()}{FILE_SUFFIX if field in files else ''}{_format_problem_suffix(format_error_detail(problem))}"
+                f"WARRENER_{field.upper()}{FILE_SUFFIX if field in files else ''}"
+                f"{_format_problem_suffix(format_error_detail(problem))}"
                 for problem in error.errors(include_url=False)
                 for field in [str(problem["loc"][0]) if problem["loc"] else ""]
             ]

@@ -74,7 +74,9 @@ def format_problems(
     """Format problems as messages, removing duplicates and truncating a long list."""
     unique = {f"{locate(to_source_path(problem.path))}: {problem.message}": problem for problem in problems}
     messages = [
-        f"{message}{suggest_name(problem.unknown_name, problem.known_names) if problem.unknown_name and n < _MAX_SUGGESTIONS else ''}"
+        message + suggest_name(problem.unknown_name, problem.known_names)
+        if problem.unknown_name and n < _MAX_SUGGESTIONS
+        else message
         for n, (message, problem) in enumerate(islice(unique.items(), _MAX_LISTED_PROBLEMS))
     ]
     return (

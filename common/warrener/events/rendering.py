@@ -229,7 +229,8 @@ def _describe_condition(condition: Json) -> str:
         case "workflow":
             return f"{condition['workflow']} in {condition['runs']}"
         case "dataset" | "event":
-            return f"{'the event ' * (condition_type == 'event')}{''.join(condition[condition_type][:1])}{' and more' * (len(condition[condition_type]) > 1)}"
+            names = condition[condition_type]
+            return f"{'the event ' * (condition_type == 'event')}{''.join(names[:1])}{' and more' * (len(names) > 1)}"
         case "cache":
             return "the cache"
         case "answer":

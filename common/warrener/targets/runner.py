@@ -579,7 +579,8 @@ class JobRunner:
         seconds = max(0.0, self._ended - self._started) if self._status is not None else 0.0
         end = (
             f'{{"exit_code": {code}, "seconds": {seconds:.3f}, '
-            f'"stopped": {_quote_json(self._stopped)}, "error": {_quote_json(self._error)}{parts}, {self._usage.close()}}}\n'
+            f'"stopped": {_quote_json(self._stopped)}, "error": {_quote_json(self._error)}{parts}, '
+            f"{self._usage.close()}}}\n"
         )
         if write_reserved(self._reserved_fd, "end.json", end):
             return

@@ -45,7 +45,8 @@ def _build_init_check(number: int) -> str:
 def _build_module_check(module: str) -> str:
     """Return the shell line that ends the job if a module is not loaded. `module load` can succeed without it."""
     message = f"{_SETUP_ERROR_PREFIX}the module {module} cannot be loaded on this host"
-    return f"""case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE};; esac"""
+    fail = f"echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}"
+    return f'case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) {fail};; esac'
 
 
 def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:

@@ -37,7 +37,8 @@ WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 @pytest.mark.parametrize(
     ("status", "error"),
     [
-        (404, NotFoundError), (409, ConflictError), (422, InvalidWorkflowError), (400, InvalidWorkflowError), (401, InvalidRequestError),
+        (404, NotFoundError), (409, ConflictError), (422, InvalidWorkflowError), (400, InvalidWorkflowError),
+        (401, InvalidRequestError),
         (413, InvalidRequestError), (503, GatewayUnavailableError), (500, GatewayUnavailableError),
     ],
 )  # fmt: skip

@@ -39,7 +39,8 @@ def decided(*parts, always=False, sets_result=False):
         ([("before", 4)], {}, (4, None, FailureCause.BEFORE, "before exit 4")),
         ([("before", 5)], {}, (0, None, None, "before exit 5: skipped")),
         ([("before", "none")], {}, (-15, "none", FailureCause.BEFORE, "before could not be started")),
-        ([("before", 4), ("after", 0)], {"always": True}, (4, None, FailureCause.BEFORE, "before exit 4, after exit 0")),
+        ([("before", 4), ("after", 0)], {"always": True},
+         (4, None, FailureCause.BEFORE, "before exit 4, after exit 0")),
         (
             [("before", 4), ("after", 0)], {"always": True, "sets_result": True},
             (0, None, None, "before exit 4, masked by after"),

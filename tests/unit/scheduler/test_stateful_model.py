@@ -48,7 +48,7 @@ CAUSES = {
 }
 
 
-class Crash(Exception):
+class SimulatedCrashError(Exception):
     """Simulates the process dying in the middle of a transaction."""
 
 
@@ -184,11 +184,11 @@ class SchedulerMachine(RuleBasedStateMachine):
 
         def die(tx: Any) -> None:
             self.harness.engine.tick(tx, deliveries, [], self.harness.now)
-            raise Crash
+            raise SimulatedCrashError
 
         try:
             self.harness.transact(die)
-        except Crash:
+        except SimulatedCrashError:
             self.harness.crash()
 
     # ── Invariants ────────────────────────────────────────────────────────────────────────────────────────────────

@@ -96,7 +96,7 @@ class UnprintableError(Exception):
     __repr__ = __str__
 
 
-class Endless(Exception):
+class EndlessError(Exception):
     def __str__(self) -> str:
         return "x" * 10_000_000
 
@@ -112,7 +112,7 @@ def _recurse() -> None:
 
 RAISED: list[Any] = [
     Panic("called unwrap on None"), SystemExit(3), KeyboardInterrupt(), GeneratorExit(), asyncio.CancelledError(),
-    UnprintableError(), Endless(), StopIteration(), StopAsyncIteration(), MemoryError(), Panic(lambda: None),
+    UnprintableError(), EndlessError(), StopIteration(), StopAsyncIteration(), MemoryError(), Panic(lambda: None),
     BaseExceptionGroup("many", [Panic("one"), ValueError("two")]),
 ]  # fmt: skip
 

@@ -190,7 +190,8 @@ class TickOutbox:
                 extra_fields += f',"exit_code":{row.exit_code}'
         rest = (
             f'"n":{row.n},"task":{quoted(row.name)},"state":"{row.state}","attempt":{row.attempt},'
-            f'"at":"{self._timestamp}"{extra_fields}{self._extra_fields.pop(row.ref, "") if self._extra_fields else ""}}}'
+            f'"at":"{self._timestamp}"{extra_fields}'
+            f"{self._extra_fields.pop(row.ref, '') if self._extra_fields else ''}}}"
         )
         self._task_events.append((row.run, rest))
         if self.subscription_events is not None:

@@ -233,7 +233,8 @@ class InputTaskBuilder:
         if instances.selected:
             if instances not in self.searched_instances:
                 raise UntranslatableError("nothing waits for this input, so latest() and future() have no value")
-            times = f"[{', '.join(f'awaited[{self.searched_instances.index(instances)}][{n}].partition' for n in instances.selected)}]"
+            index = self.searched_instances.index(instances)
+            times = f"[{', '.join(f'awaited[{index}][{n}].partition' for n in instances.selected)}]"
         return f"({instances.dataset.build_uri_expression(times)} | join(','))"
 
     def _translate_logic(self, parent: XmlElement, inherited: int | None) -> list[str]:
