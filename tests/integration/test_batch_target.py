@@ -157,7 +157,7 @@ async def test_concurrent_attempts_are_submitted_as_one_batch(slurm, job, tmp_pa
 async def test_attempt_is_postponed_while_slurm_accepts_no_jobs(slurm, target, job) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "State=DRAIN")
     try:
-        answer = await target.start(REF, job("true"), note="note")
+        answer = await target.start(REF, job("true"), metadata="note")
         assert isinstance(answer, JobPostponed)
         assert "Slurm is not accepting jobs right now" in answer.reason
         assert await target.list_jobs() == []
