@@ -16,7 +16,7 @@ from warrener.workflow.importers.oozie.coordinator import import_application
 from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
 
-APACHE = Path(__file__).parents[1] / "workflows/imports/oozie/apache"
+APACHE = Path(__file__).parents[1] / "workflow/importers/oozie/apache"
 GIVEN = {
     "start": "2026-03-01T13:00Z", "end": "2027-01-01T00:00Z", "nameNode": "file://", "user.name": "ada",
     "examplesRoot": "x", "queueName": "q", "resourceManager": "r", "shouldEnd": "30", "root": "s3:",

@@ -92,7 +92,7 @@ def test_validator_accepts_crate_and_rejects_damaged_one(
         (text, "ro-crate-1.3"), (older, "provenance-run-crate-0.5"),
         (older.replace('"workExample"', '"about"'), "provenance-run-crate-0.5"),
     ]  # fmt: skip
-    argv = [sys.executable, "-P", str(Path(__file__).parents[2] / "crates.py")]
+    argv = [sys.executable, "-P", str(Path(__file__).parents[2] / "support" / "validate_ro_crate.py")]
     for n, (crate, profile) in enumerate(cases):
         write_document(json.loads(crate), tmp_path / str(n))
         argv += [str(tmp_path / str(n)), profile]
