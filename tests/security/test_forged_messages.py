@@ -41,7 +41,13 @@ def victim(harness: SchedulerHarness) -> FakeWorker:
 
 def impostor(of: FakeWorker, **more: Any) -> FakeWorker:
     """Return a worker that impersonates `of`, but does not receive the scheduler's responses to it."""
-    fields = {"app": (of.apps or ["demo"])[0], "slots": of.slots, "site": of.site, "boot": of.instance_id, **more}
+    fields = {
+        "app": (of.apps or ["demo"])[0],
+        "slots": of.slots,
+        "site": of.site,
+        "instance_id": of.instance_id,
+        **more,
+    }
     return FakeWorker(of.name, of.kind, **fields)
 
 

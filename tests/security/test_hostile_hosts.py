@@ -46,7 +46,7 @@ def file(name: str, kind: str = "file", mode: int = 0o777, link: str = "") -> li
 async def fetch(worker: JobExecutorHarness, *files: list[Any]) -> None:
     """Download the job output `out` from a host that offers these files."""
     carried = JobFileStager(
-        target(keep=lambda: list(files), fetch=lambda: ""), worker.site, SiteLayout("there", Path("/there"))
+        target(cache_outputs=lambda: list(files), fetch=lambda: ""), worker.site, SiteLayout("there", Path("/there"))
     )
     await carried.download_outputs(worker.make_assignment(outputs=["out"]).dispatch, ["out"])
 
@@ -68,7 +68,7 @@ async def test_host_cannot_create_file_at_invalid_path(tmp_path: Path, name: str
 
 async def test_endless_job_listing_is_rejected() -> None:
     numbers = itertools.count()
-    found = target(found=lambda: [[["0123456789abcdef", next(numbers), 1], "x" * 1_000_000]])
+    found = target(list_jobs=lambda: [[["0123456789abcdef", next(numbers), 1], "x" * 1_000_000]])
     with pytest.raises(OSError, match="more jobs"):
         await found.list_jobs()
 
@@ -76,10 +76,10 @@ async def test_endless_job_listing_is_rejected() -> None:
 @pytest.mark.parametrize("text", [None, 7, [], [["Ended"]], [["Ended", {"exit_code": "x"}]], [[[], {}]]])
 async def test_malformed_poll_response_yields_status_unknown(tmp_path: Path, text: Any) -> None:
     job = JobHandle(JobExecutorHarness(tmp_path).make_assignment().ref, "")
-    assert isinstance((await target(look=lambda: text).poll([job], 0))[job.ref], JobStatusUnknown)
+    assert isinstance((await target(poll=lambda: text).poll([job], 0))[job.ref], JobStatusUnknown)
 
 
 @pytest.mark.parametrize("text", [None, 7, ["x", "", 0], [1, ""]])
 async def test_malformed_active_worker_record_raises_error(text: Any) -> None:
     with pytest.raises(OSError, match="malformed response"):
-        await target(hear=lambda: text).read_active_record("here")
+        await target(read_active_record=lambda: text).read_active_record("here")

@@ -18,7 +18,7 @@ from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 
 
 async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) -> None:
-    config, worker = Mock(rng=SystemRandom()), Mock(boot="b")
+    config, worker = Mock(rng=SystemRandom()), Mock(instance_id="b")
     config.name, worker.name, config.keys.signer = "scheduler", "honest", None
     wanted = {at: SensorRequest(SensorCheck(what="file", at=at), "stage", None, None) for at in ("/small", "/large")}
     seen = SensorCheckResponse(

@@ -402,7 +402,8 @@ class AlertSettings(CommonSettings):
     A higher value avoids false alarms at busy times, but reports a real backlog later.
     """
     alert_stuck: PositiveDuration = timedelta(days=1)
-    """How long none of a run's tasks may make progress before an alert reports the run as stuck."""
+    """How long none of a run's tasks may make progress before an alert reports the run as stuck. With a longer time, a
+    stuck run is reported later."""
 
 
 class GatewaySettings(CommonSettings):

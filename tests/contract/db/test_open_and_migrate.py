@@ -81,7 +81,7 @@ async def test_migrations_create_schema_declared_in_tables_py(store_factory: Sto
 
     store = store_factory()
     await store.migrate(shards=SHARDS)
-    migrated = await store.look(_describe_schema)
+    migrated = await store.read_raw(_describe_schema)
     assert "tasks_ageing" in migrated
     assert migrated == await store._run(recreate_from_metadata, "transact")
 
@@ -93,15 +93,15 @@ async def test_database_with_unknown_revision_is_rejected(store_factory: StoreFa
     await store._run(lambda one: one.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
     with pytest.raises(InvalidRequestError, match=r"schema revision 0777, which this version .* a new, empty database"):
         await store.migrate(shards=SHARDS)
-    assert await store.look(migrations.get_current_revision) == "0777"
+    assert await store.read_raw(migrations.get_current_revision) == "0777"
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_startup_detects_whether_migration_is_needed(store_factory: StoreFactory) -> None:
     store = store_factory()
-    assert not await store.look(migrations.is_up_to_date)
+    assert not await store.read_raw(migrations.is_up_to_date)
     await store.migrate(shards=SHARDS)
-    assert await store.look(migrations.is_up_to_date)
+    assert await store.read_raw(migrations.is_up_to_date)
 
 
 async def test_installation_keeps_its_number_of_shards(store_factory: StoreFactory, store: Store) -> None:

@@ -214,7 +214,7 @@ async def test_open_tasks_are_those_that_cancel_must_end(store: Store) -> None:
     begun = await store.read(lambda tx: tx.tasks.list_started(RUN, 99))
     assert {row.state for row in begun} == {row.state for row in of_run} - {TaskState.WAITING} | {TaskState.CANCELLING}
     ready = await store.read(lambda tx: tx.tasks.list_ready_by_run(RUN, 99))
-    for read, whole in (("open_of_run", of_run), ("ready_of_run", ready)):
+    for read, whole in (("list_open", of_run), ("list_ready_by_run", ready)):
         numbers = range(last := max(row.n for row in whole), last + 1)
         among = await store.read(lambda tx, read=read, numbers=numbers: getattr(tx.tasks, read)(RUN, 99, numbers))
         assert [row.n for row in among] == [last]

@@ -122,4 +122,4 @@ TUNED = (int, float, timedelta)
              and not isinstance(getattr(Settings(), name), bool)]
 )  # fmt: skip
 def test_every_numeric_setting_documents_its_trade_off(name: str) -> None:
-    assert re.search(r"(More|Longer|Larger|Smaller): ", get_descriptions()[name])
+    assert re.search(r"\. (A longer|A higher|With a longer|More|If the value exceeds) ", get_descriptions()[name])

@@ -148,7 +148,7 @@ def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_pat
     )
 
 
-@pytest.mark.parametrize("part", ["filter", "notifications"])
+@pytest.mark.parametrize("part", ["filter", "parse_notifications"])
 def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
     part: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

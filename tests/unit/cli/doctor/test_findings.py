@@ -123,7 +123,7 @@ def test_database_problem_is_reported(seen: StoreDiagnostics, health: CheckStatu
         ({"free_inodes": 10}, CheckStatus.WARNING, "only 10 inodes"),
         ({"file_system": "tmpfs"}, CheckStatus.WARNING, "in memory (tmpfs)"),
         ({"fsync_s": 0.5}, CheckStatus.WARNING, "500 ms"),
-        ({"trouble": "nothing can be written", "fsync_s": None}, CheckStatus.FAULT, "nothing can be written"),
+        ({"error": "nothing can be written", "fsync_s": None}, CheckStatus.FAULT, "nothing can be written"),
     ],
 )
 def test_directory_problem_is_reported(change: dict[str, object], health: CheckStatus, description: str) -> None:
