@@ -129,7 +129,7 @@ async def wait_for_even_shards(installation: BenchmarkInstallation, number: int)
     """Wait until the shards are evenly distributed over `number` schedulers."""
 
     def even(rows: Sequence[ShardRow]) -> bool:
-        owners = Counter(row.owner for row in rows)
+        owners = Counter(row.leader for row in rows)
         return len(owners) == number and max(owners.values()) - min(owners.values()) <= 1
 
     await wait_until(lambda: installation.store.read(lambda tx: tx.shards.list_all()), even, timeout_s=120)

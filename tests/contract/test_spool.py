@@ -42,14 +42,14 @@ async def test_reports_are_stored_until_deleted(again: Again) -> None:
 async def test_ended_instances_are_stored_until_deleted(again: Again) -> None:
     dispatch = FakeScheduler().make_dispatch(0)
     instances = [
-        EndedInstance(run=dispatch.run, n=0, attempt=1, boot=instance_id, token="0" * 32)
+        EndedInstance(run=dispatch.run, n=0, attempt=1, instance_id=instance_id, token="0" * 32)
         for instance_id in ("b1", "b2")
     ]  # type: ignore[arg-type]
     for instance in (*instances, instances[0]):
         await again().save_instance(instance)
-    assert sorted(await again().list_instances(), key=lambda instance: instance.boot) == instances
-    await again().delete_instances([instances[0].boot])
-    await again().delete_instances([instances[0].boot])
+    assert sorted(await again().list_instances(), key=lambda instance: instance.instance_id) == instances
+    await again().delete_instances([instances[0].instance_id])
+    await again().delete_instances([instances[0].instance_id])
     assert list(await again().list_instances()) == instances[1:]
 
 

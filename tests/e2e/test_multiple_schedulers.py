@@ -60,7 +60,7 @@ class ShardLeaderObserver:
             rows = await self.store.read(lambda tx: tx.shards.list_all())
         except StoreUnavailableError:  # The tables have not been created yet.
             return Counter()
-        return Counter(row.owner for row in rows)
+        return Counter(row.leader for row in rows)
 
     async def even_over(self, *programs: str, within_s: float) -> float:
         """Wait until the shards are spread evenly over these schedulers, and return the elapsed seconds."""

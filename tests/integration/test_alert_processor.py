@@ -237,7 +237,7 @@ async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
     assert second["Subject"] == "[warrener] Host failed: host-1 (resolved), site lab"
     (row,) = await testbed.alerts()
     assert row.repeats == 2
-    assert row.over_text == "host-1 is back"
+    assert row.resolution == "host-1 is back"
     assert len(server.mails) == 2
 
 
@@ -284,7 +284,7 @@ async def test_alerts_are_held_during_mail_server_outage_and_sent_once(
     url = (f"plain://127.0.0.1:{port}",)
     async with testbed.working(testbed.make_processor(mail_servers=url)):
         notification = await testbed.wait_for_notification(
-            lambda notification: notification.tries > 0 and notification.taken_by is None
+            lambda notification: notification.tries > 0 and notification.claimed_by is None
         )
         assert notification.outcome == f"pending: 127.0.0.1:{port}: cannot be reached: Connection refused"
         await testbed.raised(Alert(AlertKind.MEMBER_FAILED, "host-2", "host-2 does not answer"))

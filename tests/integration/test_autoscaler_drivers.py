@@ -210,7 +210,7 @@ async def test_fifo_in_place_of_log_does_not_block_driver(pool: ProcessPoolHarne
 
 
 def beat(worker: str, host: str = "x") -> Heartbeat:
-    return Heartbeat(worker=worker, boot="b", seq=1, task_kind="job", site="s", host=host, slots=1, free=1)
+    return Heartbeat(worker=worker, instance_id="b", seq=1, task_kind="job", site="s", host=host, slots=1, free=1)
 
 
 async def test_heartbeat_of_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarness) -> None:

@@ -75,7 +75,7 @@ class AutoscalerTestbed:
 
     async def demand(self, queued: int) -> None:
         task_queues = {"job": QueueDemand(in_flight=0, ready=queued, queued=queued)} if queued else {}
-        body = encode(SchedulerDemand(scheduler="s", lanes=task_queues))
+        body = encode(SchedulerDemand(scheduler="s", task_queues=task_queues))
         await self.broker.publish(
             Message(
                 CONTROL_EXCHANGE,
@@ -123,16 +123,18 @@ async def testbed(tmp_path: Path) -> AsyncIterator[AutoscalerTestbed]:
 async def test_only_leader_scales_and_standby_takes_over(testbed: AutoscalerTestbed) -> None:
     first, second = FakeDriver(), FakeDriver()
     testbed.start("a", first)
-    await testbed.wait_for_status(lambda token: token.acting)
+    await testbed.wait_for_status(lambda token: token.is_leader)
     testbed.start("b", second)
     await testbed.demand(9)
     async with asyncio.timeout(10):
         await first.scaled.wait()
     assert (first.count, second.count) == (3, 0)
     await testbed.end("a")
-    await testbed.wait_for_status(lambda token: token.who == "b" and token.acting)
+    await testbed.wait_for_status(lambda token: token.autoscaler_id == "b" and token.is_leader)
     await testbed.demand(9)  # Real schedulers publish their demand periodically.
-    text = await testbed.wait_for_status(lambda token: token.who == "b" and token.acting and bool(token.action))
+    text = await testbed.wait_for_status(
+        lambda token: token.autoscaler_id == "b" and token.is_leader and bool(token.action)
+    )
     assert text.action.startswith("0 → 3: 9 queued")
     assert second.count == 3
 
@@ -140,7 +142,7 @@ async def test_only_leader_scales_and_standby_takes_over(testbed: AutoscalerTest
 async def test_leadership_is_kept_with_long_poll_interval(testbed: AutoscalerTestbed) -> None:
     driver = FakeDriver()
     testbed.start("a", driver, every="1h")
-    await testbed.wait_for_status(lambda token: token.acting)
+    await testbed.wait_for_status(lambda token: token.is_leader)
     await testbed.demand(9)
     async with asyncio.timeout(10):
         await driver.scaled.wait()
@@ -153,10 +155,10 @@ async def test_leadership_is_kept_while_driver_is_slow(
     driver = FakeDriver()
     driver.may_list.clear()
     testbed.start("a", driver)
-    await testbed.wait_for_status(lambda token: token.acting)
+    await testbed.wait_for_status(lambda token: token.is_leader)
     first = asyncio.get_running_loop().time()
     await testbed.wait_for_status(
-        lambda token: token.acting and asyncio.get_running_loop().time() - first > turn.LEADERSHIP_TTL_S
+        lambda token: token.is_leader and asyncio.get_running_loop().time() - first > turn.LEADERSHIP_TTL_S
     )
     await testbed.demand(9)
     driver.may_list.set()
@@ -180,14 +182,14 @@ async def test_driver_error_raises_alert_that_resolves_on_recovery(
     driver = FakeDriver()
     driver.fails = "the pond is frozen"
     testbed.start("a", driver)
-    await testbed.wait_for_status(lambda token: token.acting)
+    await testbed.wait_for_status(lambda token: token.is_leader)
     await testbed.demand(9)
-    text = await testbed.wait_for_status(lambda token: bool(token.trouble))
-    assert (text.trouble, text.running, text.wanted) == ("the pond is frozen", 0, 3)
+    text = await testbed.wait_for_status(lambda token: bool(token.error))
+    assert (text.error, text.running, text.desired) == ("the pond is frozen", 0, 3)
     alert = await next_alert()
-    assert (alert.alert_kind, alert.subject, alert.text, alert.over) == (
+    assert (alert.alert_kind, alert.subject, alert.text, alert.resolved) == (
         "workers-trouble", "jobs on here", "the pond is frozen", False,
     )  # fmt: skip
     driver.fails = ""
-    assert (await next_alert()).over
+    assert (await next_alert()).resolved
     assert driver.count == 3

@@ -76,7 +76,7 @@ class TwoSites:
         self, worker: JobExecutorHarness, script: str, *, timeout_s: float | None = None, **more: Any
     ) -> Assignment:
         assignment = worker.make_assignment(script, **more)
-        there = RunSite(name="east", folder=self.id[-4:], patience_s=timeout_s)
+        there = RunSite(name="east", site_dir_id=self.id[-4:], unreachable_timeout_s=timeout_s)
         assignment.dispatch = assignment.dispatch.model_copy(update={"run_site": there})
         return assignment
 

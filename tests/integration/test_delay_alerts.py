@@ -58,7 +58,7 @@ async def poll_and_store(watch: DelayMonitor, store: SqlStore, **later: float) -
 
     def keep(tx: Transaction) -> None:
         tx.write(ChangeSet(alerts=[(alert, at) for alert, at in found if not alert.resolved]))
-        tx.alerts.save_processed(ProcessedAlerts(kept=[row.id for row in tx.alerts.list_unprocessed(999)]), now)
+        tx.alerts.save_processed(ProcessedAlerts(opened=[row.id for row in tx.alerts.list_unprocessed(999)]), now)
 
     await store.transact(keep)
     return [(alert.kind, alert.subject, alert.resolved) for alert, _ in found if alert.kind != AlertKind.BACKLOG]
@@ -88,7 +88,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
 
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(run)
-        row.ordered_at = NOW + timedelta(minutes=64)
+        row.dispatched_at = NOW + timedelta(minutes=64)
         tx.write(ChangeSet(tasks=[TaskChange(row, row.state, row.attempt)]))
 
     await store.transact(move)
@@ -107,7 +107,7 @@ async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
 
     def move(tx: Transaction) -> None:
         (row,) = tx.tasks.list_by_run(runs[-1])
-        row.ordered_at = NOW + timedelta(minutes=70)
+        row.dispatched_at = NOW + timedelta(minutes=70)
         tx.write(ChangeSet(tasks=[TaskChange(row, row.state, row.attempt)]))
 
     await store.transact(move)

@@ -91,7 +91,7 @@ async def _until_known(client: AsyncClient, name: str) -> None:
     received: set[datetime] = set()
 
     async def known() -> bool:
-        received.update(worker.heard_at for worker in await client.list_workers() if worker.name == name)
+        received.update(worker.last_heartbeat_at for worker in await client.list_workers() if worker.name == name)
         return bool(received) and max(received) - min(received) >= KNOWN_FOR
 
     await wait_until(known, ignore=UnavailableError, timeout_s=90)

@@ -28,8 +28,8 @@ async def everything(gateway: GatewayContext, worker: str, ref: AttemptRef) -> s
     while start is not None:
         page = await full_logs._request_page(gateway, WorkerName(worker), ref, start)
         assert isinstance(page, FullLogPage)
-        assert page.kept
-        text += "".join(piece.text for piece in page.pieces if piece.stream == "stdout")
+        assert page.available
+        text += "".join(piece.text for piece in page.chunks if piece.stream == "stdout")
         start = page.next
     return text
 
@@ -53,7 +53,7 @@ async def test_full_log_is_available_while_job_runs_and_after_receipt(tmp_path: 
         await wait_until(lambda: not site.attempts_dir.joinpath(dispatch.ref.file_name).exists())
         assert (await everything(gateway, "w1", dispatch.ref)).split() == ["first", *map(str, range(1, 300_001))]
         other = await full_logs._request_page(gateway, WorkerName("w1"), AttemptRef(dispatch.run, 0, 2), 0)
-        assert other == FullLogPage(kept=False)
+        assert other == FullLogPage(available=False)
         monkeypatch.setattr(full_logs, "REPLY_TIMEOUT_S", 0.2)
         assert await full_logs._request_page(gateway, WorkerName("away"), dispatch.ref, 0) is None
     await owner.close()

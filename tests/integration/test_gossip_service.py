@@ -37,7 +37,7 @@ async def full_picture(listener: Subscription) -> list[str]:
             (delivery,) = await listener.receive(1)
             await listener.ack([delivery])
             message = decode(delivery.kind, delivery.body, MembershipUpdate)
-            if message.full:
+            if message.is_snapshot:
                 return [member.name for member in message.members]
 
 

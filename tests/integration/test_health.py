@@ -146,9 +146,9 @@ async def test_health_is_200_when_required_checks_pass(tmp_path: Path) -> None:
         answer = await client.get("/health")
         assert answer.status_code == 200
         vitals = HealthReport.model_validate_json(answer.content)
-        assert (vitals.program, vitals.name, vitals.well) == ("scheduler", "me", True)
-        assert vitals.parts["gossip"].trouble == "the database is away"
-        assert not vitals.parts["gossip"].needed
+        assert (vitals.service, vitals.name, vitals.healthy) == ("scheduler", "me", True)
+        assert vitals.dependencies["gossip"].error == "the database is away"
+        assert not vitals.dependencies["gossip"].required
         assert stat.S_IMODE((tmp_path / "health/me.sock").stat().st_mode) == 0o600
     assert not (tmp_path / "health/me.sock").exists()
 

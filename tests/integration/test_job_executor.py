@@ -69,7 +69,7 @@ async def test_usage_includes_all_processes_of_job(worker):
     await worker.executor.execute(assignment)
     assert assignment.usage.memory_bytes > 30_000_000
     assert assignment.usage.cpu_s > 0
-    assert assignment.usage.asked == RequestedResources(cpus=2, memory_bytes=1024**3)
+    assert assignment.usage.requested == RequestedResources(cpus=2, memory_bytes=1024**3)
 
 
 async def test_usage_is_reported_for_failed_job(worker):

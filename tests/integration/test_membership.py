@@ -45,7 +45,7 @@ class Listener:
         """Record a heartbeat from a worker on this member's host."""
         beat = Heartbeat(
             worker="job-a",
-            boot="b1",
+            instance_id="b1",
             seq=1,
             task_kind=TaskKind.JOB,
             site="local",

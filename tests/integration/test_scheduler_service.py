@@ -167,7 +167,7 @@ class SchedulerTestbed:
                 await self.dispatches.ack(deliveries)
                 for delivery in deliveries:
                     KEYS.signer.get_verifier().verify(delivery.body, delivery.headers[SIGNATURE_HEADER])
-                    for dispatch in decode(delivery.kind, delivery.body, DispatchBatch).orders:
+                    for dispatch in decode(delivery.kind, delivery.body, DispatchBatch).dispatches:
                         if dispatch.run == run:
                             return dispatch
 
@@ -227,7 +227,7 @@ async def test_run_is_accepted_dispatched_and_completed(world: SchedulerTestbed)
     async with world.scheduler():
         await world.work("a")
         await world.work("b")
-    assert [row.owner for row in await world.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
+    assert [row.leader for row in await world.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
 
 
 async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_path: Path) -> None:
@@ -388,7 +388,7 @@ async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
     chunk = LogChunk(run="0" * 16, n=0, attempt=1, token="0" * 32, stream="stdout", offset=0, text="")
     await world.broker.declare([topology.get_report_queue(0)])
     for _ in range(100):
-        await world.send("0", LogBatch(worker="w", boot="b", chunks=[chunk]))
+        await world.send("0", LogBatch(worker="w", instance_id="b", chunks=[chunk]))
     async with world.scheduler():
         await world.work("a")
     assert await world.store.read(lambda tx: tx.diagnostics.list_dead_letters(10)) == []
@@ -463,7 +463,7 @@ async def wait_for_runs(world: SchedulerTestbed, runs: set[str]) -> None:
 
 
 async def owners(world: SchedulerTestbed) -> set[str | None]:
-    return {row.owner for row in await world.store.read(lambda tx: tx.shards.list_all())}
+    return {row.leader for row in await world.store.read(lambda tx: tx.shards.list_all())}
 
 
 async def wait_for_owner(world: SchedulerTestbed, name: str) -> None:
@@ -526,7 +526,7 @@ async def test_slowly_starting_scheduler_is_not_considered_dead(world: Scheduler
     async with world.scheduler(broker=Slow(world.connect(), BrokerUnavailableError)):
         await wait_for_owner(world, "one")
         async with world.scheduler("two"):
-            beats = lambda tx: {row.name: row.beat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
+            beats = lambda tx: {row.name: row.heartbeat for row in tx.schedulers.list_all()}.get("two", 0)  # noqa: E731
             await wait_until(lambda: world.store.read(beats), lambda beat: beat > 12)  # Three lease periods.
             assert await owners(world) == {"one"}
             there.set()

@@ -112,7 +112,11 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
         [delivery] = await queries.receive(1)
         await queries.ack([delivery])
         request = decode(delivery.kind, delivery.body, RunCompletionRequest)
-        body = encode(RunCompletionResponse(token=token or request.token, ends=[RunCompletion(run=run, over_s=10**6)]))
+        body = encode(
+            RunCompletionResponse(
+                token=token or request.token, completions=[RunCompletion(run=run, finished_ago_s=10**6)]
+            )
+        )
         headers = {SIGNATURE_HEADER: signer.sign(body)}
         await broker.publish(
             Message(
@@ -168,7 +172,7 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
     )
     await make_old_run_dir(there, run)
     answers, keeping = (
-        iter([RunCompletion(run=run, over_s=1000), RunCompletion(run=run)]),
+        iter([RunCompletion(run=run, finished_ago_s=1000), RunCompletion(run=run)]),
         RetentionPolicy(older_than_s=0),
     )
     async with TargetFactory(make_ssh_settings(tmp_path)) as place:

@@ -120,7 +120,7 @@ def entry(n: int, output: str) -> SpoolEntry:
     report = AttemptReport(
         run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output
     )
-    return SpoolEntry(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
+    return SpoolEntry(worker="w1", instance_id="b", report=report)  # type: ignore[arg-type]
 
 
 async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path) -> None:

@@ -68,7 +68,7 @@ async def a_worker(
     )  # fmt: skip
     try:
         async with asyncio.timeout(30):
-            await owner.next_heartbeat(lambda beat: beat.state == "up" and beat.boot != owner.previous)
+            await owner.next_heartbeat(lambda beat: beat.state == "up" and beat.instance_id != owner.previous)
             owner.previous = owner.instance_id
             yield process
     finally:
@@ -123,7 +123,7 @@ async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: 
                 await owner.send_receipts(await owner.next_report())
             assert await process.wait() == 137
         async with a_worker(amqp_url, tmp_path, owner):
-            while (reports := await owner.next_reports()).boot != old:
+            while (reports := await owner.next_reports()).instance_id != old:
                 pass
             assert reports.reports[0].outcome is AttemptOutcome.SUCCEEDED
             await owner.send_receipts(reports.reports[0], instance_id=old)

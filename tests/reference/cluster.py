@@ -112,7 +112,7 @@ class Cluster(SchedulerHarness):
         if method != "GET":
             self._event_processor_has_work |= self._gateway._wake_event_processor
             self._gateway._wake_event_processor = False
-            self.settle(WakeupMessage(shards=[*self.epochs], dispatch=True))
+            self.settle(WakeupMessage(shards=[*self.epochs], event_processor=True))
         poll_s = _FIRST_POLL_S
         while not (await asyncio.wait([sending], timeout=poll_s))[0]:
             meanwhile(poll_s)
@@ -131,7 +131,7 @@ class Cluster(SchedulerHarness):
                 self._event_processor_has_work = due_at is not None and due_at <= self.now
                 if self._event_processor.shards_to_wake:
                     self._event_processor.shards_to_wake.clear()
-                    messages = (WakeupMessage(shards=[*self.epochs], dispatch=True),)
+                    messages = (WakeupMessage(shards=[*self.epochs], event_processor=True),)
             if not messages and not self._event_processor_has_work and self.engine.state.next_poll_at > self.now:
                 return
         raise BusyLoopError(f"the scheduler is still busy after {_MAX_TICKS_AT_ONE_TIME} ticks without any input")

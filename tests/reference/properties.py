@@ -134,7 +134,7 @@ def _compare(subject: str, actual: dict[str, Any], expected: dict[str, Any]) -> 
 
 
 def _is_subworkflow(row: TaskRow) -> bool:
-    return row.kind == "workflow" and (row.parent is not None or '"for_each"' not in row.section)
+    return row.kind == "workflow" and (row.parent is not None or '"for_each"' not in row.spec)
 
 
 def _list_tasks(tx: Transaction, run: str, path: str) -> Iterator[tuple[str, TaskRow]]:

@@ -27,7 +27,7 @@ def with_source(**rule: Any) -> EventsHarness:
 def left_by_one_turn(events_harness: EventsHarness, event: Any, number: int) -> int:
     events_harness.client.ingest("s", [json.dumps(event)] * number)
     run_sync(events_harness.event_processor.step())
-    return events_harness.client.list_consumers("source")[0].behind
+    return events_harness.client.list_consumers("source")[0].lag
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ async def working(owner: FakeScheduler, executor: ScriptedExecutor, received: in
     """Start a job, with a grant that proves its origin by echoing the worker's heartbeat sequence number."""
     await owner.send_dispatches(owner.make_dispatch())
     claims = await owner.next_claims()
-    await owner.grant(claims, heard=received)
+    await owner.grant(claims, last_heartbeat_seq=received)
     await executor.wait_until(lambda: bool(executor.started))
     return claims
 
@@ -44,11 +44,13 @@ def test_stop_and_limit_require_heartbeat_sequence_number() -> None:
             ref = (await working(owner, executor, received)).claims[0]
             stop = StopCommand(run=ref.run, n=ref.n, attempt=ref.attempt, reason="cancelled")
             for guess in (None, 0, 1, 2**31):
-                await owner.answer(stops=[stop], limit=SlotLimit(slots=0), heard=guess)
+                await owner.answer(stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=guess)
             await asyncio.sleep(5)
             assert executor.stopped == []
             assert instance.service.accepts_work
-            await owner.answer(stops=[stop], limit=SlotLimit(slots=0), heard=instance.service.heartbeats._seq)
+            await owner.answer(
+                stops=[stop], limit=SlotLimit(slots=0), last_heartbeat_seq=instance.service.heartbeats._seq
+            )
             assert (await owner.next_report()).outcome is AttemptOutcome.CANCELLED
             assert not instance.service.accepts_work
 
@@ -63,10 +65,10 @@ def test_forged_receipt_does_not_remove_spooled_result() -> None:
             await working(owner, executor, instance.service.heartbeats._seq)
             report = await owner.next_report()
             receipt = ReportReceipt(run=report.run, n=report.n, attempt=report.attempt, applied=True)
-            await owner.answer(receipts=[receipt], heard=None)
+            await owner.answer(receipts=[receipt], last_heartbeat_seq=None)
             assert await owner.next_report() == report  # The report is sent again.
             assert report.ref in instance.spool.entries
-            await owner.answer(receipts=[receipt], heard=instance.service.heartbeats._seq)
+            await owner.answer(receipts=[receipt], last_heartbeat_seq=instance.service.heartbeats._seq)
             await executor.wait_until(lambda: executor.forgotten == [report.ref])
 
     run_in_virtual_time(attack)
@@ -78,8 +80,10 @@ def test_duplicate_name_notice_requires_signature_and_matching_instance() -> Non
         await owner.listen()
         instance = WorkerHarness(owner, executor, SITE)
         await instance.__aenter__()
-        body = encode(DuplicateWorkerNotice(worker=owner.worker, boot=instance.service.identity.instance_id, host="h2"))
-        other = encode(DuplicateWorkerNotice(worker=owner.worker, boot="another", host="h2"))
+        body = encode(
+            DuplicateWorkerNotice(worker=owner.worker, instance_id=instance.service.identity.instance_id, host="h2")
+        )
+        other = encode(DuplicateWorkerNotice(worker=owner.worker, instance_id="another", host="h2"))
         for forged, signature in ((body, "00" * 64), (other, owner.signer.sign(other))):
             await owner._publish(
                 CONTROL_EXCHANGE, "rollcall", DuplicateWorkerNotice.KIND, forged, {SIGNATURE_HEADER: signature}

@@ -81,7 +81,9 @@ def test_restarted_worker_that_recovered_expired_attempt_is_sent_stop(
     harness.advance(seconds=36)
     later = FakeWorker(victim.name, TaskKind.JOB, instance_id="b2")
     harness.add_workers(later)
-    held = HeldAttempt(run=grant.run, n=grant.n, attempt=grant.attempt, token=grant.token, boot=victim.instance_id)
+    held = HeldAttempt(
+        run=grant.run, n=grant.n, attempt=grant.attempt, token=grant.token, instance_id=victim.instance_id
+    )
     harness.deliver(later.heartbeat(attempts=[held]))
     assert [stop.ref for stop in later.stops] == [grant.ref]
 
@@ -228,12 +230,14 @@ def test_lost_queue_reports_are_limited_to_its_workers_and_throttled(
     for _ in range(20):
         harness.now += timedelta(seconds=0.1)
         harness.deliver(
-            stranger.heartbeat(lost=[LostQueue(lane="job", ago_s=0), LostQueue(lane="worker.job-a", ago_s=0)])
+            stranger.heartbeat(
+                lost=[LostQueue(task_queue="job", ago_s=0), LostQueue(task_queue="worker.job-a", ago_s=0)]
+            )
         )
     assert harness.get_task(run).attempt == 1
     for _ in range(100):
         harness.now += timedelta(seconds=0.1)
-        harness.deliver(victim.heartbeat(lost=[LostQueue(lane="job", ago_s=0)]))
+        harness.deliver(victim.heartbeat(lost=[LostQueue(task_queue="job", ago_s=0)]))
     assert 2 <= harness.get_task(run).attempt <= 4
 
 
@@ -269,7 +273,7 @@ def test_task_queues_in_demand_message_are_bounded(harness: SchedulerHarness) ->
     harness.advance(seconds=6)
     demand = harness.hints[-1]
     assert isinstance(demand, SchedulerDemand)
-    assert len(demand.lanes) == 1_000
+    assert len(demand.task_queues) == 1_000
 
 
 def test_site_directories_and_instances_from_one_worker_are_bounded(
@@ -307,7 +311,8 @@ def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> N
     for number in range(1_100):
         counts = {"minimum": 0, "maximum": 1, "wanted": 1, "running": 1}
         pools.record_report(
-            AutoscalerStatus(who="a", host="h", pool="p", turn=f"t{number}", acting=True, **counts), harness.now
+            AutoscalerStatus(autoscaler_id="a", host="h", pool="p", leader_lock=f"t{number}", is_leader=True, **counts),
+            harness.now,
         )
         picture.record_demand(SchedulerDemand(scheduler=f"s{number}"), 0.0)
     assert len(pools.list(harness.now)) == 1_000

@@ -124,15 +124,15 @@ async def test_oversized_header_is_rejected(client: AsyncClient, port: int) -> N
 
 async def test_long_poll_is_not_subject_to_io_timeout(client: AsyncClient) -> None:
     run = await client.submit(WORKFLOW)
-    seen = (await client.get_status(run.id)).seen
+    seen = (await client.get_status(run.id)).etag
     started_s = time.monotonic()
-    assert (await client.get_status(run.id, wait_s=2.5, etag=seen)).seen == seen
+    assert (await client.get_status(run.id, wait_s=2.5, etag=seen)).etag == seen
     assert time.monotonic() - started_s >= 2.5
 
 
 async def test_long_polls_do_not_count_against_idle_connections_per_address(client: AsyncClient, port: int) -> None:
     run = await client.submit(WORKFLOW)
-    seen = (await client.get_status(run.id)).seen
+    seen = (await client.get_status(run.id)).etag
     waiting = {"wait_s": "1", "etag": seen}
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connections, "MAX_PER_ADDRESS", 3):

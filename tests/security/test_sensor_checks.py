@@ -20,9 +20,11 @@ from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) -> None:
     config, worker = Mock(rng=SystemRandom()), Mock(instance_id="b")
     config.name, worker.name, config.keys.signer = "scheduler", "honest", None
-    wanted = {at: SensorRequest(SensorCheck(what="file", at=at), "stage", None, None) for at in ("/small", "/large")}
+    wanted = {
+        at: SensorRequest(SensorCheck(type="file", location=at), "stage", None, None) for at in ("/small", "/large")
+    }
     seen = SensorCheckResponse(
-        sightings=[SensorResult(state="there", output="x" * size) for size in (1, MAX_OUTPUT_BYTES)]
+        results=[SensorResult(state="there", output="x" * size) for size in (1, MAX_OUTPUT_BYTES)]
     )
     async with AsyncExitStack() as held, asyncio.timeout(20):
         broker = open_broker(amqp_url, name="looks")

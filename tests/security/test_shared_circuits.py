@@ -17,7 +17,7 @@ def sensing(events_harness: EventsHarness, *paths: str, faults: int = 0) -> None
 def test_open_circuit_allows_check_of_sensor_without_failures() -> None:
     sensing(events_harness := EventsHarness(), "broken", faults=5)
     sensing(events_harness, "sound")
-    assert [one.at for one in events_harness.answer_sensor_checks("there")] == ["https://podaac/sound"]
+    assert [one.location for one in events_harness.answer_sensor_checks("there")] == ["https://podaac/sound"]
 
 
 def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:

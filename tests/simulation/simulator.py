@@ -565,7 +565,7 @@ class Simulator:
         if not truth:
             lies = ("alive", "failed", "left", "leaving")
             members = [MemberInfo(name=one.name, status=self.rng.choice(lies)) for one in members]
-        body = MembershipUpdate(members=members, full=True)
+        body = MembershipUpdate(members=members, is_snapshot=True)
         message = Message(
             CONTROL_EXCHANGE, "member", body.KIND, encode(body), new_token(self.rng), durable=False, mandatory=False
         )

@@ -66,9 +66,9 @@ class PeerScheduler(SchedulerHarness):
         peers.name, peers.others = self.name, {*self.cluster.names} - {self.name}
 
         def take(tx: Transaction) -> dict[int, int]:
-            new = [row for row in tx.shards.list_all() if row.shard in only and row.owner != self.name]
+            new = [row for row in tx.shards.list_all() if row.shard in only and row.leader != self.name]
             inherit_allocations(tx, self.name, tx.shards.acquire(new, self.name) if new else ())
-            return {row.shard: row.epoch for row in tx.shards.list_all() if row.owner == self.name}
+            return {row.shard: row.epoch for row in tx.shards.list_all() if row.leader == self.name}
 
         self.epochs = self.transact(take)
         self.transact(lambda tx: self.engine.load(tx, self.epochs, self.now))
@@ -222,7 +222,7 @@ class ClusterHarness:
         """Make the workers claim the dispatches for which they have free slots, highest priority first."""
         free = {name: worker.slots for name, worker in self.workers.items()}
         for one in self.running:
-            free[one.worker] -= one.dispatch.weight
+            free[one.worker] -= one.dispatch.slots
         waiting, self.queued, taken = sorted(self.queued, key=lambda one: -one[1].priority), [], []
         for queue, dispatch in waiting:
             able = [
@@ -230,9 +230,9 @@ class ClusterHarness:
                 for name in free
                 if queue in (f"worker.{name}", "dedicated" in self.heartbeat_fields[name] or "job")
             ]
-            if able := [name for name in able if free[name] >= dispatch.weight]:
+            if able := [name for name in able if free[name] >= dispatch.slots]:
                 taken.append((self.workers[self.rng.choice(able)], dispatch))
-                free[taken[-1][0].name] -= dispatch.weight
+                free[taken[-1][0].name] -= dispatch.slots
             else:
                 self.queued.append((queue, dispatch))
         for harness in self.schedulers:

@@ -84,7 +84,7 @@ class EventsHarness(SchedulesHarness):
         for _ in range(500):
             self.deliver(
                 *(worker.heartbeat() for worker in self.workers.values()),
-                WakeupMessage(shards=[*self.epochs], dispatch=True),
+                WakeupMessage(shards=[*self.epochs], event_processor=True),
             )
             if (
                 min(self.transact(lambda tx: tx.events.get_next_due_times()).values(), default=self.now + timedelta(1))

@@ -175,32 +175,41 @@ class FakeWorker:
     def receive(self, answers: SchedulerReply) -> None:
         self.receipts += answers.receipts
         self.stops += answers.stops
-        if answers.boot == self.instance_id:
-            self.proof = answers.proof or self.proof
+        if answers.instance_id == self.instance_id:
+            self.proof = answers.instance_token or self.proof
             self.limits += [answers.limit] if answers.limit else []
             self.grants += answers.grants
-            self.refusals += [(refusal.ref, refusal.reason) for refusal in answers.refusals]
+            self.refusals += [(refusal.ref, refusal.reason) for refusal in answers.rejections]
             self.extended += [part.ref for extension in answers.extensions for part in extension.attempts]
 
     def heartbeat(self, *held: ClaimGrant, state: str = "up", **more: Any) -> Heartbeat:
         message = Heartbeat(
-            worker=self.name, boot=self.instance_id, seq=next(self._numbers), task_kind=self.kind, apps=self.apps,
-            site=self.site, host=self.host, member=self.name, slots=self.slots, free=self.slots, state=state,
+            worker=self.name,
+            instance_id=self.instance_id,
+            seq=next(self._numbers),
+            task_kind=self.kind,
+            apps=self.apps,
+            site=self.site,
+            host=self.host,
+            member=self.name,
+            slots=self.slots,
+            free=self.slots,
+            state=state,
             attempts=[HeldAttempt(run=one.run, n=one.n, attempt=one.attempt, token=one.token) for one in held],
-        )  # fmt: skip
+        )
         return message.model_copy(update=more)
 
     def claim(self, *dispatches: AttemptModel) -> ClaimBatch:
         claims = [Claim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt) for dispatch in dispatches]
         return ClaimBatch(
-            worker=self.name, boot=self.instance_id, site=self.site, seq=next(self._numbers), claims=claims
+            worker=self.name, instance_id=self.instance_id, site=self.site, seq=next(self._numbers), claims=claims
         )
 
     def report(
         self, one: Dispatch | ClaimGrant, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **more: Any
     ) -> ReportBatch:
         report = {"run": one.run, "n": one.n, "attempt": one.attempt, "token": one.token, "outcome": outcome, **more}
-        return ReportBatch(worker=self.name, boot=self.instance_id, reports=[AttemptReport(**report)])
+        return ReportBatch(worker=self.name, instance_id=self.instance_id, reports=[AttemptReport(**report)])
 
 
 def make_job_worker(name: str, *, slots: int = 1, instance_id: str = "b1") -> FakeWorker:
@@ -350,9 +359,11 @@ class SchedulerHarness:
         match body:
             case DispatchBatch():
                 self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
-                self.dispatches += body.orders
-                self.homes.append(body.home)
-                self.routes.append((message.routing_key, [dispatch.task_name for dispatch in body.orders], body.claim))
+                self.dispatches += body.dispatches
+                self.homes.append(body.report_shard)
+                self.routes.append(
+                    (message.routing_key, [dispatch.task_name for dispatch in body.dispatches], body.claim)
+                )
             case SchedulerReply():
                 worker = self.workers.get(message.routing_key.removeprefix("answers."))
                 if worker is not None:
@@ -366,7 +377,7 @@ class SchedulerHarness:
                 ]
             case DuplicateWorkerNotice():
                 self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
-                self.evicted_instances.append(body.boot)
+                self.evicted_instances.append(body.instance_id)
             case WakeupMessage() | SchedulerDemand():
                 self.hints.append(body)
                 if isinstance(body, SchedulerDemand):
@@ -481,11 +492,11 @@ def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
         for field in ("state", "attempt", "tries", "worker", "boot", "due_at", "started_at"):
             assert getattr(cached, field) == getattr(row, field), (row.ref, field)
         reached = row.state is not TaskState.UNREACHABLE
-        task_queues[row.lane] = task_queues.get(row.lane, 0) + row.weight * reached
+        task_queues[row.task_queue] = task_queues.get(row.task_queue, 0) + row.slots * reached
         if row.worker is not None and reached:
-            used[row.worker] = used.get(row.worker, 0) + row.weight
-        assert (row.boot is None) or row.worker is not None
-        assert row.state not in (TaskState.RUNNING, TaskState.UNREACHABLE) or row.boot is not None
+            used[row.worker] = used.get(row.worker, 0) + row.slots
+        assert (row.instance_id is None) or row.worker is not None
+        assert row.state not in (TaskState.RUNNING, TaskState.UNREACHABLE) or row.instance_id is not None
     filled = {task_queue: slots for task_queue, slots in task_queues.items() if slots}
     assert {task_queue: one.in_flight for task_queue, one in state.queue_loads.items() if one.in_flight} == filled
     assert {worker: slots for worker, slots in state.used_slots.items() if slots} == used

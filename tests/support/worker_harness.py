@@ -176,7 +176,7 @@ class FakeScheduler:
                 body = decode(delivery.kind, delivery.body, ClaimBatch, ReportBatch, LogBatch, Heartbeat)
                 if isinstance(body, Heartbeat):
                     self._last_seq = body.seq
-                    self.instance_id = body.boot
+                    self.instance_id = body.instance_id
                 self.received[type(body)].put_nowait(body)
             await subscription.ack(deliveries)
 
@@ -223,12 +223,12 @@ class FakeScheduler:
         self, *dispatches: Dispatch, task_queue: str = "job", claim: bool = True, issued_at: datetime | None = None,
         signature: str | None = None, headers: dict[str, str] | None = None,
     ) -> None:  # fmt: skip
-        body = encode(DispatchBatch(issued_at=issued_at or LoopClock().now(), orders=list(dispatches), claim=claim))
+        body = encode(DispatchBatch(issued_at=issued_at or LoopClock().now(), dispatches=list(dispatches), claim=claim))
         signed = {SIGNATURE_HEADER: self.signer.sign(body) if signature is None else signature, **(headers or {})}
         await self._publish(topology.DISPATCH_EXCHANGE, task_queue, DispatchBatch.KIND, body, signed)
 
     async def answer(self, instance_id: str | None = None, **parts: Any) -> None:
-        body = SchedulerReply(boot=instance_id or self.instance_id, **{"heard": self._last_seq, **parts})
+        body = SchedulerReply(instance_id=instance_id or self.instance_id, **{"heard": self._last_seq, **parts})
         await self._publish(topology.REPORTS_EXCHANGE, f"answers.{self.worker}", SchedulerReply.KIND, encode(body), {})
 
     async def grant(self, claims: ClaimBatch, **more: Any) -> None:
@@ -242,10 +242,10 @@ class FakeScheduler:
 
     async def refuse(self, claims: ClaimBatch, reason: str = "another worker holds it", *, back: bool = False) -> None:
         refusals = [
-            ClaimRejection(**_get_ref_fields(claim), reason=reason, seq=claims.seq, back=back)
+            ClaimRejection(**_get_ref_fields(claim), reason=reason, seq=claims.seq, requeue=back)
             for claim in claims.claims
         ]
-        await self.answer(refusals=refusals)
+        await self.answer(rejections=refusals)
 
     async def send_receipts(self, *reports: AttemptReport, instance_id: str | None = None) -> None:
         await self.answer(
@@ -299,7 +299,7 @@ class WorkerHarness:
     async def __aenter__(self) -> Self:
         self.task = asyncio.create_task(self.service.run())
         await self.service.ready.wait()
-        await self.scheduler.next_heartbeat(lambda beat: beat.boot == self.service.identity.instance_id)
+        await self.scheduler.next_heartbeat(lambda beat: beat.instance_id == self.service.identity.instance_id)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -331,7 +331,7 @@ def make_spooled_report(n: int = 0, output: str = "x") -> SpoolEntry:
     report = AttemptReport(
         run=dispatch.run, n=n, attempt=1, token="0" * 32, outcome=AttemptOutcome.SUCCEEDED, output=output, seconds=1.5
     )
-    return SpoolEntry(worker="w1", boot="b", report=report)  # type: ignore[arg-type]
+    return SpoolEntry(worker="w1", instance_id="b", report=report)  # type: ignore[arg-type]
 
 
 async def start_fake_scheduler() -> FakeScheduler:

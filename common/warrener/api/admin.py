@@ -35,7 +35,7 @@ class WorkerView(ResponseModel):
     load: CpuLoad = 0.0
     state: Literal["up", "draining", "drained", "quarantined", "silent", "gone"] = "up"
     attempts: Int64 = 0
-    heard_at: UtcDatetime
+    last_heartbeat_at: UtcDatetime
     gossip: Literal["alive", "leaving", "left", "failed"] | None = None
     """The gossip status of the member on the worker's host, or `None` if there is no member or no information."""
     gossip_since: UtcDatetime | None = None
@@ -59,7 +59,7 @@ class WorkerView(ResponseModel):
     limit: Int64 | None = Field(
         default=None, description="The number of slots that the worker reports it may use, or null for all."
     )
-    beside: list[LongString] = Field(
+    standby_hosts: list[LongString] = Field(
         default=[], max_length=MAX_RESPONSE_ITEMS, description="The hosts of standby workers with the same name."
     )
     note: LongString = Field(
@@ -123,14 +123,14 @@ class MemberView(ResponseModel):
     address: LongString = ""
     workers: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     """The member's workers, currently or when it was last seen."""
-    asks: bool = False
+    is_query_only: bool = False
     """Whether the member is not a host, but a temporary agent that queries the pool for `warrener admin discover`."""
 
 
 class DrainView(ResponseModel):
     """An operator's drain of workers or pause of tasks."""
 
-    what: LongString
+    scope: LongString
     begins_at: UtcDatetime | None = None
     ends_at: UtcDatetime | None = None
     name: LongString
@@ -158,7 +158,7 @@ class LimitView(ResponseModel):
     """A named limit on the amount of work that may run concurrently."""
 
     name: LongString
-    most: Int64 | None = Field(
+    maximum: Int64 | None = Field(
         default=None, description="The maximum number of units in use at once, or null if the limit was removed."
     )
     rate: LongString = Field(default="", description="The rate limit, as task starts per period, such as 100/1m.")
@@ -168,7 +168,7 @@ class LimitView(ResponseModel):
         default=0,
         description="The number of ready tasks that need this limit, including those that it has capacity for.",
     )
-    too_heavy: Int64 = Field(default=0, description="The number of waiting tasks that need more than the whole limit.")
+    oversized: Int64 = Field(default=0, description="The number of waiting tasks that need more than the whole limit.")
     by: LongString = ""
     reason: LongString = ""
     at: UtcDatetime | None = None
@@ -223,7 +223,7 @@ class LimitDetailView(LimitView):
 class SetLimitRequest(RequestModel):
     """A request to create or replace a limit."""
 
-    most: int | None = Field(
+    maximum: int | None = Field(
         None, ge=0, le=1_000_000, strict=True, description="The maximum number of units in use at once."
     )
     rate: str | None = Field(
@@ -249,19 +249,19 @@ class PoolView(ResponseModel):
 
     name: LongString
     host: LongString
-    lanes: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    task_queues: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
     site: LongString = ""
     minimum: Int64
     maximum: Int64
-    wanted: Int64
+    desired: Int64
     running: Int64
     leaving: Int64 = 0
-    why: LongString = ""
+    reason: LongString = ""
     action: LongString = ""
     action_at: UtcDatetime | None = None
-    trouble: LongString = ""
+    error: LongString = ""
     silent: bool = False
-    heard_at: UtcDatetime
+    last_heartbeat_at: UtcDatetime
 
 
 class GatewayHealthView(ResponseModel):
@@ -273,7 +273,7 @@ class GatewayHealthView(ResponseModel):
 
     store: bool
     broker: bool
-    broker_trouble: LongString = Field(
+    broker_error: LongString = Field(
         default="", description="The broker's current problem, such as a resource alarm."
     )
     version: LongString = ""
@@ -285,11 +285,11 @@ _FiniteFloat = Annotated[float, Field(ge=-1e30, le=1e30, allow_inf_nan=False)]
 class FairShareView(ResponseModel):
     """An owner's or project's recent share of a task queue (`used`), and the share that its weight gives it (`due`)."""
 
-    lane: LongString
+    task_queue: LongString
     key: LongString
     slot_s: _FiniteFloat
     used: _FiniteFloat
-    due: _FiniteFloat
+    entitled: _FiniteFloat
 
 
 class SchedulingPolicyView(AdminFileView):
@@ -314,7 +314,7 @@ class PlannedTaskView(ResponseModel):
     workers: LongString = Field(
         default="", description="The workers of the task's queue, counted by the requirement that they do not meet."
     )
-    best: LongString = Field(default="", description="The matching worker with the lowest placement cost.")
+    best_worker: LongString = Field(default="", description="The matching worker with the lowest placement cost.")
     cost_s: dict[LongString, _FiniteFloat] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
     start_s: _FiniteFloat | None = None
     end_s: _FiniteFloat | None = None
@@ -328,6 +328,6 @@ class PlanView(ResponseModel):
 
     workflow: LongString
     tasks: list[PlannedTaskView] = Field(max_length=MAX_RESPONSE_ITEMS)
-    left_out: Int64 = 0
+    omitted: Int64 = 0
     bound: LongString = Field(description="A lower bound on the run's duration, and the reason for it.")
     warnings: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)

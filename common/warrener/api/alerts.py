@@ -47,12 +47,12 @@ class AlertView(ResponseModel):
     project: LongString = DEFAULT_PROJECT
     text: LongString
     cause: LongString = ""
-    look: LongString = ""
+    suggested_command: LongString = ""
     at: UtcDatetime
-    sorted: bool = True
+    processed: bool = True
     repeats: Int64 = 0
-    over_at: UtcDatetime | None = None
-    over_text: LongString = ""
+    resolved_at: UtcDatetime | None = None
+    resolved_text: LongString = ""
     acked_at: UtcDatetime | None = None
     acked_by: LongString = ""
     note: LongString = ""
@@ -71,7 +71,7 @@ class AlertDetailView(AlertView):
     """An alert with its log excerpt. A test alert also lists its notifications."""
 
     excerpt: LongString = ""
-    letters: list[NotificationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    notifications: list[NotificationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
 
 class AckAlertRequest(RequestModel):
@@ -111,5 +111,5 @@ class MailboxView(ResponseModel):
 
     owner: LongString
     address: LongString | None = Field(default=None, description="The confirmed address, which receives the emails.")
-    wanted: LongString | None = Field(default=None, description="A new address that has not been confirmed yet.")
+    pending_address: LongString | None = Field(default=None, description="A new address that has not been confirmed yet.")
     outcome: LongString = Field(default="", description="The delivery status of the confirmation email.")

@@ -12,7 +12,7 @@ from warrener.messages.base import DigestText
 class OfferPackageRequest(RequestModel):
     """A request that lists the chunks of a code package for the gateway to store."""
 
-    pieces: list[DigestText] = Field(
+    chunks: list[DigestText] = Field(
         min_length=1, max_length=MAX_PACKAGE_CHUNKS, description="The SHA-256 digests of the chunks, in order."
     )
 

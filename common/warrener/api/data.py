@@ -91,7 +91,7 @@ class PartitionView(ResponseModel):
     task: LongString | None = None
     attempt: Int64 | None = None
     reason: LongString = ""
-    taken_by: _Names = Field(
+    consumed_by: _Names = Field(
         default=[], description="The first runs that this version triggered or that waited for it."
     )
     sources: list[SequenceNumber] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
@@ -118,7 +118,7 @@ class DatasetDetailView(DatasetView):
     starts: _Names
     awaited_by: _Names
     lineage: list[PartitionView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    is_cut: bool = Field(default=False, description="Whether the lineage was truncated.")
+    truncated: bool = Field(default=False, description="Whether the lineage was truncated.")
 
 
 class SignalRequest(RequestModel):
@@ -163,7 +163,7 @@ class CallbackResponse(ResponseModel):
     too late and was only recorded.
     """
 
-    fate: Literal["taken", "double", "late"]
+    result: Literal["taken", "double", "late"]
 
 
 class ApplySourcesRequest(ActorRequest):
@@ -187,7 +187,7 @@ class ConsumerView(ResponseModel):
     project: ShortString
     rule: dict[str, Json]
     offset: SequenceNumber
-    behind: Count
+    lag: Count
     paused_at: UtcDatetime | None = None
     blocked: MessageText = ""
     counts: dict[ShortString, Int64] = Field(max_length=MAX_RESPONSE_ITEMS)
@@ -215,7 +215,7 @@ class ConsumerActionRequest(ActorRequest):
 class AffectedCountResponse(ResponseModel):
     """The number of objects that a request changed."""
 
-    number: Count
+    count: Count
 
 
 class CacheStatsView(ResponseModel):
@@ -225,7 +225,7 @@ class CacheStatsView(ResponseModel):
     results, and to their attempts.
     """
 
-    asked: Int64
+    lookups: Int64
     returned: Int64
     waited: Int64
     executed: Int64
@@ -289,7 +289,7 @@ def _validate_state(name: str) -> str:
 class SubscriptionRequest(RequestModel):
     """A request to create a subscription, with its event filters and push destination. An empty filter matches all."""
 
-    about: list[Literal["runs", "tasks", "data"]] = Field(default=[], max_length=3)
+    topics: list[Literal["runs", "tasks", "data"]] = Field(default=[], max_length=3)
     workflows: list[NameText] = Field(default=[], max_length=100)
     owners: list[NameText] = Field(default=[], max_length=100)
     states: list[Annotated[ShortString, AfterValidator(_validate_state)]] = Field(default=[], max_length=30)
@@ -315,7 +315,7 @@ class SubscriptionView(ResponseModel):
     name: ShortString
     rule: dict[str, Json]
     offset: SequenceNumber
-    trouble: MessageText = ""
+    error: MessageText = ""
 
 
 class EventPage(ResponseModel):

@@ -1,18 +1,27 @@
 """REST models for submitting and reading runs, and for run commands such as rerun, skip and approve."""
 
 from __future__ import annotations
-
 from typing import Annotated
-
-from pydantic import ConfigDict, Field
-
-from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
+from pydantic import ConfigDict
+from pydantic import Field
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.base import RequestModel
+from warrener.api.base import ResponseModel
 from warrener.api.tasks import TaskView
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, SanitizeForStorage, UtcDatetime
+from warrener.core.field_types import MAX_RESPONSE_ITEMS
+from warrener.core.field_types import Int64
+from warrener.core.field_types import LongString
+from warrener.core.field_types import SanitizeForStorage
+from warrener.core.field_types import UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.messages.base import MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
+from warrener.messages.base import MAX_TAGS
+from warrener.messages.base import KeyText
+from warrener.messages.base import NameText
+from warrener.messages.base import NoteText
+from warrener.messages.base import ProjectText
+from warrener.messages.base import TagText
 
 TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForStorage]
 
@@ -34,7 +43,7 @@ class RerunRequest(RunCommandRequest):
         max_length=1_000,
         description="The tasks to rerun, together with their downstream tasks. The default is all failed tasks.",
     )
-    alone: bool = Field(default=False, description="Rerun only the named tasks, without their downstream tasks.")
+    skip_downstream: bool = Field(default=False, description="Rerun only the named tasks, without their downstream tasks.")
     cancel: bool = Field(
         default=False, description="Cancel the current attempts of these tasks instead of rejecting the request."
     )
@@ -88,9 +97,9 @@ class AuditEntryView(ResponseModel):
     `who` holds the authenticated caller and the name that the caller gave, such as `token (claims to be 'ada')`.
     """
 
-    what: LongString
+    action: LongString
     at: UtcDatetime
-    who: LongString | None = None
+    actor: LongString | None = None
     reason: LongString | None = None
     detail: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
     problem: LongString | None = Field(default=None, description="Why the command had no effect.")
@@ -266,7 +275,7 @@ class RunView(ResponseModel):
     paused_at: UtcDatetime | None = Field(
         default=None, description="When the run was paused. On a finished run, it means that the run is being reopened."
     )
-    goes_on: bool = Field(
+    resume_pending: bool = Field(
         default=False,
         description="The run has finished, but a retry, rerun or skip is waiting for its scheduler. "
         "Not set in lists of runs.",
@@ -275,7 +284,7 @@ class RunView(ResponseModel):
     @property
     def is_finished(self) -> bool:
         """Whether the run has ended and is not about to be reopened."""
-        return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.goes_on
+        return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.resume_pending
 
 
 class RunCommandResponse(RunView):
@@ -295,13 +304,13 @@ class RunDetailView(RunView):
         default={}, max_length=MAX_RESPONSE_ITEMS, description="The number of tasks in each state."
     )
     tasks: list[TaskView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
-    left_out: Int64 = Field(
+    omitted: Int64 = Field(
         default=0, description="The number of tasks that were omitted because of the requested limit."
     )
-    interventions: list[AuditEntryView] = Field(
+    audit_log: list[AuditEntryView] = Field(
         default=[], max_length=MAX_RESPONSE_ITEMS, description="The run's audit log of user commands, oldest first."
     )
-    seen: LongString = ""
+    etag: LongString = ""
 
 
 class RunPage(ResponseModel):

@@ -80,7 +80,7 @@ class BackfillRequest(ActorRequest):
     )
     parallel: int = Field(default=1, ge=1, le=1_000, description="The maximum number of concurrent runs.")
     newest_first: bool = False
-    again: bool = Field(default=False, description="Also run the logical times that already have a run.")
+    force: bool = Field(default=False, description="Also run the logical times that already have a run.")
     failed: bool = Field(
         default=False, description="Run only the logical times whose latest run failed or was cancelled."
     )
@@ -158,7 +158,7 @@ class BackfillView(ResponseModel):
         default=False, description="If true, `existing` counts the logical times that have no failed run."
     )
     refused: Int64 = 0
-    going: Int64 = Field(default=0, description="The number of unfinished runs.")
+    active_runs: Int64 = Field(default=0, description="The number of unfinished runs.")
     failed: Int64 = Field(default=0, description="The number of runs that failed or were cancelled.")
     times: list[UtcDatetime] = Field(
         default=[], max_length=MAX_PAGE_SIZE, description="In a dry run, the first logical times that would run."
@@ -171,7 +171,7 @@ class ScheduleDetailView(ScheduleView):
     definition: Json = None
     versions: list[WorkflowVersionView] = Field(default=[], max_length=MAX_PAGE_SIZE)
     backfills: list[BackfillView] = Field(default=[], max_length=MAX_PAGE_SIZE)
-    going: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    active_runs: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
 class OccurrenceView(ResponseModel):
@@ -203,6 +203,6 @@ class CompactedDayView(ResponseModel):
 class OccurrencePage(ResponseModel):
     """A page of a schedule's history, latest logical time first."""
 
-    fires: list[OccurrenceView] = Field(max_length=MAX_RESPONSE_ITEMS)
-    folded: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)
+    occurrences: list[OccurrenceView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    compacted: list[CompactedDayView] = Field(default=[], max_length=MAX_PAGE_SIZE)
     next: UtcDatetime | None = Field(default=None, description="Pass this value as `before` to get the next page.")

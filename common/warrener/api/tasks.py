@@ -1,15 +1,17 @@
 """REST models for tasks and their attempts, logs, dependencies and explanations."""
 
 from __future__ import annotations
-
 from pydantic import Field
-
 from warrener.api.base import ResponseModel
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, UtcDatetime
+from warrener.core.field_types import MAX_RESPONSE_ITEMS
+from warrener.core.field_types import Int64
+from warrener.core.field_types import LongString
+from warrener.core.field_types import UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.messages.usage import ProgressSnapshot, ResourceUsage
+from warrener.messages.usage import ProgressSnapshot
+from warrener.messages.usage import ResourceUsage
 
 
 class MapItemsView(ResponseModel):
@@ -28,10 +30,10 @@ class TaskView(ResponseModel):
     n: Int64
     name: LongString
     kind: LongString
-    lane: LongString
+    task_queue: LongString
     state: TaskState
     priority: Int64
-    weight: Int64 = 1
+    slots: Int64 = 1
     project: LongString = DEFAULT_PROJECT
     attempt: Int64 = Field(
         default=0, description="The number of the latest attempt, starting at 1. It is 0 before the first attempt."
@@ -42,7 +44,7 @@ class TaskView(ResponseModel):
     worker: LongString | None = None
     ready_at: UtcDatetime | None = None
     due_at: UtcDatetime | None = None
-    ordered_at: UtcDatetime | None = None
+    dispatched_at: UtcDatetime | None = None
     started_at: UtcDatetime | None = None
     finished_at: UtcDatetime | None = None
     cause: LongString | None = None
@@ -82,7 +84,7 @@ class TaskGroupPage(ResponseModel):
     """The first task groups of a run. `left_out` is the number of further groups."""
 
     groups: list[TaskGroupView] = Field(max_length=MAX_RESPONSE_ITEMS)
-    left_out: Int64 = 0
+    omitted: Int64 = 0
 
 
 class AttemptView(ResponseModel):
@@ -91,7 +93,7 @@ class AttemptView(ResponseModel):
     attempt: Int64
     ended: LongString
     worker: LongString | None = None
-    ordered_at: UtcDatetime | None = None
+    dispatched_at: UtcDatetime | None = None
     started_at: UtcDatetime | None = None
     ended_at: UtcDatetime
     cause: LongString | None = None
@@ -120,7 +122,7 @@ class TaskDetailView(TaskView):
         default=None,
         description="The total length of the items' outputs in characters, if they are too long to return.",
     )
-    section: Json = Field(
+    spec: Json = Field(
         default=None, description="The spec that was sent to the attempt. Set only if the request specifies `attempt`."
     )
     used: ResourceUsage | None = Field(
@@ -132,7 +134,7 @@ class TaskDetailView(TaskView):
         description="The attempts that ended without finishing the task. "
         "The task's own fields describe the latest attempt.",
     )
-    strays: list[StaleReportView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
+    stale_reports: list[StaleReportView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)
 
 
 class LogChunkView(ResponseModel):
@@ -152,7 +154,7 @@ class LogPage(ResponseModel):
 
     attempt: Int64
     stream: LongString
-    pieces: list[LogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    chunks: list[LogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
     next: Int64
     open: bool
 
@@ -168,7 +170,7 @@ class FullLogPageView(ResponseModel):
     """A page of a full log, with both streams in the order printed. Continue from `next` until it is null."""
 
     attempt: Int64
-    pieces: list[FullLogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
+    chunks: list[FullLogChunkView] = Field(max_length=MAX_RESPONSE_ITEMS)
     next: Int64 | None
 
 
@@ -196,7 +198,7 @@ class TaskExplanationView(ResponseModel):
 
     task: LongString
     state: TaskState
-    why: LongString
+    explanation: LongString
 
 
 class RunExplanationView(ResponseModel):
@@ -204,5 +206,5 @@ class RunExplanationView(ResponseModel):
 
     run: LongString
     state: LongString
-    why: LongString
+    explanation: LongString
     tasks: list[TaskExplanationView] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)

@@ -495,9 +495,9 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         start = 0
         while True:
             page = await self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-            if not page.pieces:
+            if not page.chunks:
                 return "".join(chunks)
-            chunks += [chunk.text for chunk in page.pieces]
+            chunks += [chunk.text for chunk in page.chunks]
             start = page.next
 
     async def get_full_log_page(
@@ -588,8 +588,8 @@ class AsyncRun:
         detail = await self.status()
         yield detail
         while not detail.is_finished:
-            newer = await self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.seen)
-            if newer.seen != detail.seen:
+            newer = await self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.etag)
+            if newer.etag != detail.etag:
                 yield newer
             detail = newer
 
@@ -621,7 +621,7 @@ class AsyncRun:
                 return detail
             if remaining_s <= 0:
                 raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            etag = detail.seen
+            etag = detail.etag
 
     async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109
         """Wait until the run has finished, and return the outputs of its tasks by name.

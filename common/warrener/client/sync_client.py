@@ -578,9 +578,9 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         start = 0
         while True:
             page = self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-            if not page.pieces:
+            if not page.chunks:
                 return "".join(chunks)
-            chunks += [chunk.text for chunk in page.pieces]
+            chunks += [chunk.text for chunk in page.chunks]
             start = page.next
 
     def get_full_log_page(self, run: str, task: str, *, attempt: int | None = None, start: int = 0) -> FullLogPageView:
@@ -667,8 +667,8 @@ class Run:
         detail = self.status()
         yield detail
         while not detail.is_finished:
-            newer = self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.seen)
-            if newer.seen != detail.seen:
+            newer = self._client.get_status(self.id, wait_s=requests.LONG_POLL_S, etag=detail.etag)
+            if newer.etag != detail.etag:
                 yield newer
             detail = newer
 
@@ -699,7 +699,7 @@ class Run:
                 return detail
             if remaining_s <= 0:
                 raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            etag = detail.seen
+            etag = detail.etag
 
     def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:
         """Wait until the run has finished, and return the outputs of its tasks by name.

@@ -171,7 +171,7 @@ class Installation:
     """Basic facts about an installation: its fixed number of shards and the backups that were restored."""
 
     shards: int = field(default=64)
-    incarnations: tuple[RestorePoint, ...] = ()
+    restore_points: tuple[RestorePoint, ...] = ()
 
 
 class Store(AsyncCloseable, Protocol):

@@ -221,11 +221,11 @@ _NO_SPEC = (None,) * len(_SPEC_COLUMNS)
 
 
 def _build_task_update(change: TaskChange) -> tuple[Any, ...]:
-    ready_queue = change.row.ready_queue if change.rewritten or change.relined else None
+    ready_queue = change.row.ready_queue if change.spec_changed or change.ready_queue_changed else None
     return (
         *_get_task_change_values(change),
         ready_queue,
-        *(_get_spec_values(change.row) if change.rewritten else _NO_SPEC),
+        *(_get_spec_values(change.row) if change.spec_changed else _NO_SPEC),
     )
 
 

@@ -699,7 +699,7 @@ notifications = Table(
     Column("opened_at", Timestamp, nullable=False),
     Column(
         "due_at", Timestamp, nullable=False
-    ),  # For `span_s` from this time, later alerts are collected for the next notification.
+    ),  # For `window_s` from this time, later alerts are collected for the next notification.
     Column("span_s", Double, nullable=False),
     Column("try_at", Timestamp, nullable=False),  # The time of the next delivery attempt.
     Column("tries", Integer, nullable=False),

@@ -270,7 +270,7 @@ class ConsumerActions:
                 logical = parse_datetime(text, get_timezone("UTC"))
         # The random suffix ensures that nobody can have used the key already.
         key = (
-            f"{self._consumer.sort} "
+            f"{self._consumer.type} "
             f"{get_display_name(self._consumer.name)}@{offset}/{new_token(self._run_factory.rng)[:12]}"
         )
         return RunSubmission(key=key, params=params, logical_time=logical)

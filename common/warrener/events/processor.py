@@ -51,9 +51,9 @@ class InboxHandler:
 
     def __init__(self, journal: EventJournal, items: Sequence[InboxItemRow]) -> None:
         self._journal, self._items = journal, items
-        tasks = {item.subject for item in items if item.about in _TASK_ITEM_TYPES}
+        tasks = {item.subject for item in items if item.type in _TASK_ITEM_TYPES}
         names = [f"{task}/{wait_type}" for task in tasks for wait_type in WAIT_TYPES]
-        names += [item.subject for item in items if item.about == InboxItemType.WAIT]
+        names += [item.subject for item in items if item.type == InboxItemType.WAIT]
         self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
         self._expected_partitions: dict[str, list[WaitInterestRow]] = {}
         self._announcements: dict[str, list[Announcement]] = defaultdict(list)
@@ -83,14 +83,14 @@ class InboxHandler:
 
     def _handle_item(self, item: InboxItemRow) -> None:
         journal, subject = self._journal, item.subject
-        match InboxItemType(item.about):
+        match InboxItemType(item.type):
             case InboxItemType.WAIT:
                 self._start_wait(item)
             case InboxItemType.STOP:
                 self._cancel_external_job(self._waits.current.get(f"{subject}/{DEFERRED_WAIT}"))
             case InboxItemType.TASK_ENDED | InboxItemType.RESULT_COMPUTED:
                 self._end_task_waits(
-                    subject, **(json.loads(item.body) if item.about == InboxItemType.RESULT_COMPUTED else {})
+                    subject, **(json.loads(item.body) if item.type == InboxItemType.RESULT_COMPUTED else {})
                 )
             case InboxItemType.RELEASED if wait := self._waits.current.get(f"{subject}/{CACHE_WAIT}"):
                 self._waits.current[wait.name] = release_leader(journal, wait)
@@ -150,7 +150,7 @@ class InboxHandler:
         for wait_type in WAIT_TYPES:
             wait = self._waits.current.get(f"{task}/{wait_type}")
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):
-                self._waits.close(wait._replace(says=f"stopped waiting for {wait.says or 'the first check'}"))
+                self._waits.close(wait._replace(message=f"stopped waiting for {wait.message or 'the first check'}"))
             elif wait is not None and wait_type == CACHE_WAIT:
                 finish_leader(self._journal, wait, output, attempt)
 
@@ -236,7 +236,7 @@ class EventProcessor:
             journal.changed_keys.update((SENSOR_TOPIC, name) for name in results)
             for request, result in results.values():
                 if request.circuit and result.state == "down":
-                    record_failure(journal, request.circuit, result.says)
+                    record_failure(journal, request.circuit, result.message)
             for circuit in {
                 request.circuit for request, result in results.values() if result.state not in ("down", "refused")
             }:
@@ -338,7 +338,7 @@ def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None
     rows, message, name, excerpt = journal.rows, f"the event processor could not process it: {error_text}", table, ""
     for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
         rows.inbox_items.delete([item.id])
-        name, excerpt = f"the inbox item {item.about} {item.subject}", item.body
+        name, excerpt = f"the inbox item {item.type} {item.subject}", item.body
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
         rows.interests.delete_where(wait=wait.name)
         waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"

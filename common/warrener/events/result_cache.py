@@ -32,7 +32,7 @@ def finish_leader(journal: EventJournal, wait: WaitRow, output: str | None = Non
     )
     journal.cache_stats[wait.project].update(lost=lost, failed=output is None)
     journal.changed_keys.add((CACHE_WAIT, result.key))
-    if output is None or result.is_void:
+    if output is None or result.is_invalidated:
         journal.rows.results.delete([result.key])
     else:
         due_at = journal.now + max(timedelta(seconds=condition["ttl"]), _MIN_RETENTION)
@@ -64,5 +64,5 @@ def invalidate_results(journal: EventJournal, results: Sequence[CacheEntryRow]) 
     once.
     """
     journal.rows.results.delete(result.key for result in results if result.output is not None)
-    journal.rows.results.put(*(result._replace(is_void=True) for result in results if result.output is None))
+    journal.rows.results.put(*(result._replace(is_invalidated=True) for result in results if result.output is None))
     return len(results)

@@ -110,7 +110,7 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: WaitRow, result:
     if len(value) > _MAX_VALUE_LENGTH:
         reason, message, value = WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE, "null"
     journal.cost += _CHARACTER_COST * len(value)
-    waits.close(wait._replace(says=message))
+    waits.close(wait._replace(message=message))
     journal.changes.wakeups.append(
         WakeupRow(0, get_run_shard(wait.run), wait.run, wait.n, wait.ticket, reason, message, value)
     )
@@ -201,6 +201,6 @@ def _update_pending_wait(
         (INHERITANCE_TOPIC, wait.root),
     }
     return wait._replace(
-        progress=dump_json(progress), interests=dump_json(sorted(interests)), says=message, is_stuck=is_stuck,
+        progress=dump_json(progress), interests=dump_json(sorted(interests)), message=message, is_stuck=is_stuck,
         due_at=min(filter(None, due_times), default=None),
     )  # fmt: skip

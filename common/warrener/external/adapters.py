@@ -45,10 +45,10 @@ class JobStateMapping(BaseModel):
         if state.lower() in map(str.lower, self.succeeded):
             return SensorResult(state="succeeded", output=output)
         if state.lower() in map(str.lower, self.failed):
-            return SensorResult(state="failed", says=error or state)
+            return SensorResult(state="failed", message=error or state)
         if state.lower() in map(str.lower, self.absent):
             return SensorResult(state="absent")
-        return SensorResult(state="running", says="" if state == "running" else state)
+        return SensorResult(state="running", message="" if state == "running" else state)
 
 
 _MAX_RESPONSE_BYTES, _MAX_BODY_EXCERPT = 1024 * 1024, 300

@@ -357,7 +357,7 @@ def _validate_definition_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
         "name": rebuilt.name,
         "version": rebuilt.version,
         "definition": rebuilt.definition,
-        "pack": rebuilt.pack,
+        "pack": rebuilt.package,
     }
 
 

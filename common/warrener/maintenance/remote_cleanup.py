@@ -67,7 +67,7 @@ class RemoteSiteCleaner:
     def _fetch_statuses(self, names: Collection[str]) -> remote_cleanup_server.RunStatusMap:
         runs = [RunId(name) for name in names if is_run_id(name)]
         known = {
-            run: (status.over_s, status.retriable)
+            run: (status.finished_ago_s, status.retriable)
             for run, status in fetch_run_statuses(self._get_statuses, runs).items()
         }
         return {run: known.get(run) for run in runs}

@@ -21,7 +21,7 @@ RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
 
 
 class _RunStatus(NamedTuple):
-    over_s: float | None = None
+    finished_ago_s: float | None = None
     retriable: bool = False
 
 

@@ -22,4 +22,4 @@ def _build_run_status(row: RunRow, now: datetime) -> RunCompletion:
     if row.state not in FINAL_RUN_STATES or row.finished_at is None:
         return RunCompletion(run=row.id)
     over_s = min(max(0.0, (now - row.finished_at).total_seconds()), MAX_DURATION_S)
-    return RunCompletion(run=row.id, over_s=over_s, retriable=row.state != RunState.SUCCEEDED)
+    return RunCompletion(run=row.id, finished_ago_s=over_s, retriable=row.state != RunState.SUCCEEDED)

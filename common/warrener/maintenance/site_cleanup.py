@@ -200,7 +200,7 @@ class RunStatusLike(Protocol):
     """The fields of `warrener.messages.control.RunCompletion`, for SSH hosts, which cannot import that module."""
 
     @property
-    def over_s(self) -> float | None: ...
+    def finished_ago_s(self) -> float | None: ...
     @property
     def retriable(self) -> bool: ...
 
@@ -306,7 +306,7 @@ class SiteCleaner:
     ) -> CleanupCandidate | None:
         """Return the candidate for a run, which is idle since the run ended or its files last changed."""
         status = statuses.get(run)
-        over_s = float("inf") if status is None else status.over_s
+        over_s = float("inf") if status is None else status.finished_ago_s
         if min_age_s is not None and (over_s is None or over_s < min_age_s):
             return None
         self._entries[run] = entries
@@ -323,7 +323,7 @@ class SiteCleaner:
     ) -> CleanupCandidate | None:
         """Return the candidate for an environment, which is idle since its last run ended."""
         since: dict[RunId, float | None] = {
-            run: statuses[run].over_s if run in statuses else _apply_unknown_run_delay(self._scanned_at_s - at)
+            run: statuses[run].finished_ago_s if run in statuses else _apply_unknown_run_delay(self._scanned_at_s - at)
             for run, at in used.uses.items()
         }
         finished = {run: over_s for run, over_s in since.items() if over_s is not None}
@@ -393,7 +393,7 @@ class SiteCleaner:
         status = statuses.get(run)
         if status is None:
             return run in self._known_runs
-        return status.over_s is None or status.over_s < (candidate.idle_s or 0.0)
+        return status.finished_ago_s is None or status.finished_ago_s < (candidate.idle_s or 0.0)
 
     def _write_removal_markers(self, runs: Collection[RunId]) -> None:
         """Record the removal for runs that can be retried, so that a task can explain why its files are missing."""

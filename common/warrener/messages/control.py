@@ -31,7 +31,7 @@ class WakeupMessage(MessageBody):
     MAX_BYTES = 64 * 1024
     kind: Literal["wake/1"] = "wake/1"
     shards: list[Annotated[int, Field(ge=0, le=MAX_SHARDS - 1)]] = Field(max_length=MAX_SHARDS)
-    dispatch: bool = False
+    event_processor: bool = False
     """Whether the new work is from or for the event processor."""
 
 
@@ -61,7 +61,7 @@ class QueueDemand(MessageModel):
     """The total slots that the ready tasks need. Only the first few thousand tasks of a long ready queue count."""
     sites: dict[NameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The number of slots in `queued` that are pinned to each site."""
-    heaviest: int = Field(default=1, ge=1, le=MAX_INT32)
+    max_task_slots: int = Field(default=1, ge=1, le=MAX_INT32)
     """The largest number of slots that a single in-flight or ready task needs."""
     oldest_s: Seconds = 0.0
     """How long the oldest ready task has waited."""
@@ -105,7 +105,7 @@ class SchedulerDemand(MessageBody):
     MAX_BYTES = 512 * 1024
     kind: Literal["demand/1"] = "demand/1"
     scheduler: NameText
-    lanes: dict[ShortString, QueueDemand] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
+    task_queues: dict[ShortString, QueueDemand] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The demand by task queue. A queue that is not listed has no demand."""
     used: dict[WorkerNameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The number of slots that this scheduler's tasks use or have reserved on each worker."""
@@ -130,25 +130,25 @@ class AutoscalerStatus(MessageBody):
 
     MAX_BYTES = 64 * 1024
     kind: Literal["elastic/1"] = "elastic/1"
-    who: ShortString
+    autoscaler_id: ShortString
     host: ShortString
     pool: NameText
-    turn: str = Field(max_length=400)
+    leader_lock: str = Field(max_length=400)
     """The name of the pool's lock. Of all autoscalers that use the same lock, only one acts."""
-    acting: bool = False
-    lanes: list[ShortString] = Field(default_factory=list, max_length=100)
+    is_leader: bool = False
+    task_queues: list[ShortString] = Field(default_factory=list, max_length=100)
     site: ShortString = ""
     minimum: Count
     maximum: Count
-    wanted: Count
+    desired: Count
     running: Count
-    leaving: Count = 0
+    draining: Count = 0
     """The number of draining workers, which accept no more dispatches and exit after their last attempt."""
-    why: MessageText = ""
+    reason: MessageText = ""
     action: MessageText = ""
     """The autoscaler's most recent action."""
     action_at: UtcDatetime | None = None
-    trouble: MessageText = ""
+    error: MessageText = ""
     """The error that prevents the autoscaler from counting, starting or stopping workers, or an empty string."""
 
 
@@ -173,14 +173,14 @@ class MembershipUpdate(MessageBody):
     MAX_BYTES = 512 * 1024
     kind: Literal["members/1"] = "members/1"
     members: list[MemberInfo] = Field(max_length=MAX_NAMED_ITEMS)
-    full: bool = False
+    is_snapshot: bool = False
 
 
 class RunCompletion(MessageModel):
     """The completion status of one run."""
 
     run: RunIdText
-    over_s: Seconds | None = None
+    finished_ago_s: Seconds | None = None
     """The seconds since the run finished, or `None` if it has not finished."""
     retriable: bool = False
     """Whether the run can still be retried."""
@@ -203,4 +203,4 @@ class RunCompletionResponse(MessageBody):
     kind: Literal["ends/1"] = "ends/1"
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
     """The token from the request, which prevents an old response from being replayed."""
-    ends: list[RunCompletion] = Field(default_factory=list, max_length=1_000)
+    completions: list[RunCompletion] = Field(default_factory=list, max_length=1_000)

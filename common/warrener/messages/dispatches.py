@@ -34,9 +34,9 @@ class RunSite(MessageModel):
     """The site that holds a run's directory. It is sent to a job that runs at a different site."""
 
     name: NameText
-    folder: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
+    site_dir_id: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
     """The suffix of the ID of the site's directory, if it is known."""
-    patience_s: Seconds | None = None
+    unreachable_timeout_s: Seconds | None = None
     """How long the site may be unreachable before the attempt counts as lost. `None` means to wait indefinitely."""
 
 
@@ -69,7 +69,7 @@ class Dispatch(AttemptModel):
     priority: int = Field(default=4, ge=0, le=9)
     timeout_s: Seconds | None = None
     lease_s: Seconds = 30.0
-    weight: int = Field(default=1, ge=1, le=MAX_INT32)
+    slots: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"
     token: Token | None = None
     isolated: bool = False
@@ -85,7 +85,7 @@ class Dispatch(AttemptModel):
 
     Each tuple holds the first and last task number of a range, and the last stale attempt of those tasks.
     """
-    code_at: CodePackageAddress | None = None
+    code_address: CodePackageAddress | None = None
     """The download address for a job with `code`, if the database contains that code package."""
     run_site: RunSite | None = None
     """The run's site, which the worker copies here from the grant. Schedulers never set this field."""
@@ -101,10 +101,10 @@ class DispatchBatch(MessageBody):
 
     kind: Literal["orders/1"] = "orders/1"
     issued_at: UtcDatetime
-    orders: list[Dispatch] = Field(min_length=1, max_length=1_000)
+    dispatches: list[Dispatch] = Field(min_length=1, max_length=1_000)
     claim: bool = True
     """Whether each attempt must be claimed before it starts. A redelivered dispatch must always be claimed."""
-    home: int | None = Field(default=None, ge=0, le=MAX_SHARDS - 1)
+    report_shard: int | None = Field(default=None, ge=0, le=MAX_SHARDS - 1)
     """The shard whose queue receives the reports of direct calls.
 
     A scheduler names the same one of its shards in all batches, so that workers can combine the reports of many batches
@@ -135,7 +135,7 @@ class ClaimRejection(AttemptModel):
 
     reason: MessageText
     seq: SequenceNumber
-    back: bool = False
+    requeue: bool = False
 
 
 class ReportReceipt(AttemptModel):
@@ -176,18 +176,18 @@ class SchedulerReply(MessageBody):
     """
 
     kind: Literal["answers/1"] = "answers/1"
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     grants: list[ClaimGrant] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
-    refusals: list[ClaimRejection] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    rejections: list[ClaimRejection] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     receipts: list[ReportReceipt] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     stops: list[StopCommand] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     extensions: list[LeaseExtension] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     limit: SlotLimit | None = None
     """A new slot limit, sent when the worker is drained or its host is restricted after failures."""
-    heard: SequenceNumber | None = None
+    last_heartbeat_seq: SequenceNumber | None = None
     """The sequence number of the last heartbeat that the sender received from the worker. An outsider cannot know it.
     """
-    proof: Token | None = None
+    instance_token: Token | None = None
     """The claim token of `NO_ATTEMPT`, sent to a worker instance that requested a proof of its identity."""
 
 
@@ -199,6 +199,6 @@ class DuplicateWorkerNotice(MessageBody):
 
     kind: Literal["nametaken/1"] = "nametaken/1"
     worker: WorkerNameText
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     host: str = Field(max_length=255)
     """The host of the other worker."""

@@ -45,7 +45,7 @@ class StateChangeEvent(MessageModel):
     """The number of the task in the parent run that started this child run."""
     paused: bool = False
     """Whether the run is paused, in events of a run. Pausing and resuming each produce an event."""
-    used: ResourceUsage | None = None
+    usage: ResourceUsage | None = None
     """The resources that the attempt used. This field is set when the attempt ends."""
     progress: ProgressSnapshot | None = None
     """The attempt's progress. An event is sent each time the attempt reports progress."""
@@ -79,9 +79,9 @@ class AlertMessage(MessageBody):
     owner: str = Field(default="", max_length=200)
     project: NameText = DEFAULT_PROJECT
     cause: str = Field(default="", max_length=4_000)
-    look: str = Field(default="", max_length=4_000)
+    suggested_command: str = Field(default="", max_length=4_000)
     excerpt: str = Field(default="", max_length=16_384)
-    over: bool = False
+    resolved: bool = False
     at: UtcDatetime
 
     @classmethod
@@ -93,5 +93,5 @@ class AlertMessage(MessageBody):
     def to_alert(self) -> Alert:
         """Convert the message to an alert, with its text sanitized and truncated, and without an unsafe command."""
         fields = {name: getattr(self, name) for name in _ALERT_FIELDS}
-        command = self.look if _SUGGESTED_COMMAND_PATTERN.fullmatch(self.look) else ""
+        command = self.look if _SUGGESTED_COMMAND_PATTERN.fullmatch(self.suggested_command) else ""
         return Alert(kind=self.alert_kind, suggested_command=command, resolved=self.over, **fields)

@@ -53,7 +53,7 @@ class HeldAttempt(AttemptModel):
     """An attempt that a worker holds, with its claim token."""
 
     token: Token
-    boot: InstanceIdText | None = None
+    instance_id: InstanceIdText | None = None
     """The ID of the worker instance to which the attempt was granted, if that was an earlier instance."""
     progress: ProgressReport | None = None
 
@@ -61,9 +61,9 @@ class HeldAttempt(AttemptModel):
 class EndedInstance(AttemptModel):
     """A worker instance that has exited, authenticated by the claim token of an attempt that it was granted."""
 
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     token: Token
-    planned: bool = False
+    graceful: bool = False
     """Whether the instance shut down cleanly. A clean shutdown does not count as a crash."""
 
 
@@ -105,7 +105,7 @@ def get_worker_resources(attributes: HostAttributes | None, *, is_remote: bool) 
 class LostQueue(MessageModel):
     """A task queue that was deleted from the broker. Earlier dispatches in it are lost unless they had started."""
 
-    lane: ShortString
+    task_queue: ShortString
     ago_s: float = Field(ge=0, le=86_400, allow_inf_nan=False)
 
 
@@ -118,7 +118,7 @@ class Heartbeat(MessageBody):
     MAX_BYTES = 512 * 1024
     kind: Literal["heartbeat/1"] = "heartbeat/1"
     worker: WorkerNameText
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     seq: SequenceNumber
     task_kind: TaskKind
     apps: list[NameText] = Field(default_factory=list, max_length=64)
@@ -138,7 +138,7 @@ class Heartbeat(MessageBody):
     attempts: list[HeldAttempt] = Field(default_factory=list, max_length=MAX_HELD_ATTEMPTS)
     unlisted: int = Field(default=0, ge=0, le=1_000_000)
     """The number of further attempts that the worker holds, which are listed in other heartbeats."""
-    ended: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
+    ended_instances: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
     """Earlier instances of this worker that have exited. Their attempts have stopped, except those in `attempts`."""
     digest: str = Field(default="", max_length=32)
     """The digest of the host attributes.
@@ -147,17 +147,17 @@ class Heartbeat(MessageBody):
     """
     attributes: HostAttributes | None = None
     """The host attributes. They are included in an instance's first heartbeat, and on request."""
-    folder: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
+    site_dir_id: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
     """The ID of the site's directory. Workers with the same ID share a file system."""
-    isolates: bool = False
+    supports_isolation: bool = False
     """Whether the worker can run a function call in a separate process."""
-    outlives: bool = False
+    detached_jobs: bool = False
     """Whether the worker's jobs keep running without the worker and without a lease, as in a batch system."""
-    unproved: bool = False
+    needs_instance_token: bool = False
     """Whether this instance requests a token with which later instances can prove that it has exited."""
-    beside: list[ShortString] = Field(default_factory=list, max_length=MAX_STANDBY_HOSTS)
+    standby_hosts: list[ShortString] = Field(default_factory=list, max_length=MAX_STANDBY_HOSTS)
     """The hosts of the standby workers that share this worker's name."""
-    lost: list[LostQueue] = Field(default_factory=list, max_length=100)
+    lost_queues: list[LostQueue] = Field(default_factory=list, max_length=100)
     """The task queues that were missing from the broker when this worker tried to consume from them."""
     dedicated: list[Dedication] = Field(default_factory=list, max_length=MAX_DEDICATIONS)
     """The classes, owners or projects to which the worker is restricted. Such a worker consumes only its own queue."""
@@ -174,4 +174,4 @@ class Heartbeat(MessageBody):
 
     def to_summary(self) -> Heartbeat:
         """Return a copy without the host attributes and the lists that can hold thousands of items."""
-        return self.model_copy(update={"attempts": [], "ended": [], "lost": [], "attributes": None})
+        return self.model_copy(update={"attempts": [], "ended_instances": [], "lost_queues": [], "attributes": None})

@@ -45,7 +45,7 @@ class ClaimBatch(MessageBody):
 
     kind: Literal["claims/1"] = "claims/1"
     worker: WorkerNameText
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     site: NameText
     seq: SequenceNumber
     claims: list[Claim] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
@@ -74,9 +74,9 @@ class AttemptReport(AttemptModel):
     seconds: Seconds = 0.0
     blames_host: bool = False
     """Whether the host caused the failure, for example because its disk is full or it cannot start processes."""
-    used: ResourceUsage | None = None
+    usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
-    begun: bool = True
+    started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
 
 
@@ -89,7 +89,7 @@ class ReportBatch(MessageBody):
 
     kind: Literal["reports/1"] = "reports/1"
     worker: WorkerNameText
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     reports: list[AttemptReport] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
 
 
@@ -116,7 +116,7 @@ class LogBatch(MessageBody):
 
     kind: Literal["logs/1"] = "logs/1"
     worker: WorkerNameText
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     chunks: list[LogChunk] = Field(min_length=1, max_length=MAX_REPORT_BATCH_SIZE)
 
 
@@ -147,6 +147,6 @@ class FullLogPage(MessageBody):
     """
 
     kind: Literal["whole-log/1"] = "whole-log/1"
-    kept: bool = True
-    pieces: list[FullLogChunk] = Field(default_factory=list, max_length=10_000)
+    available: bool = True
+    chunks: list[FullLogChunk] = Field(default_factory=list, max_length=10_000)
     next: int | None = Field(default=None, ge=0, le=2**40)

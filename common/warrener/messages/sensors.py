@@ -26,10 +26,10 @@ class SensorCheck(MessageModel):
     `job` is the job as it was launched.
     """
 
-    what: Literal["file", "http", "job", "end"]
-    at: _Location
-    done: _Location = ""
-    framework: ShortString = ""
+    type: Literal["file", "http", "job", "end"]
+    location: _Location
+    done_marker: _Location = ""
+    external_system: ShortString = ""
     job: Json = None
 
 
@@ -42,8 +42,8 @@ class SensorResult(MessageModel):
     """
 
     state: Literal["there", "absent", "running", "succeeded", "failed", "down", "refused"]
-    mark: Annotated[MessageText, SanitizeForStorage] = ""
-    says: Annotated[MessageText, SanitizeForStorage] = ""
+    fingerprint: Annotated[MessageText, SanitizeForStorage] = ""
+    message: Annotated[MessageText, SanitizeForStorage] = ""
     output: Json = None
 
 
@@ -54,13 +54,13 @@ class SensorCheckRequest(MessageBody):
     """
 
     kind: Literal["ask-looks/1"] = "ask-looks/1"
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     token: InstanceIdText
-    looks: list[SensorCheck] = Field(min_length=1, max_length=MAX_SENSOR_CHECKS)
+    checks: list[SensorCheck] = Field(min_length=1, max_length=MAX_SENSOR_CHECKS)
 
 
 class SensorCheckResponse(MessageBody):
     """The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`."""
 
     kind: Literal["sightings/1"] = "sightings/1"
-    sightings: list[SensorResult] = Field(max_length=MAX_SENSOR_CHECKS)
+    results: list[SensorResult] = Field(max_length=MAX_SENSOR_CHECKS)

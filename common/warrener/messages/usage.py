@@ -33,30 +33,30 @@ class ResourceUsage(MessageModel):
     read_bytes: SequenceNumber | None = None
     """The number of bytes read from disk."""
     written_bytes: SequenceNumber | None = None
-    asked: RequestedResources = RequestedResources()
+    requested: RequestedResources = RequestedResources()
 
 
 class ProgressReport(MessageModel):
     """The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message."""
 
-    share: ProgressFraction | None = None
-    words: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH), SanitizeForStorage] = ""
-    left_s: Seconds | None = None
+    fraction: ProgressFraction | None = None
+    message: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH), SanitizeForStorage] = ""
+    remaining_s: Seconds | None = None
     """The estimated remaining time at the rate so far, counted from when the report was sent."""
-    waits: bool = False
+    is_waiting: bool = False
     """Whether the status message describes something that the attempt is waiting for, such as its target or files."""
-    down: bool = False
+    is_target_down: bool = False
     """Whether the attempt is waiting for an unreachable target."""
 
 
 class ProgressSnapshot(MessageModel):
     """The progress of an attempt at one point in time, and its estimated end time."""
 
-    share: ProgressFraction | None = None
-    words: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH)] = ""
+    fraction: ProgressFraction | None = None
+    message: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH)] = ""
     at: UtcDatetime
     ends_at: UtcDatetime | None = None
-    waits: bool = False
+    is_waiting: bool = False
 
 
 def parse_progress(text: str | None) -> ProgressSnapshot | None:

@@ -46,23 +46,23 @@ class _HealthModel(BaseModel):
 class DependencyHealth(_HealthModel):
     """The health of one dependency of a service, such as the broker or the database."""
 
-    trouble: str = Field(default="", description="The error message. Empty if the dependency is healthy.")
-    needed: bool = Field(default=True, description="Whether the service is unhealthy without this dependency.")
+    error: str = Field(default="", description="The error message. Empty if the dependency is healthy.")
+    required: bool = Field(default=True, description="Whether the service is unhealthy without this dependency.")
 
 
 class HealthReport(_HealthModel):
     """The health of a service, as reported by the service itself."""
 
-    program: str
+    service: str
     name: str
     version: str
     pid: int
-    well: bool
+    healthy: bool
     up_since: datetime
     probe_age_s: float | None = Field(
         description="The seconds since the last broker probe arrived, or null if none has arrived yet."
     )
-    parts: Mapping[str, DependencyHealth] = Field(
+    dependencies: Mapping[str, DependencyHealth] = Field(
         description="The health of the broker, and of the database and gossip if the service uses them."
     )
 
@@ -92,20 +92,20 @@ class HealthChecker:
             if self._cached is None or now_s - self._cached[0] > _CACHE_TTL_S:
                 errors = await asyncio.gather(*(_run_check(check) for check in self._checks.values()))
                 dependencies = {
-                    name: DependencyHealth(trouble=error, needed=name not in self._optional)
+                    name: DependencyHealth(error=error, required=name not in self._optional)
                     for name, error in zip(self._checks, errors, strict=True)
                 }
                 self._cached = asyncio.get_running_loop().time(), dependencies
             dependencies = self._cached[1]
         return HealthReport(
-            program=self._service,
+            service=self._service,
             name=self._name,
             version=version("warrener"),
             pid=os.getpid(),
-            well=not any(dependency.needed and dependency.trouble for dependency in dependencies.values()),
+            healthy=not any(dependency.required and dependency.error for dependency in dependencies.values()),
             up_since=self._up_since,
             probe_age_s=self._probe_age_s(),
-            parts=dependencies,
+            dependencies=dependencies,
         )
 
 
@@ -209,7 +209,7 @@ async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, s
     match target.partition("?")[0]:
         case "/health":
             report = await health.get_report()
-            return (200 if report.well else 503), report.model_dump_json()
+            return (200 if report.healthy else 503), report.model_dump_json()
         case "/live":
             return 200, '{"live":true}'
         case _:

@@ -27,7 +27,7 @@ class MapCounts(Protocol):
     """A map's item counts: the total (`size`), and how many were created (`made`), have finished and have failed."""
 
     size: int
-    made: int
+    created: int
     ended: int
     failed: int
 
@@ -39,16 +39,16 @@ def count_startable_items(counts: MapCounts, policy: MapPolicy, *, is_queue_shor
     """
     if is_exhausted(counts, policy):
         return 0
-    active = counts.made - counts.ended
+    active = counts.created - counts.ended
     maximum = active + MAX_ITEMS_PER_TICK if is_queue_short else max(active, MIN_ACTIVE_ITEMS)
     if policy.max_parallel is not None:
         maximum = min(maximum, policy.max_parallel)
-    return max(0, min(maximum - active, MAX_ITEMS_PER_TICK, counts.size - counts.made))
+    return max(0, min(maximum - active, MAX_ITEMS_PER_TICK, counts.size - counts.created))
 
 
 def is_exhausted(counts: MapCounts, policy: MapPolicy) -> bool:
     """Return whether a map will start no more items, because all have started or it is failing fast."""
-    return counts.made >= counts.size or (policy.fail_fast and not is_tolerated(counts, policy))
+    return counts.created >= counts.size or (policy.fail_fast and not is_tolerated(counts, policy))
 
 
 def is_tolerated(counts: MapCounts, policy: MapPolicy) -> bool:

@@ -272,7 +272,7 @@ class AttemptManager:
         try:
             reply = await self._request_claim(dispatch)
             self._on_claim_result(reply is not None)
-            if isinstance(reply, ClaimRejection) and reply.back:
+            if isinstance(reply, ClaimRejection) and reply.requeue:
                 reply = None
         finally:
             stop = self._pending_claims.pop(dispatch.ref, None)

@@ -142,15 +142,17 @@ class DispatchConsumer:
             self._instance.spawn(self._send_to_dead_letter(delivery, subscription, str(error)))
             return
         crash_point("worker.dispatch-received")
-        report_shard = get_run_shard(message.orders[0].run) if message.home is None else message.home
+        report_shard = (
+            get_run_shard(message.dispatches[0].run) if message.report_shard is None else message.report_shard
+        )
         direct = self._is_direct(delivery, message)
-        batch = DispatchDelivery(delivery, subscription, report_shard, direct, remaining=len(message.orders))
-        self._slots.enqueue(batch, message.orders)
+        batch = DispatchDelivery(delivery, subscription, report_shard, direct, remaining=len(message.dispatches))
+        self._slots.enqueue(batch, message.dispatches)
 
     def _verify_and_decode(self, delivery: Delivery) -> DispatchBatch:
         self._verifier.verify(delivery.body, str(delivery.headers.get(SIGNATURE_HEADER, "")))
         message = decode(delivery.kind, delivery.body, DispatchBatch)
-        for dispatch in message.orders:
+        for dispatch in message.dispatches:
             if dispatch.task_kind is not self._identity.kind:
                 raise InvalidMessageError(
                     f"a dispatch of kind {dispatch.task_kind} was sent to {self._identity.name}, "
@@ -161,9 +163,9 @@ class DispatchConsumer:
             held = {"on_lost": "hold"}
             dispatches = [
                 dispatch.model_copy(update=held) if dispatch.on_lost == "retry" else dispatch
-                for dispatch in message.orders
+                for dispatch in message.dispatches
             ]
-            return message.model_copy(update={"orders": dispatches})
+            return message.model_copy(update={"dispatches": dispatches})
         return message
 
     def _is_direct(self, delivery: Delivery, message: DispatchBatch) -> bool:

@@ -79,7 +79,7 @@ class ControlMessageHandler:
     def _on_duplicate_name(self, delivery: Delivery) -> None:
         """Shut down if a scheduler reports a second worker with this name, because their replies would get mixed up."""
         for notice in decode_deliveries(self._filter_signed(delivery), DuplicateWorkerNotice):
-            if notice.boot == self._instance.identity.instance_id:
+            if notice.instance_id == self._instance.identity.instance_id:
                 self.duplicate_name_error = (
                     f"WARRENER_WORKER: another worker named {self._instance.identity.name} "
                     f"is already running on {notice.host}, so this one is exiting. "
@@ -97,7 +97,9 @@ class ControlMessageHandler:
 
     def _schedule_sensor_checks(self, delivery: Delivery) -> None:
         for request in decode_deliveries(self._filter_signed(delivery), SensorCheckRequest):
-            is_new = request.boot == self._instance.identity.instance_id and request.token not in self._handled_tokens
+            is_new = (
+                request.instance_id == self._instance.identity.instance_id and request.token not in self._handled_tokens
+            )
             if (
                 is_new
                 and self._active_sensor_checks < _MAX_CONCURRENT_SENSOR_CHECKS
@@ -110,7 +112,7 @@ class ControlMessageHandler:
     async def _run_sensor_checks(self, executor: SensorExecutor, request: SensorCheckRequest) -> None:
         try:
             response = SensorCheckResponse(
-                sightings=await asyncio.gather(*(run_sensor_check(executor, check) for check in request.looks))
+                results=await asyncio.gather(*(run_sensor_check(executor, check) for check in request.checks))
             )
             topic = f"look.{self._instance.identity.name}.{request.token}"
             await self._instance.publisher.send(
@@ -132,7 +134,9 @@ class ControlMessageHandler:
         try:
             for request in decode_deliveries([delivery], FullLogRequest):
                 if request.worker == self._instance.identity.name and isinstance(self._executor, LogRetainingExecutor):
-                    page = await self._executor.read_full_log(request.ref, request.start) or FullLogPage(kept=False)
+                    page = await self._executor.read_full_log(request.ref, request.start) or FullLogPage(
+                        available=False
+                    )
                     topic = f"whole.{request.token}"
                     await self._instance.publisher.send(
                         topology.CONTROL_EXCHANGE, topic, page, durable=False, mandatory=False
@@ -151,8 +155,8 @@ async def run_sensor_check(executor: SensorExecutor, check: SensorCheck) -> Sens
         async with asyncio.timeout(SENSOR_CHECK_TIMEOUT_S):
             return await executor.check_sensor(check)
     except TimeoutError:
-        return SensorResult(state="down", says=f"no response within {SENSOR_CHECK_TIMEOUT_S:g} s")
+        return SensorResult(state="down", message=f"no response within {SENSOR_CHECK_TIMEOUT_S:g} s")
     except TaskFailedError as error:
-        return SensorResult(state="refused" if error.cause is FailureCause.REFUSED else "down", says=str(error))
+        return SensorResult(state="refused" if error.cause is FailureCause.REFUSED else "down", message=str(error))
     except Exception as error:  # noqa: BLE001 - adapters are third-party code
-        return SensorResult(state="down", says=describe_error(error))
+        return SensorResult(state="down", message=describe_error(error))

@@ -42,11 +42,11 @@ class ActiveWorkerState(MessageModel):
     host: str = Field(default="", max_length=1000)
     lease_s: float = Field(default=30.0, gt=0, lt=1e6)
     process: tuple[int, str, str] = (0, "", "")
-    pids: int = 0
+    pid_namespace: int = 0
     """The PID namespace to which the PID in `process` belongs."""
-    left: bool = False
+    released: bool = False
     """Whether the worker has shut down cleanly."""
-    lives: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
+    instances: list[EndedInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
     """The tokens of this worker instance, and of earlier ones whose end the schedulers may not know about."""
 
     @classmethod
@@ -61,8 +61,8 @@ class ActiveWorkerState(MessageModel):
     def has_exited(self) -> bool:
         """Whether the worker has certainly exited: it shut down cleanly, or its process on this host is gone."""
         process = ProcessIdentity(*self.process)
-        is_local = self.pids == _get_pid_namespace() and process.boot_id == get_current_process().boot_id
-        return self.left or (is_local and not is_alive(process))
+        is_local = self.pid_namespace == _get_pid_namespace() and process.boot_id == get_current_process().boot_id
+        return self.released or (is_local and not is_alive(process))
 
 
 class FailoverCoordinator:
@@ -71,7 +71,7 @@ class FailoverCoordinator:
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._store, self._clock, self._name = store, clock, name
         self._record = ActiveWorkerState(
-            host=host, lease_s=lease_s, process=tuple(get_current_process()), pids=_get_pid_namespace()
+            host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=_get_pid_namespace()
         )
         self._renewed_at_s = float("-inf")
         self._lock = asyncio.Lock()
@@ -140,7 +140,7 @@ class FailoverCoordinator:
             )
         if not is_gone and await self._has_changed(active_record):
             await asyncio.sleep(get_active_period_s(lease_s))
-        self._record = self._record.model_copy(update={"token": active_record.token + 1, "lives": record.lives})
+        self._record = self._record.model_copy(update={"token": active_record.token + 1, "instances": record.instances})
 
     async def _has_changed(self, active_record: ActiveWorkerRecord) -> bool:
         """Return whether the previous active worker wrote its record again just before the takeover."""
@@ -178,25 +178,25 @@ class FailoverCoordinator:
 
     async def _release(self) -> None:
         """Mark the record as released, so that a standby can take over immediately."""
-        self._record = self._record.model_copy(update={"left": True})
+        self._record = self._record.model_copy(update={"released": True})
         with suppress(TimeoutError, OSError, FencedError):
             async with asyncio.timeout(_RELEASE_TIMEOUT_S):
                 await self._renew()
 
     def list_instances(self) -> Sequence[EndedInstance]:
         """Return the tokens of earlier worker instances."""
-        return self._record.lives
+        return self._record.instances
 
     async def save_instance(self, instance: EndedInstance) -> None:
         """Store the token of a worker instance at the target."""
-        others = [saved for saved in self._record.lives if saved.boot != instance.boot]
-        self._record = self._record.model_copy(update={"lives": [*others, instance][-MAX_ENDED_INSTANCES:]})
+        others = [saved for saved in self._record.instances if saved.instance_id != instance.instance_id]
+        self._record = self._record.model_copy(update={"instances": [*others, instance][-MAX_ENDED_INSTANCES:]})
         await self._renew()
 
     def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         """Forget the tokens of these worker instances."""
-        others = [saved for saved in self._record.lives if saved.boot not in instance_ids]
-        self._record = self._record.model_copy(update={"lives": others})
+        others = [saved for saved in self._record.instances if saved.instance_id not in instance_ids]
+        self._record = self._record.model_copy(update={"instances": others})
 
 
 class _FailoverSpool(DirectorySpool):
@@ -206,7 +206,8 @@ class _FailoverSpool(DirectorySpool):
 
     async def list_instances(self) -> Sequence[EndedInstance]:
         found = {
-            instance.boot: instance for instance in (*self._failover.list_instances(), *await super().list_instances())
+            instance.instance_id: instance
+            for instance in (*self._failover.list_instances(), *await super().list_instances())
         }
         return list(found.values())
 

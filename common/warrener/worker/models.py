@@ -149,11 +149,11 @@ def to_progress_report(progress: ProgressPoint | None) -> ProgressReport | None:
         return None
     remaining_s = progress.estimate_remaining_s(time.monotonic())
     return ProgressReport(
-        share=progress.fraction,
-        words=progress.message,
-        left_s=remaining_s,
-        waits=progress.is_waiting,
-        down=progress.is_target_down,
+        fraction=progress.fraction,
+        message=progress.message,
+        remaining_s=remaining_s,
+        is_waiting=progress.is_waiting,
+        is_target_down=progress.is_target_down,
     )
 
 
@@ -164,5 +164,5 @@ def to_held_attempt(ref: AttemptRef, token: str, instance_id: InstanceId, identi
         n=ref.n,
         attempt=ref.attempt,
         token=token,
-        boot=None if instance_id == identity.instance_id else instance_id,
+        instance_id=None if instance_id == identity.instance_id else instance_id,
     )

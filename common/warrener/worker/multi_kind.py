@@ -152,7 +152,7 @@ class MultiKindWorker:
 
 
 def _sum_queue_demand(task_queue: str, demands: list[SchedulerDemand], site: str) -> SlotDemand:
-    queue_demands = [demand.lanes[task_queue] for demand in demands if task_queue in demand.lanes]
+    queue_demands = [demand.task_queues[task_queue] for demand in demands if task_queue in demand.task_queues]
     return SlotDemand(
         wanted=max(
             0,
@@ -162,5 +162,5 @@ def _sum_queue_demand(task_queue: str, demands: list[SchedulerDemand], site: str
             ),
         ),
         slots=max((demand.slots.get(task_queue, 0) for demand in demands), default=0),
-        max_task_slots=max((queue_demand.heaviest for queue_demand in queue_demands), default=1),
+        max_task_slots=max((queue_demand.max_task_slots for queue_demand in queue_demands), default=1),
     )

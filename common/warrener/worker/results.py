@@ -59,7 +59,7 @@ class AttemptResult(NamedTuple):
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
-        return report.model_copy(update={"used": self.usage, "progress": self.progress})
+        return report.model_copy(update={"usage": self.usage, "progress": self.progress})
 
 
 def build_success(output: Json, seconds: float) -> AttemptResult:
@@ -185,7 +185,7 @@ def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
     message = "the attempt was not started because its worker was delayed until the lease had almost expired"
     return AttemptReport(
         run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=AttemptOutcome.FAILED, cause=FailureCause.LOST,
-        message=message, begun=False,
+        message=message, started=False,
     )  # fmt: skip
 
 

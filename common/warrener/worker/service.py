@@ -250,16 +250,16 @@ class WorkerService:
                 await self._handle_reply(reply)
 
     async def _handle_reply(self, reply: SchedulerReply) -> None:
-        if reply.boot == self.identity.instance_id:
+        if reply.instance_id == self.identity.instance_id:
             self._claims.handle_reply(reply)
             for extension in reply.extensions:
                 self.heartbeats.handle_extension(extension)
         if not self.heartbeats.is_authentic(reply):
             log.debug("ignored an unauthenticated scheduler reply")
             return
-        if reply.boot == self.identity.instance_id and reply.proof is not None:
-            self._instance.spawn(self._history.save_token(NO_ATTEMPT, reply.proof))
-        if reply.boot == self.identity.instance_id and reply.limit is not None:
+        if reply.instance_id == self.identity.instance_id and reply.instance_token is not None:
+            self._instance.spawn(self._history.save_token(NO_ATTEMPT, reply.instance_token))
+        if reply.instance_id == self.identity.instance_id and reply.limit is not None:
             await self._slot_limiter.apply_limit(reply.limit)
         for receipt in reply.receipts:
             self._spooled_reports.handle_receipt(receipt.ref)

@@ -203,7 +203,7 @@ class SlotPool:
 
     def _get_required_slots(self, dispatch: Dispatch) -> int:
         # A dispatch that needs more slots than the worker can have takes all of them.
-        return min(max(dispatch.weight, 1), self.max_slots)
+        return min(max(dispatch.slots, 1), self.max_slots)
 
 
 def is_direct(item: PendingDispatch) -> bool:

@@ -23,7 +23,7 @@ _ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
 
 def has_active_child_run(row: TaskRow) -> bool:
     """Return whether a task has a child run in progress."""
-    return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.ordered_at is not None
+    return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.dispatched_at is not None
 
 
 def is_active(row: TaskRow) -> bool:

@@ -425,7 +425,7 @@ def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig,
 
 def _requires_targets_config(task: TaskPlan) -> bool:
     """Return whether a job uses a field that only a targets file can resolve."""
-    raw_spec = task.section.get("template", task.section)
+    raw_spec = task.spec.get("template", task.spec)
     return "application" in raw_spec or "options" in raw_spec
 
 
@@ -441,15 +441,11 @@ class _TargetApplier:
 
     def apply(self, task: TaskPlan) -> TaskPlan:
         """Return the plan of a job with its target's settings applied."""
-        key = (id(task.section), id(task.policy))
+        key = (id(task.spec), id(task.policy))
         cached = self._task_cache.get(key)
         if cached is not None:
             return replace(
-                task,
-                section=cached.section,
-                spec_json=cached.spec_json,
-                policy=cached.policy,
-                policy_json=cached.policy_json,
+                task, spec=cached.spec, spec_json=cached.spec_json, policy=cached.policy, policy_json=cached.policy_json
             )
         found: list[Problem] = []
         result = task if len(self.problems) > MAX_PROBLEMS else self._apply_uncached(task, found)
@@ -460,20 +456,20 @@ class _TargetApplier:
 
     def _apply_uncached(self, task: TaskPlan, problems: list[Problem]) -> TaskPlan:
         settings = _resolve_target_settings(task, self.config, problems)
-        if problems and self.defer_errors and "template" in task.section:
+        if problems and self.defer_errors and "template" in task.spec:
             settings = TargetJobSettings(settings.target, rejection=problems[0].message)
             problems.clear()
         if problems:
             return task
-        if "template" in task.section:
-            spec = {**task.section, "terms": settings._asdict()}
+        if "template" in task.spec:
+            spec = {**task.spec, "terms": settings._asdict()}
         else:
-            spec = apply_target_settings(task.section, settings, ("tasks", task.name, "job"), problems)
+            spec = apply_target_settings(task.spec, settings, ("tasks", task.name, "job"), problems)
         policy, policy_text = self._get_policy(task, settings.target)
-        return replace(task, section=spec, spec_json=dump_json(spec), policy=policy, policy_json=policy_text)
+        return replace(task, spec=spec, spec_json=dump_json(spec), policy=policy, policy_json=policy_text)
 
     def _get_policy(self, task: TaskPlan, name: str) -> tuple[TaskPolicy, str]:
-        extra_s = get_extra_time_s(task.section.get("template", task.section))
+        extra_s = get_extra_time_s(task.spec.get("template", task.spec))
         key = (id(task.policy), name, extra_s)
         if key not in self._policy_cache:
             policy = _apply_target_policy(task.policy, self.config.get_target(name) or TargetSpec(), extra_s)
@@ -485,7 +481,7 @@ def _resolve_target_settings(
     task: TaskPlan, targets_config: TargetsConfig, problems: list[Problem]
 ) -> TargetJobSettings:
     """Return the settings of a job's target, and validate the job against them as far as its templates allow."""
-    raw_spec: Mapping[str, Json] = task.section.get("template", task.section)
+    raw_spec: Mapping[str, Json] = task.spec.get("template", task.spec)
     path: JsonPath = ("tasks", task.name, "job")
     name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("application")
     installations = targets_config.applications.get(application or "", {})

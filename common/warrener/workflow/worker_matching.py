@@ -53,7 +53,7 @@ def get_worker_attributes(
         found = {name: _BOOLEAN_LABELS.get(value, value) for name, value in attributes.labels.items()}
         system, _, arch = attributes.platform.partition(" ")
         built_in: dict[str, AttributeValue] = {"warrener": attributes.warrener, "build": attributes.build}
-        if not heartbeat.outlives:
+        if not heartbeat.detached_jobs:
             found |= {"gpu.count": attributes.gpus, "software": tuple(attributes.software)}
             built_in |= {
                 "os": system.lower(),
@@ -66,7 +66,7 @@ def get_worker_attributes(
                 "python": attributes.python,
             }
         found |= {name: value for name, value in built_in.items() if value}
-    if heartbeat.disk_free_mib is not None and not heartbeat.outlives:
+    if heartbeat.disk_free_mib is not None and not heartbeat.detached_jobs:
         found["disk.free"] = heartbeat.disk_free_mib * MIB
     names = {
         "worker": heartbeat.worker,
@@ -93,10 +93,7 @@ def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
     """Return the placement constraints of a planned task. Resources that depend on task results are not known yet."""
     selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
     return build_candidate(
-        task.policy,
-        get_required_resources(task.slots, task.section),
-        parse_queue_site(task.task_queue) or None,
-        selectors,
+        task.policy, get_required_resources(task.slots, task.spec), parse_queue_site(task.task_queue) or None, selectors
     )
 
 

@@ -64,10 +64,10 @@ class DemandTracker:
             return PoolMetrics(silent_s=now_s - last_demand_s)
         self._last_demand_s = max(at_s for at_s, _ in self._demands.values())
         demands = [
-            report.lanes[task_queue]
+            report.task_queues[task_queue]
             for _, report in self._demands.values()
             for task_queue in task_queues
-            if task_queue in report.lanes
+            if task_queue in report.task_queues
         ]
         own_slots = own_held = others = others_held = gone_held = 0
         for _, heartbeat, held in self._filter_by_queues(task_queues):

@@ -88,7 +88,7 @@ class PoolLeaderLock:
 
     async def _handle_reports(self, deliveries: Sequence[Delivery]) -> None:
         for report in decode_deliveries(deliveries, AutoscalerStatus):
-            if (report.who, report.turn) == (self._instance_name, self._lock_name):
+            if (report.autoscaler_id, report.leader_lock) == (self._instance_name, self._lock_name):
                 if not self.is_leader:
                     self._log_status("this autoscaler is the leader")
                 self._confirmed_s = self._now_s()
@@ -210,9 +210,9 @@ class AutoscalerService:
         self._tracker.record_demand(body, self._now_s())
         for controller in self._pools:
             if any(
-                body.lanes[task_queue].queued or body.lanes[task_queue].ready
+                body.task_queues[task_queue].queued or body.task_queues[task_queue].ready
                 for task_queue in controller.pool.serves
-                if task_queue in body.lanes
+                if task_queue in body.task_queues
             ):
                 self._wakeups[controller.name].set()
 
@@ -304,22 +304,22 @@ class _PoolController:
     def build_report(self, instance_name: str) -> AutoscalerStatus:
         """Build the pool's status report."""
         return AutoscalerStatus(
-            who=instance_name,
+            autoscaler_id=instance_name,
             host=self._host,
             pool=self.name,
-            turn=self._driver.lock_name,
-            acting=self.leader_lock.is_leader,
-            lanes=list(self.pool.serves),
+            leader_lock=self._driver.lock_name,
+            is_leader=self.leader_lock.is_leader,
+            task_queues=list(self.pool.serves),
             site=self._site,
             minimum=self._policy.minimum,
             maximum=self._policy.maximum,
-            wanted=self._decision.count,
+            desired=self._decision.count,
             running=self._members.count,
-            leaving=len(self._members.draining),
-            why=self._decision.reason,
+            draining=len(self._members.draining),
+            reason=self._decision.reason,
             action=self._action,
             action_at=self._action_at,
-            trouble=self._error,
+            error=self._error,
         )
 
 

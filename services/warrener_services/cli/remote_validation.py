@@ -34,7 +34,7 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Problem]
         return
     if targets_config is not None:
         yield from validate_jobs(definition, targets_config)
-    bounds = {limit.name: limit.most for limit in limits if limit.most is not None}
+    bounds = {limit.name: limit.maximum for limit in limits if limit.maximum is not None}
     yield from _find_undefined_limits(definition, bounds)
     for name, child in definition.children.items():
         for problem in _find_undefined_limits(child, bounds):
@@ -52,5 +52,5 @@ def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, 
 def _uses_targets_config(definition: WorkflowDefinition) -> bool:
     """Return whether any job in the workflow or its child workflows refers to something in the targets file."""
     workflows = (definition, *definition.children.values())
-    jobs = (task.section for workflow in workflows for task in workflow.task_templates if task.kind is TaskKind.JOB)
+    jobs = (task.spec for workflow in workflows for task in workflow.task_templates if task.kind is TaskKind.JOB)
     return any(name in job for job in jobs for name in _TARGET_FIELDS)

@@ -111,8 +111,8 @@ class StageExecutor:
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
         return await (
-            check_url_sensor(self._http, request.at)
-            if request.what == "http"
+            check_url_sensor(self._http, request.location)
+            if request.type == "http"
             else check_file_sensor(self._transfers, request)
         )
 

@@ -24,12 +24,12 @@ async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult
     """Check whether a URL responds with status 200. The body is not read."""
     response = await http.request("GET", url)
     if response.status != HTTPStatus.OK:
-        return SensorResult(state="absent", says=f"HTTP {response.status}")
+        return SensorResult(state="absent", message=f"HTTP {response.status}")
     headers = {
         name.replace("-", "_"): response.headers.get(name, "")[:200]
         for name in ("content-length", "etag", "last-modified")
     }
-    return SensorResult(state="there", mark=" ".join(headers.values()), output={"url": url, **headers})
+    return SensorResult(state="there", fingerprint=" ".join(headers.values()), output={"url": url, **headers})
 
 
 async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorCheck) -> SensorResult:
@@ -37,7 +37,10 @@ async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorChec
 
     If the sensor names a done marker, that file must also exist, inside the directory or next to the file.
     """
-    files, location = transfers.get("file"), (check.at if has_scheme(check.at) else f"file:{check.at}").rstrip("/")
+    files, location = (
+        transfers.get("file"),
+        (check.location if has_scheme(check.location) else f"file:{check.location}").rstrip("/"),
+    )
     if not isinstance(files, FileTransfer) or not location.startswith("file:"):
         raise TaskFailedError(
             FailureCause.REFUSED, "a file sensor needs a path or a file: URL; use an http: sensor for web URLs"
@@ -46,13 +49,15 @@ async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorChec
         return SensorResult(state="absent")
     is_dir = stat.S_ISDIR(found.st_mode)
     directory = f"{location}/" if is_dir else location[: max(location.rfind("/") + 1, len("file:"))]
-    if check.done and await asyncio.to_thread(_stat, files, directory + check.done) is None:
-        return SensorResult(state="absent", says=f"the done marker {check.done} is missing")
+    if check.done_marker and await asyncio.to_thread(_stat, files, directory + check.done_marker) is None:
+        return SensorResult(state="absent", message=f"the done marker {check.done_marker} is missing")
     size_bytes = (
         sum(entry.size_bytes for entry in (await files.build_manifest(directory)).files) if is_dir else found.st_size
     )
     return SensorResult(
-        state="there", mark=f"{size_bytes} {found.st_mtime_ns}", output={"url": location, "size_bytes": size_bytes}
+        state="there",
+        fingerprint=f"{size_bytes} {found.st_mtime_ns}",
+        output={"url": location, "size_bytes": size_bytes},
     )
 
 

@@ -71,8 +71,8 @@ class ExternalJobExecutor:
         return {"deferred": True, "id": job.id, "job": job.metadata}
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
-        job, cancel_error = LaunchedJob(id=request.at, metadata=request.job), ""
-        if request.what == "end":
+        job, cancel_error = LaunchedJob(id=request.location, metadata=request.job), ""
+        if request.type == "end":
             try:
                 with wrap_plugin_errors("cancel"):
                     await self._adapter.cancel(job)
@@ -83,9 +83,11 @@ class ExternalJobExecutor:
         try:
             validate_output(result.output)
         except ValueError as error:
-            return SensorResult(state="failed", says=f"invalid output: {error}")
+            return SensorResult(state="failed", message=f"invalid output: {error}")
         return (
-            SensorResult(state="running", says=cancel_error) if cancel_error and result.state == "running" else result
+            SensorResult(state="running", message=cancel_error)
+            if cancel_error and result.state == "running"
+            else result
         )
 
     def _build_request(self, assignment: Assignment) -> ExternalJobRequest:

@@ -70,7 +70,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
         find_unplaceable_tasks(gateway, submission),
     )
     violations += warnings if submission.strict else ()
-    if submission.definition.pack is not None:
+    if submission.definition.package is not None:
         violations += await gateway.read(lambda tx: check_code_package(tx, submission.definition))
     if submission.rows[0].notify is not None:
         warnings += await gateway.read(lambda tx: check_notify_address(tx, submission.rows[0].owner))
@@ -107,11 +107,11 @@ async def find_policy_violations(gateway: GatewayContext, submission: ValidatedS
 
 def check_code_package(tx: Transaction, definition: DefinitionRow) -> list[str]:
     """Return an error message if the definition refers to a code package that has not been uploaded."""
-    if definition.pack is None or tx.packages.get_complete(definition.pack) is not None:
+    if definition.package is None or tx.packages.get_complete(definition.package) is not None:
         return []
     return [
         (
-            f"code: code package {definition.pack[:12]} has not been uploaded to the gateway; "
+            f"code: code package {definition.package[:12]} has not been uploaded to the gateway; "
             "upload it with --dir or Client.prepare"
         )
     ]

@@ -42,7 +42,7 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
         InvalidWorkflowError: If the options, the time range or the workflow's runs are invalid.
         ConflictError: If the backfill needs confirmation, or conflicts with the deployment or other backfills.
     """
-    if request.again and request.failed:
+    if request.force and request.failed:
         raise InvalidWorkflowError(
             [
                 (
@@ -72,7 +72,7 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
         times[-1] + SECOND,
         request.parallel,
         request.newest_first,
-        request.again,
+        request.force,
         request.task_class,
         len(times),
         request.by,
@@ -80,7 +80,7 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
         cursor=times[-1] + EPSILON if request.newest_first else times[0] - EPSILON,
         only_failed=request.failed,
     )
-    to_run = times if request.again else await _filter_times_to_run(gateway, row, times)
+    to_run = times if request.force else await _filter_times_to_run(gateway, row, times)
     if request.newest_first and len(to_run) > request.parallel and (reason := find_self_dependency(definition)):
         raise InvalidWorkflowError([f"cannot run the newest logical times first: {reason}"])
     if request.dry_run:
@@ -109,9 +109,9 @@ def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDe
         ConflictError: If the backfill has already finished or been cancelled.
     """
     row = _get_backfill_row(tx, backfill)
-    if row.wish == desired_state == "cancelled":
+    if row.desired_state == desired_state == "cancelled":
         return
-    if row.finished_at is not None or row.wish == "cancelled":
+    if row.finished_at is not None or row.desired_state == "cancelled":
         raise ConflictError(
             f"backfill {row.id} has already ended; create a new backfill for the logical times that have no run"
         )
@@ -180,7 +180,10 @@ def _insert_backfill(tx: Transaction, row: BackfillRow) -> BackfillView:
         if (existing.deployed.schedule, existing.begins_at) != (name, row.begins_at):
             raise ConflictError(f"another backfill already has the ID {row.id}; choose a different ID")
         return get_backfill_status(tx, row.id)
-    if sum(item.wish != "cancelled" for item in tx.schedules.list_open_backfills([name])) >= _MAX_OPEN_BACKFILLS:
+    if (
+        sum(item.desired_state != "cancelled" for item in tx.schedules.list_open_backfills([name]))
+        >= _MAX_OPEN_BACKFILLS
+    ):
         raise ConflictError(
             f"{row.deployed.workflow} already has {_MAX_OPEN_BACKFILLS} unfinished backfills; "
             "wait for one to finish, or cancel one"

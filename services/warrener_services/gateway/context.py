@@ -230,7 +230,7 @@ class GatewayContext:
             self._wake_requested.clear()
             shards, self._shards_to_wake = sorted(self._shards_to_wake), set()
             body, self._wake_event_processor = (
-                encode(WakeupMessage(shards=shards, dispatch=self._wake_event_processor)),
+                encode(WakeupMessage(shards=shards, event_processor=self._wake_event_processor)),
                 False,
             )
             message = Message(

@@ -215,7 +215,7 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
     fields = {
         "state": "paused" if row.paused_at else "active" if pending or row.waiting else "ended",
         "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": upcoming,
-        "waiting": row.waiting, "paused_at": row.paused_at, "paused_for": row.paused_for,
+        "waiting": row.waiting, "paused_at": row.paused_at, "paused_for": row.pause_reason,
         "overdue_since": pending if is_overdue and not is_held_back else None,
         "held_back_since": pending if is_held_back else None,
     }  # fmt: skip
@@ -241,13 +241,21 @@ def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> Back
     """Build the view of a backfill. `run_counts` maps run states to the number of its runs in each."""
     schedule = try_load_schedule(row.deployed.rule)
     return BackfillView(
-        id=row.id, workflow=row.deployed.workflow, version=row.deployed.version,
+        id=row.id,
+        workflow=row.deployed.workflow,
+        version=row.deployed.version,
         zone="UTC" if schedule is None else schedule.zone.key,
-        state=row.wish if row.finished_at is None or row.wish == "cancelled" else "finished",
-        begins_at=row.begins_at, ends_at=row.ends_at, total=row.total, started=row.started, existing=row.existing,
-        refused=row.refused, going=sum(number for state, number in run_counts.items() if state not in FINAL_RUN_STATES),
-        failed=run_counts.get(RunState.FAILED, 0) + run_counts.get(RunState.CANCELLED, 0), only_failed=row.only_failed,
-    )  # fmt: skip
+        state=row.desired_state if row.finished_at is None or row.desired_state == "cancelled" else "finished",
+        begins_at=row.begins_at,
+        ends_at=row.ends_at,
+        total=row.total,
+        started=row.started,
+        existing=row.existing,
+        refused=row.refused,
+        active_runs=sum(number for state, number in run_counts.items() if state not in FINAL_RUN_STATES),
+        failed=run_counts.get(RunState.FAILED, 0) + run_counts.get(RunState.CANCELLED, 0),
+        only_failed=row.only_failed,
+    )
 
 
 def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> OccurrencePage:
@@ -281,8 +289,8 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
         )
 
     return OccurrencePage(
-        fires=build_views(occurrences, view),
-        folded=build_views(days, lambda item: CompactedDayView(**item._asdict())),
+        occurrences=build_views(occurrences, view),
+        compacted=build_views(days, lambda item: CompactedDayView(**item._asdict())),
         next=last,
     )
 

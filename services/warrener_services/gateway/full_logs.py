@@ -39,12 +39,12 @@ async def fetch_full_log_page(
             f"the full log of {name} is at site {site or '?'}, but no job worker there is responding; "
             f"see `warrener workers`. In the meantime, {_STORED_LOG_HINT.format(name)}"
         )
-    if not page.kept:
+    if not page.available:
         raise NotFoundError(
             f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --full"
         )
-    chunks = [FullLogChunkView(stream=chunk.stream, text=chunk.text) for chunk in page.pieces]
-    return FullLogPageView(attempt=ref.attempt, pieces=chunks, next=page.next)
+    chunks = [FullLogChunkView(stream=chunk.stream, text=chunk.text) for chunk in page.chunks]
+    return FullLogPageView(attempt=ref.attempt, chunks=chunks, next=page.next)
 
 
 def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[AttemptRef, str | None, str]:

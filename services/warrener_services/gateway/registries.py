@@ -63,7 +63,7 @@ class WorkerDirectory:
             return
         if (
             known is not None
-            and known.heartbeat.boot == heartbeat.boot
+            and known.heartbeat.instance_id == heartbeat.instance_id
             and 0 < known.heartbeat.seq - heartbeat.seq <= _MAX_SEQ_LAG
         ):
             return
@@ -88,7 +88,7 @@ class WorkerDirectory:
                 workers = known.workers
             self._members[seen.name] = _MemberRecord(seen, since, workers)
             self._update_undescribed(workers)
-        if message.full:
+        if message.is_snapshot:
             named = {seen.name for seen in message.members}
             self._members = {name: member for name, member in self._members.items() if name in named}
         while len(self._members) > self._get_max_workers():
@@ -112,7 +112,7 @@ class WorkerDirectory:
         for heartbeat, _, _ in list(self._heartbeats.values()):
             if task_queue in get_kind_queues(heartbeat.task_kind, heartbeat.apps):
                 attributes, speed = self._attributes.get(heartbeat.worker), self._get_speed(heartbeat.worker, now)
-                capacity = get_worker_resources(attributes, is_remote=heartbeat.outlives)._replace(
+                capacity = get_worker_resources(attributes, is_remote=heartbeat.detached_jobs)._replace(
                     slots=heartbeat.slots
                 )
                 details = (
@@ -192,7 +192,7 @@ class WorkerDirectory:
         member = self._members.get(heartbeat.member or "")
         text = None if member is None else member.seen.tags.get(tags.get_worker_tag_key(heartbeat.worker))
         tag = None if text is None else tags.parse_worker_tag(text)
-        return tag if tag is not None and tag.instance_id == heartbeat.boot else None
+        return tag if tag is not None and tag.instance_id == heartbeat.instance_id else None
 
     def _build_view(self, record: _HeartbeatRecord, now: datetime) -> WorkerView:
         heartbeat, attempts, at = record
@@ -212,7 +212,7 @@ class WorkerDirectory:
             load=heartbeat.load,
             state="gone" if heartbeat.state == "leaving" else "silent" if silent else heartbeat.state,
             attempts=attempts,
-            heard_at=at,
+            last_heartbeat_at=at,
             withheld=heartbeat.withheld,
             limit=heartbeat.limit,
             gossip=None if member is None else member.seen.status,
@@ -220,7 +220,7 @@ class WorkerDirectory:
             tag=None if tag is None else WorkerTagView(state=tag.state, free=tag.free, slots=tag.slots, load=tag.load),
             digest=heartbeat.digest,
             attributes=self._attributes.get(heartbeat.worker),
-            beside=heartbeat.beside,
+            standby_hosts=heartbeat.standby_hosts,
             dedicated=heartbeat.dedicated,
             speed=self._get_speed(heartbeat.worker, now),
         )
@@ -230,7 +230,7 @@ def _build_member_view(member: _MemberRecord) -> MemberView:
     seen = member.seen
     return MemberView(
         name=seen.name, status=seen.status, since=member.since, address=seen.address, workers=member.workers,
-        asks=tags.QUERY_ONLY_TAG in seen.tags,
+        is_query_only=tags.QUERY_ONLY_TAG in seen.tags,
     )  # fmt: skip
 
 
@@ -247,9 +247,9 @@ class PoolRegistry:
         self._reports: dict[str, tuple[AutoscalerStatus, datetime]] = {}
 
     def record_report(self, report: AutoscalerStatus, now: datetime) -> None:
-        if report.acting:
-            self._reports.pop(report.turn, None)
-            self._reports[report.turn] = report, now
+        if report.is_leader:
+            self._reports.pop(report.leader_lock, None)
+            self._reports[report.leader_lock] = report, now
         while len(self._reports) > MAX_POOLS:
             del self._reports[next(iter(self._reports))]
 
@@ -264,17 +264,17 @@ def _build_pool_view(report: AutoscalerStatus, at: datetime, now: datetime) -> P
     return PoolView(
         name=report.pool,
         host=report.host,
-        lanes=report.lanes,
+        task_queues=report.task_queues,
         site=report.site,
         minimum=report.minimum,
         maximum=report.maximum,
-        wanted=report.wanted,
+        desired=report.desired,
         running=report.running,
-        leaving=report.leaving,
-        why=report.why,
+        leaving=report.draining,
+        reason=report.reason,
         action=report.action,
         action_at=report.action_at,
-        trouble=report.trouble,
+        error=report.error,
         silent=now - at > POOL_SILENT_AFTER,
-        heard_at=at,
+        last_heartbeat_at=at,
     )

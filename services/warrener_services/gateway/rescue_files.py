@@ -76,7 +76,7 @@ def compute_task_digests(plan: RunPlan) -> dict[str, str]:
 
 
 def _compute_task_digest(plan: RunPlan, task: TaskPlan, known: Mapping[int, str]) -> str:
-    spec = dict(task.section)
+    spec = dict(task.spec)
     if task.is_unresolved:  # Leave out task numbers, which change when other tasks are added or removed.
         for_each = {name: value for name, value in spec.get("for_each", {}).items() if name not in ("of", "first")}
         spec |= {"ends": None, "for_each": for_each}
@@ -145,7 +145,7 @@ def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added
         raise InvalidWorkflowError(
             [f"rescue: the file belongs to workflow {format_name(workflow_name)}, not to {plan.name}"]
         )
-    single = {task.name for task in plan.tasks if not (task.is_unresolved and "for_each" in task.section)}
+    single = {task.name for task in plan.tasks if not (task.is_unresolved and "for_each" in task.spec)}
     problems = [
         f"rescue.tasks.{format_name(name)}.output: {message}"
         for name, done in tasks.items()
@@ -175,7 +175,7 @@ def get_reusable_outputs(plan: RunPlan, rescue: Mapping[str, Json], *, has_added
 
 def _is_invalid_case(task: TaskPlan, output: Json) -> bool:
     """Return whether the task is a switch and `output` is none of its cases, which would skip all of its branches."""
-    return task.kind is TaskKind.SWITCH and output not in list_switch_cases(task.section)
+    return task.kind is TaskKind.SWITCH and output not in list_switch_cases(task.spec)
 
 
 # File dependencies: files remain in the old run's directory, so their producers may have to run again.
@@ -221,7 +221,7 @@ def _iter_item_producers(plan: RunPlan) -> Iterator[tuple[int, int]]:
     """Yield (map, producer) task numbers for each map whose items come from a file that the run produces."""
     numbers = {task.name: task.n for task in plan.tasks}
     for task in plan.tasks:
-        if task.is_unresolved and (producer := task.section.get("for_each", {}).get("made_by")):
+        if task.is_unresolved and (producer := task.spec.get("for_each", {}).get("made_by")):
             yield task.n, numbers[producer]
 
 
@@ -244,7 +244,7 @@ class _FileAccess(NamedTuple):
 
 
 def _get_file_access(task: TaskPlan) -> _FileAccess:
-    spec = task.section["template"] if task.is_unresolved else task.section
+    spec = task.spec["template"] if task.is_unresolved else task.spec
     if task.kind is TaskKind.JOB:
         reads, writes = bool(spec.get("inputs")), bool(spec.get("outputs"))
         return _FileAccess(reads, writes, shares=not (reads or writes))

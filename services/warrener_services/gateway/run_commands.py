@@ -57,7 +57,7 @@ async def submit_run_command(
         return (
             run,
             _build_view(tx, run),
-            any(shard.shard == run.shard and shard.owner for shard in tx.shards.list_all()),
+            any(shard.shard == run.shard and shard.leader for shard in tx.shards.list_all()),
         )
 
     run, view, has_scheduler = await gateway.write(write)

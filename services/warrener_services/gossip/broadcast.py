@@ -67,7 +67,7 @@ class ConfigurationReader:
     def __init__(self, store: Store, installation: Installation) -> None:
         self._store = store
         self._base_version = _VERSIONS_PER_INCARNATION * max(
-            (incarnation.number for incarnation in installation.incarnations), default=0
+            (incarnation.number for incarnation in installation.restore_points), default=0
         )
         self._last = ConfigBroadcast(version=0)
 

@@ -127,7 +127,7 @@ def _try_encode(members: Sequence[MemberInfo], *, is_snapshot: bool) -> bytes | 
     """Encode members as one message body, or return `None` if they do not fit."""
     if len(members) > MAX_NAMED_ITEMS:
         return None
-    body = encode(MembershipUpdate(members=list(members), full=is_snapshot))
+    body = encode(MembershipUpdate(members=list(members), is_snapshot=is_snapshot))
     return body if len(body) <= MembershipUpdate.MAX_BYTES else None
 
 

@@ -141,12 +141,12 @@ class CrossSiteFileStager:
         self, dispatch: Dispatch, operation: Callable[[], Awaitable[None]], report_wait: WaitReporter
     ) -> None:
         assert dispatch.run_site is not None
-        site, timeout_s = self._sites[dispatch.run_site.name], dispatch.run_site.patience_s
+        site, timeout_s = self._sites[dispatch.run_site.name], dispatch.run_site.unreachable_timeout_s
         backoff, started_s = Backoff(max_s=_MAX_BACKOFF_S), time.monotonic()
         report_wait(f"comparing files with site {site.name}")
         while True:
             try:
-                if not (await site.get_site_dir_id()).endswith(dispatch.run_site.folder):
+                if not (await site.get_site_dir_id()).endswith(dispatch.run_site.site_dir_id):
                     message = (
                         f"WARRENER_OTHER_SITES points to a different directory at site {site.name} than the "
                         "one that the run uses"

@@ -434,7 +434,7 @@ def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None
     """Return a job's resource usage together with its requested resources, or `None` if it was not measured."""
     if isinstance(ended, JobLost) or ended.usage is None:
         return None
-    return ResourceUsage(**ended.usage._asdict(), asked=RequestedResources(**job.resources._asdict()))
+    return ResourceUsage(**ended.usage._asdict(), requested=RequestedResources(**job.resources._asdict()))
 
 
 def _raise_if_stopped(assignment: Assignment) -> None:

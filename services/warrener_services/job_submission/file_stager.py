@@ -92,7 +92,7 @@ class JobFileStager:
             )
             raise TaskFailedError(FailureCause.REFUSED, message)
         await self._code_fetcher.install(
-            spec.code, dispatch.code_at, report_wait, self._site.get_run_dir(dispatch.run, dispatch.project)
+            spec.code, dispatch.code_address, report_wait, self._site.get_run_dir(dispatch.run, dispatch.project)
         )
 
     async def stage_inputs(
@@ -114,7 +114,9 @@ class JobFileStager:
             await run_in_thread(work_dir.prepare, run, dispatch.iteration)
             destination = work_dir.files_dir if dispatch.run_site is not None and self._remote_store is None else run
             code_files = (
-                {*await self._code_fetcher.install(code, dispatch.code_at, report_wait, destination)} if code else set()
+                {*await self._code_fetcher.install(code, dispatch.code_address, report_wait, destination)}
+                if code
+                else set()
             )
             if dispatch.run_site is not None:
                 await self._cross_site.stage_inputs(

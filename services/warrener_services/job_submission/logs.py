@@ -70,7 +70,7 @@ class FullLogStore:
                 more = bool(file.read(1))
         except (OSError, KeyError):
             return None
-        return FullLogPage(pieces=chunks, next=end if more else None)
+        return FullLogPage(chunks=chunks, next=end if more else None)
 
     def _prune(self) -> None:
         """Delete expired logs, and also the oldest ones if the total size limit is exceeded."""

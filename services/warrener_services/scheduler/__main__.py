@@ -46,11 +46,11 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
                 configured=settings.shards, actual=installation.shards,
             )  # fmt: skip
         clock = SystemClock()
-        restored = installation.incarnations[-1] if installation.incarnations else None
+        restored = installation.restore_points[-1] if installation.restore_points else None
         if restored is not None:
             await _wait_after_restore(restored, settings.lease, clock)
         config = SchedulerConfig(
-            keys.for_incarnations(restore_point.number for restore_point in installation.incarnations),
+            keys.for_incarnations(restore_point.number for restore_point in installation.restore_points),
             installation.shards,
             settings.lease,
             settings.dispatch_timeout,

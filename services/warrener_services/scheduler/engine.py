@@ -133,7 +133,7 @@ class SchedulerEngine:
         )
         for row in filter_valid_tasks(self.state, tx.tasks.list_in_flight(epochs), now):
             self.state.track(row)
-            if row.state in LEASED_STATES or (row.state is TaskState.CANCELLING and row.boot is not None):
+            if row.state in LEASED_STATES or (row.state is TaskState.CANCELLING and row.instance_id is not None):
                 self.state.leases[row.ref] = now + self._config.get_lease(row) + LEASE_MARGIN
             elif row.state is TaskState.DISPATCHED:
                 self.state.leases[row.ref] = _get_dispatch_deadline(row, old, now, self._config.dispatch_timeout)
@@ -150,7 +150,7 @@ class SchedulerEngine:
         self.state.broken_reserves = load_broken_reserves(tx, now)
         for crash in tx.host_restrictions.list_worker_crashes(epochs):
             self.state.worker_crashes.setdefault(crash.task, []).append(crash)
-            self.state.crashed_instances.add(crash.boot)
+            self.state.crashed_instances.add(crash.instance_id)
         for map_row in tx.maps.list_open(epochs):
             self.state.maps.add(ActiveMap(map_row))
         for ready_queue in tx.tasks.list_ready_queues(epochs):
@@ -323,7 +323,7 @@ class SchedulerEngine:
                 commands.handle_cancel_runs(tick, body)
             case WakeupMessage() if not self.state.epochs.keys().isdisjoint(body.shards):
                 self.state.next_poll_at = tick.now
-                if body.dispatch:
+                if body.event_processor:
                     self.state.events.has_wakeups = self.state.events.is_signalled = True
             case WakeupMessage():
                 pass  # The wakeup is for another scheduler's shards.

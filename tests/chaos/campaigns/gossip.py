@@ -130,7 +130,7 @@ async def _lie(campaign: Campaign, observer: _MembershipObserver, hosts: list[Vi
             MembershipUpdate(members=[MemberInfo(name=host.name, status="failed") for host in hosts])
         )
         await asyncio.sleep(campaign.rng.uniform(0.2, 1))
-    await observer.publish_forged(MembershipUpdate(members=[], full=True))
+    await observer.publish_forged(MembershipUpdate(members=[], is_snapshot=True))
 
 
 async def _wait_for_status(

@@ -155,6 +155,6 @@ class DataCampaign:
         page = await client.list_occurrences("clock", project=name, limit=2 * _MAX_OCCURRENCES)
         (source,) = (one for one in await client.list_consumers("source") if one.name == name)
         occurrences = Counter(
-            ("fire", format_timestamp(one.logical_time), one.run_state or one.state) for one in page.fires
+            ("fire", format_timestamp(one.logical_time), one.run_state or one.state) for one in page.occurrences
         )
         return occurrences + Counter({("event", name, outcome): n for outcome, n in source.counts.items()})

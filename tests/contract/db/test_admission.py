@@ -62,7 +62,7 @@ async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
 async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store) -> None:
     idle = [
         make_task_row(RUN, 0, state=TaskState.DEFERRED, cause="awaits"),
-        make_task_row(RUN, 1, state=TaskState.WAITING, unmet=1),
+        make_task_row(RUN, 1, state=TaskState.WAITING, unmet_needs=1),
     ]
     await write(store, ChangeSet(new_tasks=idle))
     assert not await store.read(lambda tx: tx.runs.is_any_working([RUN]))

@@ -40,7 +40,7 @@ async def test_alert_written_in_change_set_round_trips(store: Store) -> None:
     await raised(store, FAILED, BACK)
 
     first, second = await store.read(lambda tx: tx.alerts.list_unprocessed(100))
-    assert (first.alert, first.at, first.episode) == (FAILED, NOW, FAILED.incident)
+    assert (first.alert, first.at, first.incident) == (FAILED, NOW, FAILED.incident)
     assert second.alert == BACK
     assert await store.read(lambda tx: tx.alerts.list_unprocessed(1)) == [first]
 
@@ -59,7 +59,7 @@ async def test_processed_alerts_form_incidents_that_repeat_and_resolve(store: St
     await store.transact(lambda tx: tx.alerts.save_processed(done, NOW))
 
     (row,) = await store.read(lambda tx: tx.alerts.list(AlertFilter()))
-    assert (row.repeats, row.over_at, row.over_text, row.sorted_at) == (2, LATER, "host-1 is back", NOW)
+    assert (row.repeats, row.resolved_at, row.resolution, row.processed_at) == (2, LATER, "host-1 is back", NOW)
     assert await store.read(lambda tx: tx.alerts.get_latest([FAILED.incident, "other"])) == {FAILED.incident: row}
     assert await store.read(lambda tx: tx.alerts.list_unresolved(AlertKind.MEMBER_FAILED, 9)) == []
 
@@ -94,10 +94,10 @@ async def test_unresolved_incidents_are_paginated(store: Store) -> None:
 
 async def test_alert_cannot_be_processed_twice(store: Store) -> None:
     ids = await raised(store, FAILED, replace(FAILED, subject="host-2"))
-    await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(kept=ids[:1]), NOW))
+    await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(opened=ids[:1]), NOW))
 
     with pytest.raises(FencedError):
-        await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(kept=ids), NOW))
+        await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(opened=ids), NOW))
     assert len(await store.read(lambda tx: tx.alerts.list_unprocessed(9))) == 1
 
 
@@ -108,7 +108,10 @@ async def test_unreadable_alert_does_not_block_next_one(store: Store) -> None:
 
     assert await store.read(lambda tx: tx.alerts.list_unprocessed_ids(9)) == [second]
     assert await store.read(lambda tx: tx.alerts.get_latest([FAILED.incident])) == {}
-    assert [row.over_text for row in await store.read(lambda tx: tx.alerts.list(AlertFilter()))] == [None, "unreadable"]
+    assert [row.resolution for row in await store.read(lambda tx: tx.alerts.list(AlertFilter()))] == [
+        None,
+        "unreadable",
+    ]
 
 
 async def test_alerts_are_listed_by_filter(store: Store) -> None:
@@ -132,7 +135,7 @@ async def test_alerts_are_listed_by_filter(store: Store) -> None:
 
 
 async def test_notification_is_claimed_by_only_one_sender(store: Store) -> None:
-    await store.transact(lambda tx: tx.notifications.add([make_notification(), make_notification(try_at=LATER)]))
+    await store.transact(lambda tx: tx.notifications.add([make_notification(), make_notification(next_try_at=LATER)]))
     (seen,) = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
 
     takes = [store.transact(lambda tx, by=by: tx.notifications.claim(seen, by)) for by in ("a", "b")]
@@ -154,7 +157,9 @@ async def test_notification_is_claimed_by_only_one_sender(store: Store) -> None:
 
 async def test_finishing_or_rescheduling_notification_does_not_affect_others(store: Store) -> None:
     await store.transact(
-        lambda tx: tx.notifications.add([make_notification(try_at=NOW - n * timedelta(seconds=1)) for n in range(3)])
+        lambda tx: tx.notifications.add(
+            [make_notification(next_try_at=NOW - n * timedelta(seconds=1)) for n in range(3)]
+        )
     )
     seen = await store.read(lambda tx: tx.notifications.list_due(NOW, 9))
     taken = [await store.transact(lambda tx, one=one: tx.notifications.claim(one, "a")) for one in seen]  # type: ignore[misc]
@@ -181,7 +186,7 @@ async def test_sealed_notification_cannot_be_updated(store: Store) -> None:
 async def test_latest_notification_of_each_group_is_found(store: Store) -> None:
     await store.transact(
         lambda tx: tx.notifications.add(
-            [make_notification(), make_notification(content="2"), make_notification(fold="test:x")]
+            [make_notification(), make_notification(content="2"), make_notification(group="test:x")]
         )
     )
 
@@ -233,7 +238,7 @@ async def test_unfinished_run_includes_time_of_last_progress(store: Store) -> No
 
     runs = await store.read(lambda tx: tx.overdue.list_unfinished_runs(begin, LATER, 9))
 
-    assert [(one.run, one.moved_at) for one in runs] == [(first, LATER), (second, NOW + timedelta(seconds=1))]
+    assert [(one.run, one.last_activity_at) for one in runs] == [(first, LATER), (second, NOW + timedelta(seconds=1))]
     rest = await store.read(lambda tx: tx.overdue.list_unfinished_runs((NOW, first), LATER, 9))
     assert [one.run for one in rest] == [second]
     assert set(await store.read(lambda tx: tx.overdue.get_unfinished_runs([first, "other"]))) == {first}
@@ -262,7 +267,7 @@ async def test_ready_task_count_is_capped(store: Store) -> None:
 
 async def test_purge_deletes_old_alerts_and_finished_notifications(store: Store) -> None:
     first, _ = await raised(store, FAILED, replace(FAILED, subject="host-2"))  # The second alert is never processed.
-    await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(kept=[first]), NOW))
+    await store.transact(lambda tx: tx.alerts.save_processed(ProcessedAlerts(opened=[first]), NOW))
     await store.transact(
         lambda tx: tx.notifications.add([make_notification(ended_at=NOW, outcome="sent"), make_notification()])
     )

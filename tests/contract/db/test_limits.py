@@ -32,11 +32,13 @@ async def test_limit_replaces_previous_one(store: Store) -> None:
 async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
     line = "licence,tape*2@job"
     rows = [
-        make_task_row(RUN, 0, lane=line, state=TaskState.RUNNING, ordered_at=NOW), make_task_row(RUN, 1, lane=line),
-        make_task_row(RUN, 2, lane=line, state=TaskState.SUCCEEDED), make_task_row(RUN, 3),
-    ]  # fmt: skip
+        make_task_row(RUN, 0, task_queue=line, state=TaskState.RUNNING, dispatched_at=NOW),
+        make_task_row(RUN, 1, task_queue=line),
+        make_task_row(RUN, 2, task_queue=line, state=TaskState.SUCCEEDED),
+        make_task_row(RUN, 3),
+    ]
     await insert_tasks(store, *rows)
-    assert (rows[0].lane, rows[0].limits) == ("job", "licence,tape*2")
+    assert (rows[0].task_queue, rows[0].limits) == ("job", "licence,tape*2")
     assert await store.read(lambda tx: tx.limits.count_limited_tasks()) == [
         LimitedTaskCount(line, True, 1),
         LimitedTaskCount(line, False, 1),
@@ -48,7 +50,7 @@ async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
         LimitHolder(RUN, "t1", NOW)
     ]
     loaded = await store.read(lambda tx: tx.tasks.list_in_flight([1]))
-    assert [(row.lane, row.limits) for row in loaded] == [("job", "licence,tape*2")]
+    assert [(row.task_queue, row.limits) for row in loaded] == [("job", "licence,tape*2")]
 
 
 async def test_allocations_are_stored_per_scheduler(store: Store) -> None:

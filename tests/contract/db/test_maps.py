@@ -15,14 +15,14 @@ async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
     active, empty, far = MapRow(RUN, 0, 1, 5, 3), MapRow(RUN, 1, 1, 8, 0, is_open=False), MapRow(RUN, 2, 2, 9, 1)
     await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[active, empty, far])))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
-    over = replace(active, made=3, ended=3, failed=1, is_open=False)
+    over = replace(active, created=3, ended=3, failed=1, is_open=False)
     await store.transact(lambda tx: tx.write(ChangeSet(maps=[over])))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == []
     assert await store.read(lambda tx: tx.maps.load([over.ref, far.ref])) == {over.ref: over, far.ref: far}
 
 
 async def test_restarted_map_replaces_previous_one(store: Store) -> None:
-    for row in (MapRow(RUN, 0, 1, 5, 3, made=3, ended=3, failed=2, is_open=False), MapRow(RUN, 0, 1, 8, 4)):
+    for row in (MapRow(RUN, 0, 1, 5, 3, created=3, ended=3, failed=2, is_open=False), MapRow(RUN, 0, 1, 8, 4)):
         await store.transact(lambda tx, row=row: tx.write(ChangeSet(new_maps=[row])))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.maps.load([row.ref])) == {row.ref: row}
 
@@ -51,7 +51,7 @@ async def test_map_progress_is_computed_from_its_items(store: Store) -> None:
     """Items from before an operator retried the map are not counted, and a map without items is omitted."""
     states = [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED, TaskState.READY]
     items = [make_task_row(RUN, n, parent=0, state=state, output=f"{n}") for n, state in enumerate(states, start=2)]
-    row = MapRow(RUN, 0, 1, first=3, size=9, made=3)
+    row = MapRow(RUN, 0, 1, first=3, size=9, created=3)
     await insert_tasks(store, make_task_row(RUN, 0, state=TaskState.DEFERRED), make_task_row(RUN, 1), *items)
     others = [MapRow(RUN, 1, 1, 12, 2), MapRow(RUN, 9, 1, 14, 0)]
     await store.transact(lambda tx: tx.write(ChangeSet(new_maps=[row, *others])))

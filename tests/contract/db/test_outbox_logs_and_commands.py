@@ -64,7 +64,7 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
             lambda tx, run=run, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, NOW)]))
         )
     found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
-    assert [(one.run, one.what) for one in found] == [(RUN, "cancel"), (RUN, "retry")]
+    assert [(one.run, one.action) for one in found] == [(RUN, "cancel"), (RUN, "retry")]
     await store.transact(lambda tx: tx.write(ChangeSet(done_commands=[found[0].id])))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
     assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(far))] == [far]

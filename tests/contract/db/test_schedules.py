@@ -30,10 +30,10 @@ async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: S
     await store.transact(lambda tx: tx.schedules.deploy(FIRST._replace(version=2), 1))
     await store.transact(lambda tx: tx.schedules.set_paused(NAME, NOW, "me"))
     await write(store, ChangeSet(schedule_refreshes=[(1, NAME)]))
-    row.due_at, row.is_troubled = NOW, True
+    row.due_at, row.is_lagging = NOW, True
     await write(store, ChangeSet(schedules=[row], done_refreshes=[*seen]))
     (now,) = await store.read(lambda tx: tx.schedules.list_by_project("default", "", 9))
-    assert (now.deployed.version, now.paused_at, now.is_troubled) == (2, NOW, True)
+    assert (now.deployed.version, now.paused_at, now.is_lagging) == (2, NOW, True)
     assert [*(await store.read(lambda tx: tx.schedules.list_refreshes([1], 9))).values()] == [NAME]
     assert await store.read(lambda tx: [tx.schedules.list_due([n], NOW, 9) for n in (1, 2)]) == [{NAME: NOW}, {}]
     owners = [FIRST.owner, "another"]

@@ -14,7 +14,7 @@ from warrener.db.rows.shards import SchedulerRow
 
 async def test_acquiring_shard_fences_previous_leader(store: Store) -> None:
     free = await store.read(lambda tx: tx.shards.list_all())
-    assert [(row.shard, row.owner, row.epoch) for row in free] == [(n, None, 0) for n in range(SHARDS)]
+    assert [(row.shard, row.leader, row.epoch) for row in free] == [(n, None, 0) for n in range(SHARDS)]
     first = await store.transact(lambda tx: tx.shards.acquire(free, "one"))
     assert first == dict.fromkeys(range(SHARDS), 1)
     assert await store.transact(lambda tx: tx.shards.acquire(free, "late")) == {}
@@ -27,7 +27,7 @@ async def test_acquiring_shard_fences_previous_leader(store: Store) -> None:
             await store.transact(refused)
     await store.transact(lambda tx: tx.shards.fence({1: 1, 2: 1}))
     await store.transact(lambda tx: tx.shards.release(first))
-    owners = [row.owner for row in await store.read(lambda tx: tx.shards.list_all())]
+    owners = [row.leader for row in await store.read(lambda tx: tx.shards.list_all())]
     assert owners == ["two", None, None, None]
 
 

@@ -38,18 +38,20 @@ async def test_failed_guard_rolls_back_all_changes(store: Store) -> None:
 async def test_task_round_trips(store: Store) -> None:
     row = make_task_row(RUN)
     await insert_tasks(store, row)
-    row.state, row.attempt, row.tries, row.worker, row.boot = TaskState.FAILED, 3, 2, "w", "b"
-    row.ready_at = row.queued_at = row.due_at = row.ordered_at = row.started_at = row.finished_at = NOW
+    row.state, row.attempt, row.tries, row.worker, row.instance_id = TaskState.FAILED, 3, 2, "w", "b"
+    row.ready_at = row.queued_at = row.due_at = row.dispatched_at = row.started_at = row.finished_at = NOW
     row.cause, row.message, row.exit_code, row.output = "exit", 'it\'s ☃ "so"', -9, '{"a":"\\u0000"}'
     await store.transact(lambda tx: tx.write(ChangeSet(tasks=[TaskChange(row, TaskState.READY, 0)])))
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
     assert {name: getattr(found, name) for name in TaskRow.__slots__} == {
         name: getattr(row, name) for name in TaskRow.__slots__
     }
-    row.section = '{"x":1}'
-    await store.transact(lambda tx: tx.write(ChangeSet(tasks=[TaskChange(row, TaskState.FAILED, 3, rewritten=True)])))
+    row.spec = '{"x":1}'
+    await store.transact(
+        lambda tx: tx.write(ChangeSet(tasks=[TaskChange(row, TaskState.FAILED, 3, spec_changed=True)]))
+    )
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
-    assert (found.section, found.templated) == ('{"x":1}', False)
+    assert (found.spec, found.templated) == ('{"x":1}', False)
 
 
 async def test_latest_usage_of_each_attempt_is_stored(store: Store) -> None:
@@ -74,7 +76,7 @@ async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
     ]  # fmt: skip
     apart = [
         make_task_row(RUN, 7, shard=2),
-        make_task_row(RUN, 8, lane="env"),
+        make_task_row(RUN, 8, task_queue="env"),
         make_task_row(RUN, 9, state=TaskState.DISPATCHED),
     ]
     await insert_tasks(store, *rows, *apart)
@@ -228,7 +230,7 @@ async def test_held_tasks_are_those_waiting_only_for_capacity(store: Store) -> N
         make_task_row(RUN, 0, **waiting),
         make_task_row(RUN, 1, **waiting, policy='{"groups":["a_b"]}'),
         make_task_row(RUN, 2, **waiting, policy='{"groups":["aXb"]}'),
-        make_task_row(RUN, 3, state=TaskState.WAITING, unmet=1),
+        make_task_row(RUN, 3, state=TaskState.WAITING, unmet_needs=1),
         make_task_row(RUN, 4, **waiting, due_at=NOW),
         make_task_row(RUN, 5, state=TaskState.READY),
     )

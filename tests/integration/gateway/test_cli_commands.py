@@ -32,10 +32,18 @@ from warrener_services.cli.__main__ import app
 
 Typed = Callable[..., Awaitable[Result]]
 BEAT = Heartbeat(
-    worker="job-a", boot="0123456789abcdef", seq=1, task_kind=TaskKind.JOB, site="north", host="node1", slots=4, free=3,
-    member="node1", load=0.25,
+    worker="job-a",
+    instance_id="0123456789abcdef",
+    seq=1,
+    task_kind=TaskKind.JOB,
+    site="north",
+    host="node1",
+    slots=4,
+    free=3,
+    member="node1",
+    load=0.25,
     attributes=HostAttributes(cores=16, memory_mib=2048, python="3.12", software=["gcc"], labels={"rack": "a3"}),
-)  # fmt: skip
+)
 
 
 @pytest.fixture
@@ -64,7 +72,7 @@ async def test_workers_command_lists_workers_and_shows_details(
 ) -> None:
     assert "No worker has reported" in (await run_cli("workers")).stdout
     seen = [MemberInfo(name="node1", status="alive", address="10.0.0.1"), MemberInfo(name="node2", status="failed")]
-    await publish_message(settings, "member", MembershipUpdate(members=seen, full=True))
+    await publish_message(settings, "member", MembershipUpdate(members=seen, is_snapshot=True))
     await publish_message(settings, "heartbeat", BEAT)
     await wait_until(client.list_workers)
     await wait_until(client.list_members)
@@ -85,10 +93,22 @@ async def test_autoscaler_pools_are_listed_with_reasons(
 ) -> None:
     assert "No autoscaler has reported" in (await run_cli("workers", "autoscaler")).stdout
     token = AutoscalerStatus(
-        who="e", host="node1", pool="burst", turn="burst", acting=True, lanes=["job"], site="north", minimum=0,
-        maximum=9, wanted=3, running=2, why="the backlog is long", action="started a worker", action_at=NOW,
-        trouble="no room",
-    )  # fmt: skip
+        autoscaler_id="e",
+        host="node1",
+        pool="burst",
+        leader_lock="burst",
+        is_leader=True,
+        task_queues=["job"],
+        site="north",
+        minimum=0,
+        maximum=9,
+        desired=3,
+        running=2,
+        reason="the backlog is long",
+        action="started a worker",
+        action_at=NOW,
+        error="no room",
+    )
     await publish_message(settings, "elastic", token)
     await wait_until(client.list_pools)
     text = (await run_cli("workers", "autoscaler")).stdout

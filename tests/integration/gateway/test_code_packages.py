@@ -36,7 +36,7 @@ def directory(tmp_path: Path) -> Path:
 
 async def address_of(store: Store, digest: str, within_s: int = 600) -> CodePackageAddress:
     row, until_s = await store.read(lambda tx: tx.packages.get_complete(digest)), int(time.time()) + within_s
-    return CodePackageAddress(pieces=len(row.pieces), until_s=until_s, signature=row.sign(until_s))
+    return CodePackageAddress(pieces=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
 
 
 @pytest.mark.parametrize("database", sample(["sqlite", POSTGRESQL], 1))

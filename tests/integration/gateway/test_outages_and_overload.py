@@ -25,7 +25,7 @@ async def test_submit_and_status_work_without_broker(tmp_path: Path) -> None:
         await submitted.cancel()
         health = await client.get_health()
         assert health.broker is False
-        assert "no connection to the broker at 127.0.0.1:1" in health.broker_trouble
+        assert "no connection to the broker at 127.0.0.1:1" in health.broker_error
 
 
 async def test_gateway_returns_503_without_database(tmp_path: Path) -> None:

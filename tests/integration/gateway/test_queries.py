@@ -82,7 +82,7 @@ async def test_number_too_large_for_column_is_rejected(raw: httpx.AsyncClient) -
 
 async def test_long_poll_returns_when_run_changes(client: AsyncClient, settings: Settings, store: Store) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    seen = (await client.get_status(submitted.id)).seen
+    seen = (await client.get_status(submitted.id)).etag
     waiting = asyncio.create_task(client.get_status(submitted.id, wait_s=30, etag=seen))
     await set_run_state(store, submitted.id, "failed")
     await _publish_event(settings, submitted.id)
@@ -102,10 +102,10 @@ async def _publish_event(settings: Settings, run_id: str) -> None:
 
 async def test_long_poll_returns_unchanged_status_on_timeout(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    seen = (await client.get_status(submitted.id)).seen
-    assert (await client.get_status(submitted.id, wait_s=0.1, etag=seen)).seen == seen
+    seen = (await client.get_status(submitted.id)).etag
+    assert (await client.get_status(submitted.id, wait_s=0.1, etag=seen)).etag == seen
     async with asyncio.timeout(1):
-        assert (await client.get_status(submitted.id, wait_s=30, etag="something older")).seen == seen
+        assert (await client.get_status(submitted.id, wait_s=30, etag="something older")).etag == seen
 
 
 async def test_wait_returns_when_run_finishes_or_raises_on_timeout(client: AsyncClient, store: Store) -> None:
@@ -124,17 +124,17 @@ async def test_shutdown_ends_long_polls(settings: Settings) -> None:
     async with AsyncClient(settings.listen_url) as patient:
         async with run_gateway(settings) as client:
             submitted = await client.submit(WORKFLOW, owner="ada")
-            seen = (await patient.get_status(submitted.id)).seen
+            seen = (await patient.get_status(submitted.id)).etag
             waiting = asyncio.create_task(patient.get_status(submitted.id, wait_s=30, etag=seen))
             await client.get_health()
         async with asyncio.timeout(5):
             (result,) = await asyncio.gather(waiting, return_exceptions=True)
-    assert isinstance(result, GatewayUnavailableError) or result.seen == seen
+    assert isinstance(result, GatewayUnavailableError) or result.etag == seen
 
 
 async def test_why_explains_what_run_waits_for(client: AsyncClient) -> None:
     submitted = await client.submit(WORKFLOW, owner="ada")
-    assert "no scheduler has picked it up" in (await client.explain_run(submitted.id)).why
+    assert "no scheduler has picked it up" in (await client.explain_run(submitted.id)).explanation
     with pytest.raises(NotFoundError, match="no tasks yet"):
         await client.explain_task(submitted.id, "plot")
 
@@ -145,7 +145,7 @@ async def test_workers_are_listed_from_heartbeats(client: AsyncClient, settings:
 
     broker = open_broker(settings.broker, name="worker")
     beat = Heartbeat(
-        worker="job-a", boot="b", seq=1, task_kind=TaskKind.JOB, site="local", host="a", slots=4, free=3
+        worker="job-a", instance_id="b", seq=1, task_kind=TaskKind.JOB, site="local", host="a", slots=4, free=3
     )  # fmt: skip
     async with asyncio.timeout(5):
         while not (found := await client.list_workers()):

@@ -35,7 +35,7 @@ async def test_thousand_runs_are_cancelled_in_one_request(client: AsyncClient, s
     assert "there is no run" in reported.pop("0" * 16)
     assert set(reported.values()) == {""}
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 2_000))
-    assert {(command.run, command.what) for command in commands} == {(run, "cancel") for run in runs[1:]}
+    assert {(command.run, command.action) for command in commands} == {(run, "cancel") for run in runs[1:]}
     assert {bool(one.problem) for one in await client.retry_many(runs)} == {True}
 
 
@@ -68,7 +68,7 @@ async def test_cancel_is_stored_as_run_command(client: AsyncClient, store: Store
     submitted = await client.submit(WORKFLOW, owner="ada")
     await submitted.cancel()
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 10))
-    assert [(command.run, command.what) for command in commands] == [(submitted.id, "cancel")]
+    assert [(command.run, command.action) for command in commands] == [(submitted.id, "cancel")]
 
 
 async def test_null_bytes_from_client_do_not_reach_database(
@@ -159,7 +159,7 @@ async def test_run_command_is_validated_and_stored_with_actor_and_reason(client:
         await client.resume(run)
     await client.pause(run, reason="lunch")
     (command,) = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
-    assert (command.what, command.reason, (command.who or "").startswith("token (")) == ("pause", "lunch", True)
+    assert (command.action, command.reason, (command.actor or "").startswith("token (")) == ("pause", "lunch", True)
     await set_run_state(store, run, "succeeded")
     with pytest.raises(ConflictError, match="there is nothing left to pause"):
         await client.pause(run)

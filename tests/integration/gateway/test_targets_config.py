@@ -63,7 +63,7 @@ async def test_target_can_be_paused_and_resumed(client: AsyncClient) -> None:
     with pytest.raises(NotFoundError, match="no target 'hpc'"):
         await client.pause_target("hpc")
     await client.apply_targets(FILE, after=0)
-    assert (await client.pause_target("hpc", reason="new disks", by="ada")).what == "target"
+    assert (await client.pause_target("hpc", reason="new disks", by="ada")).scope == "target"
     assert (await client.get_targets()).paused == {"hpc": "by ada: new disks"}
     await client.resume_target("hpc")
     assert (await client.get_targets()).paused == {}

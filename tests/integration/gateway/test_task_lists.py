@@ -28,7 +28,7 @@ async def run(client: AsyncClient, store: Store) -> RunId:
     row = make_run_row(state="running", tasks=5)
     tasks = [make_task_row(row.id, 0, name="m", state=TaskState.DEFERRED), make_task_row(row.id, 1, name="last")]
     tasks += [make_task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
-    maps = [MapRow(row.id, 0, 1, first=2, size=3, made=3)]
+    maps = [MapRow(row.id, 0, 1, first=2, size=3, created=3)]
     changes = ChangeSet(new_runs=[row], new_tasks=tasks, new_maps=maps, needs=[(row.id, 0, 1, None)])
     await store.transact(lambda tx: tx.write(changes))
     return row.id
@@ -92,7 +92,7 @@ async def test_skipping_approval_validates_output_against_its_fields(
     client: AsyncClient, store: Store, run: RunId, output: Any
 ) -> None:
     spec = '{"fields": {"n": {"type": "integer", "min": 1}}}'
-    query = make_task_row(run, 5, name="ask", kind="approve", section=spec, state=TaskState.DEFERRED)
+    query = make_task_row(run, 5, name="ask", kind="approve", spec=spec, state=TaskState.DEFERRED)
     await store.transact(lambda tx: tx.write(ChangeSet(new_tasks=[query])))
     with pytest.raises(InvalidWorkflowError, match="output"):
         await client.skip(run, "ask", succeeded=True, output=output)

@@ -77,7 +77,7 @@ async def test_grant_for_other_instance_or_claim_starts_nothing() -> None:
         await owner.grant(again)  # This instance has already finished the attempt.
         await owner.answer(grants=[owner.make_grant(claims.claims[0], claims.seq)])
         beat = await owner.next_heartbeat()
-        assert beat.boot == owner.instance_id
+        assert beat.instance_id == owner.instance_id
     assert len(executor.started) == 1
 
 
@@ -126,7 +126,7 @@ async def test_grant_too_late_for_its_lease_does_not_start_attempt() -> None:
         await owner.grant(claims)
         late = await owner.next_report()
         # The worker reports the attempt, so that the scheduler need not wait for the lease to expire.
-        assert (late.n, late.cause, late.begun) == (0, "lost", False)
+        assert (late.n, late.cause, late.started) == (0, "lost", False)
         await dispatch_and_grant(owner, 1)
         await owner.next_report()
     assert [ref.n for ref in executor.started] == [1]

@@ -66,7 +66,7 @@ async def test_batch_is_acknowledged_only_when_all_its_reports_are_confirmed() -
         claims = await owner.next_claims()
         assert [claim.n for claim in claims.claims] == [0, 1, 2]
         await owner.answer(
-            refusals=[
+            rejections=[
                 {"run": owner.run, "n": n, "attempt": 1, "reason": "superseded", "seq": claims.seq} for n in (0, 2)
             ],
             grants=[owner.make_grant(claims.claims[1], claims.seq)],
@@ -161,7 +161,7 @@ async def test_report_of_long_call_waits_for_claim_response() -> None:
         one, two = claims.claims
         await owner.answer(
             grants=[owner.make_grant(one, claims.seq)],
-            refusals=[{"run": two.run, "n": two.n, "attempt": 1, "reason": "superseded", "seq": claims.seq}],
+            rejections=[{"run": two.run, "n": two.n, "attempt": 1, "reason": "superseded", "seq": claims.seq}],
         )
         report = await owner.next_report()
         await owner.send_receipts(report)

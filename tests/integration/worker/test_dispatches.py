@@ -64,9 +64,9 @@ async def test_multi_slot_dispatch_waits_for_and_occupies_its_slots() -> None:
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions = {0: run_forever, 1: run_forever}
     async with WorkerHarness(owner, executor, SITE, slots=4):
-        await dispatch_and_grant(owner, 0, weight=3)
+        await dispatch_and_grant(owner, 0, slots=3)
         assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).free == 1
-        await owner.send_dispatches(owner.make_dispatch(1, weight=9))
+        await owner.send_dispatches(owner.make_dispatch(1, slots=9))
         await asyncio.sleep(1)
         assert owner.has_no_message(ClaimBatch)
 
@@ -76,10 +76,10 @@ async def test_multi_slot_dispatch_is_rarely_requeued_and_claimed_once_it_fits()
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE, slots=4) as instance:
-        ones = await dispatch_and_grant(owner, 0, weight=3)
+        ones = await dispatch_and_grant(owner, 0, slots=3)
         await executor.wait_until(lambda: bool(executor.started))
         returns = counted_returns(instance)
-        await owner.send_dispatches(owner.make_dispatch(1, weight=4))
+        await owner.send_dispatches(owner.make_dispatch(1, slots=4))
         await asyncio.sleep(22)
         assert 1 <= len(returns) <= 5
         await owner.stop(ones.claims[0], "not yours")
@@ -93,8 +93,8 @@ async def test_small_dispatch_is_claimed_once_other_worker_takes_large_one() -> 
     owner, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
     async with WorkerHarness(owner, executor, SITE, slots=4):
-        await dispatch_and_grant(owner, 0, weight=3)
-        await owner.send_dispatches(owner.make_dispatch(1, weight=4))
+        await dispatch_and_grant(owner, 0, slots=3)
+        await owner.send_dispatches(owner.make_dispatch(1, slots=4))
         await owner.send_dispatches(owner.make_dispatch(2))
         await asyncio.sleep(1)
         other = await owner.broker.subscribe([topology.get_dispatch_queue("job")], prefetch=10)

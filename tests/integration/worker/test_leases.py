@@ -53,9 +53,9 @@ async def test_heartbeats_and_report_include_progress() -> None:
     async with WorkerHarness(owner, executor, SITE):
         await dispatch_and_grant(owner)
         beat = await owner.next_heartbeat(lambda beat: any(held.progress for held in beat.attempts))
-        assert beat.attempts[0].progress == ProgressReport(share=0.5, words="half")
+        assert beat.attempts[0].progress == ProgressReport(fraction=0.5, message="half")
         over.set()
-        assert (await owner.next_report()).progress == ProgressReport(share=0.5, words="half")
+        assert (await owner.next_report()).progress == ProgressReport(fraction=0.5, message="half")
 
 
 def _extended(executor: ScriptedExecutor, until_s: float) -> bool:
@@ -134,4 +134,4 @@ async def test_heartbeat_request_is_answered_immediately() -> None:
         beat = await owner.next_heartbeat()
         assert now_s() == asked_s
         assert (beat.worker, beat.state, beat.slots, beat.free, beat.load) == ("w1", "up", 2, 2, 0.5)
-    assert (await owner.next_heartbeat(lambda beat: beat.state == "leaving")).boot == beat.boot
+    assert (await owner.next_heartbeat(lambda beat: beat.state == "leaving")).instance_id == beat.instance_id

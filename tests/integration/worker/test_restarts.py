@@ -40,12 +40,12 @@ async def test_restarted_worker_resends_spool_with_old_instance_id() -> None:
     async with WorkerHarness(owner, executor, SITE, spool=spool) as second:
         again = await owner.next_reports()
         assert again == first
-        assert again.boot != second.service.identity.instance_id
+        assert again.instance_id != second.service.identity.instance_id
         assert (await owner.next_heartbeat(lambda beat: bool(beat.attempts))).attempts[0].token == first.reports[
             0
         ].token
         # A receipt for the earlier instance is accepted too.
-        await owner.send_receipts(first.reports[0], instance_id=first.boot)
+        await owner.send_receipts(first.reports[0], instance_id=first.instance_id)
         await executor.wait_until(lambda: executor.forgotten == [first.reports[0].ref])
     assert not spool.entries
     assert len(executor.started) == 1
@@ -72,7 +72,7 @@ async def test_restarted_worker_recovers_attempts_of_previous_instance() -> None
         await asyncio.sleep(20)  # Longer than both the old lease and the time allowed for reattaching.
         gate.set()
         reports = await owner.next_reports()
-        assert (reports.boot, reports.reports[0].token, reports.reports[0].output) == ("old", token, "joined")
+        assert (reports.instance_id, reports.reports[0].token, reports.reports[0].output) == ("old", token, "joined")
 
 
 @virtual_time

@@ -28,7 +28,7 @@ def beat(worker: str, *, held: int = 0, **fields: Any) -> Heartbeat:
 
 
 def make_demand(scheduler: str = "s1", **task_queues: QueueDemand) -> SchedulerDemand:
-    return SchedulerDemand(scheduler=scheduler, lanes=task_queues)
+    return SchedulerDemand(scheduler=scheduler, task_queues=task_queues)
 
 
 def crew(*working: str, leaving: tuple[str, ...] = ()) -> PoolMembers:

@@ -66,7 +66,7 @@ class PoolTestbed:
 
     @property
     def error(self) -> str:
-        return self.controller.build_report("who").trouble
+        return self.controller.build_report("who").error
 
 
 @pytest.fixture

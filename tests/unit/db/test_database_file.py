@@ -64,7 +64,7 @@ async def test_invalid_utf8_raises_once_and_is_then_read_with_replacement(store:
         other.execute("UPDATE schedulers SET life = CAST(x'6cff' AS TEXT)")
     with pytest.raises(StoreUnavailableError, match="Could not decode"):
         await store.read(lambda tx: tx.schedulers.list_all())
-    assert [row.life for row in await store.read(lambda tx: tx.schedulers.list_all())] == ["l\ufffd"]
+    assert [row.instance_id for row in await store.read(lambda tx: tx.schedulers.list_all())] == ["l\ufffd"]
 
 
 @pytest.mark.parametrize("content", [b"hello, I am no database at all\n" * 200, None])

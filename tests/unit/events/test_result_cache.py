@@ -19,7 +19,7 @@ def submit_cached(events_harness: EventsHarness, n: int = 0, **more: Any) -> str
 
 def counts(events_harness: EventsHarness) -> tuple[int, int, int]:
     stats = events_harness.client.get_cache_stats()
-    assert stats.asked == stats.returned + stats.waited + stats.executed
+    assert stats.lookups == stats.returned + stats.waited + stats.executed
     return stats.returned, stats.waited, stats.executed
 
 
@@ -168,7 +168,7 @@ def test_invalidation_drops_only_matching_entries(events_harness: EventsHarness,
     events_harness.client.announce_many([{"dataset": "d"}, {"dataset": "e"}])
     events_harness.finish_attempts(submit_cached(events_harness, awaits={"dataset": "d"}))
     events_harness.advance_and_settle(seconds=10)
-    assert events_harness.client.invalidate_cache(**which).number == dropped
+    assert events_harness.client.invalidate_cache(**which).count == dropped
     assert len(events_harness.list_in_flight(submit_cached(events_harness, awaits={"dataset": "d"}))) == dropped
 
 

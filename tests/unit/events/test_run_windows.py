@@ -94,10 +94,10 @@ def test_archived_run_counts_with_its_final_state(
     events_harness.advance_to("12:30")
     events_harness.finish_attempts(**({"cause": cause} if cause else {}))
     events_harness.advance_to("13:00")
-    (fire,) = events_harness.client.list_occurrences("up").fires
+    (fire,) = events_harness.client.list_occurrences("up").occurrences
     events_harness.archive(fire.run)
     assert events_harness.get_task(waiter(events_harness, "HOUR-1", skipped=skipped)).state == state
-    assert events_harness.client.list_occurrences("up").fires[0].run_state == end
+    assert events_harness.client.list_occurrences("up").occurrences[0].run_state == end
 
 
 def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harness: EventsHarness) -> None:

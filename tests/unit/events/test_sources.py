@@ -61,7 +61,7 @@ def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarne
     events_harness.advance_and_settle(days=40)
     events_harness.deploy_workflow("w", params={"n": 0})
     for number in (3, 1):
-        assert events_harness.client.replay_deliveries("source", "s").number == number
+        assert events_harness.client.replay_deliveries("source", "s").count == number
         events_harness.advance_and_settle()
     assert events_harness.client.list_consumers("source")[0].counts == {"taken": 1, "double": 1, "dead": 1}
     assert [run.params for run in events_harness.list_runs_of("w")] == ['{"n":1}']

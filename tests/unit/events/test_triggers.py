@@ -241,7 +241,7 @@ def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(eve
     assert (
         taken(events_harness),
         outcomes(events_harness),
-        events_harness.client.get_dataset("a").newest[0].taken_by,
+        events_harness.client.get_dataset("a").newest[0].consumed_by,
     ) == (["a/1"], [], events_harness.list_runs())
 
 

@@ -94,7 +94,7 @@ def test_file_counts_once_stable_and_waiting_tasks_share_sensor_checks(events_ha
     runs = [events_harness.start_run({"a": call(awaits={"file": "/f", "every": 10, "stable": 15})}) for _ in range(2)]
     for state, mark in [("absent", ""), ("there", "1"), ("there", "2"), ("down", ""), ("there", "2")]:
         assert not events_harness.dispatches
-        assert len(events_harness.answer_sensor_checks(state, mark=mark)) == 1
+        assert len(events_harness.answer_sensor_checks(state, fingerprint=mark)) == 1
         events_harness.advance_and_settle(seconds=10)
     assert {one.run for one in events_harness.dispatches} == {*runs}
 
@@ -126,7 +126,7 @@ def test_first_answer_completes_deferred_task(events_harness: EventsHarness, is_
         assert (events_harness.get_task(run).state, events_harness.list_in_flight()) == ("deferred", [])
     with pytest.raises(InvalidRequestError, match="404"):
         events_harness.client.complete(token[:-8] + "0" * 8)
-    assert [events_harness.client.complete(token, n).fate for n in (1, 2)] == ["taken", "double"]
+    assert [events_harness.client.complete(token, n).result for n in (1, 2)] == ["taken", "double"]
     events_harness.finish_attempts(output={"deferred": True})
     assert (events_harness.get_task(run).output, events_harness.client.get_dataset("a/1").versions) == ("1", 1)
 
@@ -137,7 +137,7 @@ def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harne
     events_harness.advance_and_settle(hours=1)
     events_harness.advance_and_settle(seconds=30)
     events_harness.finish_attempts(output={"deferred": True})
-    assert (events_harness.client.complete(token).fate, events_harness.list_stale_reasons(run)) == (
+    assert (events_harness.client.complete(token).result, events_harness.list_stale_reasons(run)) == (
         "late",
         ["the callback arrived too late"],
     )
@@ -150,11 +150,11 @@ def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harne
 def test_external_job_is_killed_repeatedly_until_confirmed_gone(events_harness: EventsHarness, state: str) -> None:
     run = events_harness.start_run({"a": {"external": {"name": "demo"}, "timeout": "1h"}})
     events_harness.finish_attempts(output={"deferred": True, "id": "j7", "job": {}})
-    assert events_harness.answer_sensor_checks("running")[0].what == "job"
+    assert events_harness.answer_sensor_checks("running")[0].type == "job"
     events_harness.send_command(run, "cancel") if state == "cancelled" else events_harness.advance_and_settle(hours=1)
     for seen in ("running", "down", "absent"):
         assert events_harness.get_task(run).state == "deferred"
-        assert [(one.what, one.at) for one in events_harness.answer_sensor_checks(seen)] == [("end", "j7")]
+        assert [(one.type, one.location) for one in events_harness.answer_sensor_checks(seen)] == [("end", "j7")]
         events_harness.advance_and_settle(seconds=2)
     assert events_harness.get_run(run).state == state
 
@@ -252,7 +252,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     for n in range(12):
         if n == 5:
             run = events_harness.start_run({"a": job()})
-        beat(words="refused", down=True)
+        beat(message="refused", is_target_down=True)
     assert "blocked: target:here down since" in events_harness.explain(run)
     events_harness.deliver(worker.report(grant)) if by_report else beat()
     events_harness.advance_and_settle()

@@ -20,14 +20,14 @@ def make_status(**fields: Any) -> AutoscalerStatus:
 def test_report_from_standby_autoscaler_is_not_listed() -> None:
     pools = PoolRegistry()
     pools.record_report(make_status(), NOW)
-    pools.record_report(make_status(who="b", acting=False, wanted=4), NOW)
-    assert [pool.wanted for pool in pools.list(NOW)] == [2]
+    pools.record_report(make_status(autoscaler_id="b", is_leader=False, desired=4), NOW)
+    assert [pool.desired for pool in pools.list(NOW)] == [2]
 
 
 def test_same_pool_name_on_two_hosts_is_listed_twice() -> None:
     pools = PoolRegistry()
     pools.record_report(make_status(), NOW)
-    pools.record_report(make_status(host="i", turn="jobs.i"), NOW)
+    pools.record_report(make_status(host="i", leader_lock="jobs.i"), NOW)
     assert [(pool.name, pool.host) for pool in pools.list(NOW)] == [("jobs", "h"), ("jobs", "i")]
 
 

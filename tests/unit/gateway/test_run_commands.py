@@ -57,7 +57,7 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
         change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), TOKEN_HOLDER, gateway),
     )
     assert {type(one) for one in reported} == {ConflictError}
-    problems = [one.problem for one in status(harness, run).interventions]
+    problems = [one.problem for one in status(harness, run).audit_log]
     assert [*map(str, reported)] == [f"run {run} was not changed: {problem}" for problem in problems]
 
 
@@ -70,7 +70,7 @@ async def test_identical_concurrent_commands_get_separate_results(
     )
     assert (first.pending, first.unfinished) == ("", 1)
     assert str(second).endswith("b is skipped")
-    assert [one.ticket == first.ticket for one in status(harness, run).interventions] == [True, False]
+    assert [one.ticket == first.ticket for one in status(harness, run).audit_log] == [True, False]
 
 
 @pytest.mark.parametrize("what", ["retry", "rerun", "skip"])
@@ -93,7 +93,7 @@ async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
     assert "stored but has not been processed yet: the scheduler is still busy" in answer.pending
     assert (answer.state, answer.is_finished, status(harness, run).is_finished) == ("failed", False, False)
     harness.advance(seconds=1)
-    assert (status(harness, run).state, status(harness, run).goes_on) == ("running", False)
+    assert (status(harness, run).state, status(harness, run).resume_pending) == ("running", False)
 
 
 async def test_command_returns_pending_immediately_if_run_has_no_scheduler(
@@ -123,6 +123,6 @@ async def test_change_records_previous_values_and_claimed_name(
     run = submit_run(harness, CHAIN)
     request = ChangeRunRequest(task="b", fields={"timeout": "2h", "priority": 9}, name="root")
     await answers(harness, change(run, request, TOKEN_HOLDER, gateway))
-    (done,) = status(harness, run).interventions
-    assert (done.who, done.problem) == ("token (claims to be 'root')", None)
+    (done,) = status(harness, run).audit_log
+    assert (done.actor, done.problem) == ("token (claims to be 'root')", None)
     assert done.detail["was"]["fields"] == {"timeout": "1h", "priority": None}

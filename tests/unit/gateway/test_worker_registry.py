@@ -65,7 +65,7 @@ def test_older_heartbeat_of_same_instance_is_ignored() -> None:
     roll.record_heartbeat(beat(), NOW)
     roll.record_heartbeat(beat(seq=4, free=0), NOW)
     assert roll.list_workers(NOW)[0].free == 3
-    roll.record_heartbeat(beat(boot="b2", seq=1, free=1), NOW)
+    roll.record_heartbeat(beat(instance_id="b2", seq=1, free=1), NOW)
     assert roll.list_workers(NOW)[0].free == 1
 
 
@@ -103,41 +103,44 @@ def tag_of(instance_id: str = "b1", digest: str = HAS.digest) -> str:
 def test_worker_shows_member_status_and_time_of_last_change() -> None:
     roll = WorkerDirectory()
     roll.record_heartbeat(beat(member="hare-1"), NOW)
-    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
+    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], is_snapshot=True), NOW)
     (alive,) = roll.list_workers(NOW)
     assert (alive.gossip, alive.gossip_since) == ("alive", NOW)
     assert alive.tag is not None
     assert (alive.tag.free, alive.tag.load) == (2, 0.7)
     later = NOW + timedelta(seconds=7)
     roll.record_members(MembershipUpdate(members=[seen("failed")]), later)
-    roll.record_members(MembershipUpdate(members=[seen("failed")], full=True), later + timedelta(seconds=9))
+    roll.record_members(MembershipUpdate(members=[seen("failed")], is_snapshot=True), later + timedelta(seconds=9))
     (failed,) = roll.list_workers(later)
     assert (failed.gossip, failed.gossip_since, failed.state) == ("failed", later, "up")
 
 
 def test_tag_of_previous_worker_instance_is_ignored() -> None:
     roll = WorkerDirectory()
-    roll.record_heartbeat(beat(member="hare-1", boot="b2"), NOW)
+    roll.record_heartbeat(beat(member="hare-1", instance_id="b2"), NOW)
     roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(instance_id="b1")})]), NOW)
     assert roll.list_workers(NOW)[0].tag is None
 
 
 def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:
     roll = WorkerDirectory()
-    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], full=True), NOW)
+    roll.record_members(MembershipUpdate(members=[seen(**{"w:job-a": tag_of()})], is_snapshot=True), NOW)
     roll.record_members(MembershipUpdate(members=[seen("failed")]), NOW)
     (member,) = roll.list_members(NOW + timedelta(hours=23))
     assert (member.status, member.workers) == ("failed", ["job-a"])
     assert roll.list_members(NOW + timedelta(hours=25)) == []
-    roll.record_members(MembershipUpdate(members=[], full=True), NOW)
+    roll.record_members(MembershipUpdate(members=[], is_snapshot=True), NOW)
     assert roll.list_members(NOW) == []
 
 
 def test_query_only_member_is_flagged() -> None:
     roll = WorkerDirectory()
     seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"asks": "1"})]
-    roll.record_members(MembershipUpdate(members=seen, full=True), NOW)
-    assert [(member.name, member.asks) for member in roll.list_members(NOW)] == [("a", False), ("find-b", True)]
+    roll.record_members(MembershipUpdate(members=seen, is_snapshot=True), NOW)
+    assert [(member.name, member.is_query_only) for member in roll.list_members(NOW)] == [
+        ("a", False),
+        ("find-b", True),
+    ]
 
 
 def test_attributes_are_requested_if_unknown_or_changed() -> None:
@@ -149,7 +152,7 @@ def test_attributes_are_requested_if_unknown_or_changed() -> None:
     roll.record_heartbeat(beat(digest=HAS.digest, attributes=HAS, seq=6), NOW)
     assert roll.take_workers_to_describe(NOW + 2 * DESCRIBE_RETRY_AFTER) == []
     assert roll.list_workers(NOW)[0].attributes == HAS
-    roll.record_heartbeat(beat(digest="other", boot="b2"), NOW)
+    roll.record_heartbeat(beat(digest="other", instance_id="b2"), NOW)
     assert roll.take_workers_to_describe(NOW + 3 * DESCRIBE_RETRY_AFTER) == ["job-a"]
 
 

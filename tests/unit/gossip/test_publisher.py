@@ -143,7 +143,7 @@ def names(message: MembershipUpdate) -> dict[str, str]:
 async def test_snapshot_is_published_as_full_update(world):
     world.emit_change(A, B, full=True)
     message = await world.next_message()
-    assert message.full
+    assert message.is_snapshot
     assert [member.model_dump() for member in message.members] == [
         {"name": "a", "status": "alive", "address": "10.0.0.1:7946", "tags": {}},
         {"name": "b", "status": "alive", "address": "10.0.0.2:7946", "tags": {"free": "1"}},
@@ -155,7 +155,7 @@ async def test_change_is_published_immediately_with_only_changed_member(world):
     await world.next_message()
     world.emit_change(B_FAILED)
     message = await world.next_message()
-    assert not message.full
+    assert not message.is_snapshot
     assert names(message) == {"b": "failed"}
 
 
@@ -181,7 +181,7 @@ async def test_heartbeat_request_is_answered_with_snapshot(world):
     await world.next_message()
     await world.call()
     message = await world.next_message()
-    assert message.full
+    assert message.is_snapshot
     assert names(message) == {"a": "alive", "b": "failed"}
 
 
@@ -241,7 +241,7 @@ async def test_broker_outage_is_logged_once_and_followed_by_snapshot():
             world.broker.refuse_publishing = 3
             world.emit_change(B_FAILED)
             message = await world.next_message()
-            assert message.full
+            assert message.is_snapshot
             assert names(message) == {"a": "alive", "b": "failed"}
             world.emit_change(B)
             await world.next_message()  # By now, the broker's recovery has been logged.
@@ -287,7 +287,7 @@ async def test_broker_unavailable_at_startup_is_retried():
         await world.next_message()
         await wait_until(lambda: world.broker.node.route(CONTROL_EXCHANGE, "rollcall"))
         await world.call()
-        assert (await world.next_message()).full
+        assert (await world.next_message()).is_snapshot
 
 
 async def test_changes_are_coalesced_while_broker_is_slow():
@@ -318,5 +318,5 @@ def test_oversized_snapshot_is_split_into_partial_updates():
     read = [decode(MembershipUpdate.KIND, body, MembershipUpdate) for body in bodies]
     assert len(bodies) > 1
     assert max(map(len, bodies)) <= MAX_BODY_BYTES
-    assert not any(message.full for message in read)
+    assert not any(message.is_snapshot for message in read)
     assert [seen.name for message in read for seen in message.members] == [m.name for m in members]

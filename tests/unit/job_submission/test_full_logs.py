@@ -31,8 +31,8 @@ def everything(logs: FullLogStore, ref=REF) -> list[tuple[str, str]]:
     found, start = [], 0
     while start is not None:
         page = logs.read_page(ref, start)
-        assert sum(len(piece.text) for piece in page.pieces) <= 128 * 1024
-        found += [(piece.stream, piece.text) for piece in page.pieces]
+        assert sum(len(piece.text) for piece in page.chunks) <= 128 * 1024
+        found += [(piece.stream, piece.text) for piece in page.chunks]
         start = page.next
     return found
 
@@ -72,7 +72,7 @@ def test_invalid_offset_returns_no_data(tmp_path, start):
     logs = FullLogStore(tmp_path / "printed", lambda: MINUTE)
     logs.save(REF, FakeOutputReader(OutputChunk("stdout", b"x" * 10)), SecretRedactor([]))
     page = logs.read_page(REF, start)
-    assert page is None or (page.pieces, page.next) == ([], None)
+    assert page is None or (page.chunks, page.next) == ([], None)
 
 
 def test_expired_logs_and_oldest_logs_over_size_limit_are_deleted(tmp_path, monkeypatch):

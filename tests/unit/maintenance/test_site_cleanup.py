@@ -33,8 +33,8 @@ class Store:
     def __init__(self) -> None:
         self.ends = {
             RUNNING: RunCompletion(run=RUNNING),
-            SUCCEEDED: RunCompletion(run=SUCCEEDED, over_s=9 * DAY),
-            FAILED: RunCompletion(run=FAILED, over_s=9 * DAY, retriable=True),
+            SUCCEEDED: RunCompletion(run=SUCCEEDED, finished_ago_s=9 * DAY),
+            FAILED: RunCompletion(run=FAILED, finished_ago_s=9 * DAY, retriable=True),
         }
 
     def get_run_ends(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletion]:
@@ -199,7 +199,7 @@ def test_environment_is_kept_while_active_run_uses_it(site: SiteLayout) -> None:
     directory = environment(site, SUCCEEDED, RUNNING)
     store = Store()
     assert scan_environments(site, store)[1].idle_s is None
-    store.ends[RUNNING] = RunCompletion(run=RUNNING, over_s=2 * DAY)
+    store.ends[RUNNING] = RunCompletion(run=RUNNING, finished_ago_s=2 * DAY)
     cleaning, found = scan_environments(site, store)
     assert found.idle_s == 2 * DAY
     cleaning.remove(select_removals([found], ALL, 0))
@@ -230,7 +230,7 @@ def test_redundant_usage_markers_are_removed(site: SiteLayout) -> None:
     last = RunId("t" * 16)
     directory = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)
     store = Store()
-    store.ends[last] = RunCompletion(run=last, over_s=DAY)
+    store.ends[last] = RunCompletion(run=last, finished_ago_s=DAY)
     cleaning, _ = scan_environments(site, store)
     cleaning.remove([])
     assert names(directory.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}

@@ -265,13 +265,13 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
     rows[0].project = "flora"
     claimed, direct = harness.transact(write)
     tokens = [
-        harness.config.keys.claims.direct_token(row.attempt_ref, task_queues.get_queue_app(row.lane) or "")
+        harness.config.keys.claims.direct_token(row.attempt_ref, task_queues.get_queue_app(row.task_queue) or "")
         for row in rows
     ]
     expected = [
         Dispatch(
             run=row.run, n=row.n, attempt=1, task_name=row.name, workflow="w", task_kind=row.kind,
-            body=json.loads(row.section), priority=row.priority, weight=row.weight,
+            body=json.loads(row.spec), priority=row.priority, slots=row.slots,
             timeout_s=90.0 if row.name == "full" else None, lease_s=120.0 if row.name == "full" else 30.0,
             on_lost="hold" if row.name == "full" else "retry", project=row.project,
         )
@@ -282,8 +282,8 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
         "to": "job", "expires_at": harness.now + harness.config.dispatch_timeout, "kid": harness.config.keys.signer.kid,
         "issued_at": harness.now, "home": home,
     }  # fmt: skip
-    assert claimed == DispatchBatch(**envelope, orders=expected, claim=True)
+    assert claimed == DispatchBatch(**envelope, dispatches=expected, claim=True)
     proved = [one.model_copy(update={"token": token}) for one, token in zip(expected, tokens, strict=True)]
-    assert direct == DispatchBatch(**envelope, orders=proved, claim=False)
+    assert direct == DispatchBatch(**envelope, dispatches=proved, claim=False)
     assert decode("orders/1", encode(direct), DispatchBatch) == direct
     assert isinstance(claimed.issued_at, datetime)

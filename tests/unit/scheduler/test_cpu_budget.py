@@ -67,7 +67,7 @@ class Harness(EventsHarness):
         granted, self.worker.grants = self.worker.grants, []
         reports: list[Any] = [self.worker.report(one) for one in (*granted, *dispatches) if one.token]
         reports += [self.worker.claim(dispatch) for dispatch in dispatches if not dispatch.token]
-        self.deliver(self.worker.heartbeat(), WakeupMessage(shards=[*self.epochs], dispatch=True), *reports)
+        self.deliver(self.worker.heartbeat(), WakeupMessage(shards=[*self.epochs], event_processor=True), *reports)
         run_sync(self.event_processor.step())
 
     def cpu_until_end(self, run: RunId) -> float:

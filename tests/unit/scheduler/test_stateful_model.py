@@ -132,7 +132,7 @@ class SchedulerMachine(RuleBasedStateMachine):
     @rule(who=PICK, status=st.sampled_from(["failed", "alive", "left"]), full=st.booleans())
     def gossip(self, who: int, status: Any, full: bool) -> None:
         name = self.crew[who % len(self.crew)].name
-        self.send(MembershipUpdate(members=[MemberInfo(name=name, status=status)], full=full))
+        self.send(MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full))
 
     @rule(seconds=st.sampled_from([0.5, 5, 20, 40, 70, 700]))
     def let_time_pass(self, seconds: float) -> None:
@@ -226,7 +226,7 @@ class SchedulerMachine(RuleBasedStateMachine):
         """Have well-behaved workers complete all remaining work, and assert that every run finishes."""
         harness = self.harness
         harness.crash()
-        harness.deliver(MembershipUpdate(members=[], full=True))
+        harness.deliver(MembershipUpdate(members=[], is_snapshot=True))
         honest = {kind: FakeWorker(f"honest-{kind}", kind, slots=50) for kind in (TaskKind.CALL, TaskKind.JOB)}
         other = FakeWorker("honest-other", TaskKind.JOB, slots=50, site="other")
         for _ in range(60):
@@ -236,11 +236,13 @@ class SchedulerMachine(RuleBasedStateMachine):
                 if row.attempt == 0:
                     continue
                 part = AttemptModel(run=row.run, n=row.n, attempt=row.attempt)
-                if row.boot is not None:  # The worker that holds the attempt reports success.
-                    token = harness.config.keys.claims.token(row.attempt_ref, row.worker, row.boot)
+                if row.instance_id is not None:  # The worker that holds the attempt reports success.
+                    token = harness.config.keys.claims.token(row.attempt_ref, row.worker, row.instance_id)
                     grant = ClaimGrant(**dict(part), token=token, seq=0)
                     harness.deliver(
-                        FakeWorker(row.worker, TaskKind(row.kind), instance_id=row.boot).report(grant, output={"x": 1})
+                        FakeWorker(row.worker, TaskKind(row.kind), instance_id=row.instance_id).report(
+                            grant, output={"x": 1}
+                        )
                     )
                 elif row.state is TaskState.DISPATCHED:
                     harness.deliver(

@@ -102,16 +102,18 @@ async def test_disconnected_worker_loses_lease_before_standby_takes_over(tmp_pat
 
 
 async def test_new_active_worker_inherits_tokens_of_previous_instances(tmp_path: Path) -> None:
-    instances = [EndedInstance(run=REF.run, n=n, attempt=1, boot=InstanceId(f"b{n}"), token="a" * 32) for n in range(2)]
+    instances = [
+        EndedInstance(run=REF.run, n=n, attempt=1, instance_id=InstanceId(f"b{n}"), token="a" * 32) for n in range(2)
+    ]
     for instance in instances:
         one = make_failover(FailoverLeaseDirectory(tmp_path / "hpc"))
         async with one.hold_active_role():
-            await one.create_spool(tmp_path / "lost disk" / instance.boot).save_instance(instance)
+            await one.create_spool(tmp_path / "lost disk" / instance.instance_id).save_instance(instance)
     last = make_failover(FailoverLeaseDirectory(tmp_path / "hpc"))
     async with last.hold_active_role():
         spool = last.create_spool(tmp_path / "new disk")
         assert await spool.list_instances() == instances
-        await spool.delete_instances([instance.boot for instance in instances])
+        await spool.delete_instances([instance.instance_id for instance in instances])
         assert await spool.list_instances() == []
 
 
@@ -125,7 +127,7 @@ async def test_exited_process_on_same_host_is_detected(tmp_path: Path) -> None:
         assert text.has_exited
         assert not one._record.has_exited
         # The state of a process in another PID namespace is unknown.
-        assert not text.model_copy(update={"pids": 1}).has_exited
+        assert not text.model_copy(update={"pid_namespace": 1}).has_exited
 
 
 async def test_active_worker_keeps_heartbeating_on_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

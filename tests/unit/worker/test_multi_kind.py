@@ -59,11 +59,11 @@ class Worker:
         task_queues = {
             task_queue: QueueDemand(in_flight=0, ready=number, queued=number) for task_queue, number in wanted.items()
         }
-        self.several.record_demand(SchedulerDemand(scheduler="s", lanes=task_queues))
+        self.several.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
 
     def begin(self, task_queue: str, weight: int = 1) -> Dispatch:
         self._n += 1
-        dispatch = self._owner.make_dispatch(self._n, kind=TaskKind.JOB, weight=weight)
+        dispatch = self._owner.make_dispatch(self._n, kind=TaskKind.JOB, slots=weight)
         self.members[task_queue].slots.acquire(dispatch)
         return dispatch
 
@@ -134,7 +134,7 @@ def test_expired_demand_moves_no_slots(worker: Worker) -> None:
 
 def test_demand_pinned_to_another_site_moves_no_slots(worker: Worker) -> None:
     task_queues = {"job": QueueDemand(in_flight=0, ready=50, queued=50, sites={"there": 50})}
-    worker.several.record_demand(SchedulerDemand(scheduler="s", lanes=task_queues))
+    worker.several.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
     worker.several.rebalance()
     assert worker.counts["job"] == 3
 
@@ -172,7 +172,7 @@ def test_random_operations_never_lose_or_duplicate_slots(worker: Worker) -> None
         worker.several.rebalance()
         assert sum(worker.counts.values()) == BUDGET
         taken = {
-            task_queue: sum(dispatch.weight for at, dispatch in running if at == task_queue)
+            task_queue: sum(dispatch.slots for at, dispatch in running if at == task_queue)
             for task_queue in QUEUE_BOUNDS
         }
         for task_queue, member in worker.members.items():

@@ -26,7 +26,7 @@ from warrener.worker.results import (
 def travelled(ending: AttemptResult) -> Any:
     """Encode and decode a result, and return the report that the scheduler would receive."""
     report = ending.to_report(FakeScheduler().make_dispatch().ref, "0" * 32)
-    raw = encode(ReportBatch(worker="w1", boot="b", reports=[report]))  # type: ignore[arg-type]
+    raw = encode(ReportBatch(worker="w1", instance_id="b", reports=[report]))  # type: ignore[arg-type]
     assert len(raw) <= ending.size_bytes + 200
     return decode(ReportBatch.KIND, raw, ReportBatch).reports[0]
 
@@ -131,10 +131,10 @@ def test_failure_message_starts_with_exception_and_its_cause() -> None:
 
 def test_report_includes_resource_usage_and_progress() -> None:
     request = RequestedResources(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
-    used = ResourceUsage(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, asked=request)
-    progress = ProgressReport(share=1 / 3, words="\U0001f407" * 100, left_s=1 / 3)
+    used = ResourceUsage(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, requested=request)
+    progress = ProgressReport(fraction=1 / 3, message="\U0001f407" * 100, remaining_s=1 / 3)
     report = travelled(add_usage(build_success(None, 1.0), used, progress))
-    assert (report.used, report.progress) == (used, progress)
+    assert (report.usage, report.progress) == (used, progress)
 
 
 @pytest.mark.parametrize(("code", "reported"), [(-9, -9), (2**40, None), ("1", None)])

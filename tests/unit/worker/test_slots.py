@@ -34,7 +34,7 @@ def test_pool_has_capacity_while_slots_exceed_waiting_dispatches() -> None:
 def test_waiting_multi_slot_dispatch_uses_up_capacity() -> None:
     slots, owner = SlotPool(4), FakeScheduler()
     offer(slots, owner, range(2))
-    offer(slots, owner, range(2, 3), weight=3)
+    offer(slots, owner, range(2, 3), slots=3)
     assert slots.take_next(lambda _: False) is not None
     assert slots.take_next(lambda _: False) is not None
     assert slots.take_next(lambda _: False) is None

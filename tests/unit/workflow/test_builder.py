@@ -128,7 +128,7 @@ def test_any_path_into_output_resolves_to_its_value(steps):
     for step in reversed(steps):
         value = {step: value} if isinstance(step, str) else [None] * step + [value]
     flow.call("x.y", it=reference, name="b")
-    spec = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[1].section
+    spec = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks[1].spec
     assert resolve_spec(spec, {"a": {"output": value}}, eval_budget=EvaluationBudget())["args"] == {"it": "found"}
 
 
@@ -202,7 +202,7 @@ def test_attempt_number_can_be_referenced():
     flow = Workflow("w")
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
     (task,) = flow.parse().plan({}, run=RunContext("0123456789abcdef", "ana")).tasks
-    assert resolve_spec(task.section, {}, attempt=2, eval_budget=EvaluationBudget())["argv"] == [
+    assert resolve_spec(task.spec, {}, attempt=2, eval_budget=EvaluationBudget())["argv"] == [
         "solve",
         "2",
         "solve-2.log",
@@ -219,7 +219,7 @@ def test_job_application_built_in_python_matches_yaml() -> None:
     }
     flow.task("t", job=job)
     assert load_workflow(flow.to_yaml()).definition == flow.parse().definition
-    assert flow.parse().task_templates[0].section["application"] == "gromacs"
+    assert flow.parse().task_templates[0].spec["application"] == "gromacs"
 
 
 def test_every_yaml_field_is_available_in_python() -> None:

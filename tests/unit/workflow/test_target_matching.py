@@ -66,13 +66,13 @@ def test_application_is_resolved_to_its_command_on_target():
 @pytest.mark.parametrize("target", [{}, {"target": "here"}])
 def test_application_can_be_defined_for_default_target(target):
     task = planned({"application": "gromacs", **target})
-    assert task.section["argv"] == ["/opt/gmx", "-q"]
+    assert task.spec["argv"] == ["/opt/gmx", "-q"]
     assert task.task_queue == "job"
 
 
 def test_target_defaults_fill_unset_resources():
     task = planned({"argv": ["a"], "target": "hpc", "resources": {"cpus": 4}})
-    assert task.section["resources"] == {"cpus": 4, "memory": 2 * GIB}
+    assert task.spec["resources"] == {"cpus": 4, "memory": 2 * GIB}
     assert parse_policy(task.policy_json).timeout_s == 3600
     assert task.policy == parse_policy(task.policy_json)
 
@@ -164,7 +164,7 @@ def test_applications_and_options_are_rejected_without_targets_file():
 
 def test_resource_limit_applies_to_parameter_values():
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "{{ params.memory }}"}}
-    assert planned(job, given={"memory": "4GiB"}).section["resources"]["memory"] == 4 * GIB
+    assert planned(job, given={"memory": "4GiB"}).spec["resources"]["memory"] == 4 * GIB
     (description,) = refusals(job, given={"memory": "1TiB"})
     assert description.startswith("tasks.t.job.resources.memory: 1 TiB is more")
 
@@ -293,7 +293,7 @@ def test_parallel_job_that_target_cannot_run_is_rejected(job, description):
 @pytest.mark.parametrize("described", [PARALLEL, EMPTY_TARGETS_CONFIG])
 def test_parallel_job_is_accepted_within_limits_or_without_targets_file(described):
     job = {"argv": ["x"], "target": "hpc", "resources": {"nodes": 4, "tasks": "{{ params.n }}"}}
-    assert planned(job, described, given={"n": "64"}).section["resources"] == {"nodes": 4, "tasks": 64}
+    assert planned(job, described, given={"n": "64"}).spec["resources"] == {"nodes": 4, "tasks": 64}
 
 
 @pytest.mark.parametrize(("resources", "description"), [({"tasks": 8}, "1 per node"), ({"tasks": 1}, "2 nodes need")])

@@ -112,13 +112,13 @@ class SqlAlertQueries:
 
     def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
         changed = 0
-        if processed.kept:
-            condition = alerts.c.id.in_(processed.kept) & alerts.c.sorted_at.is_(None)
+        if processed.opened:
+            condition = alerts.c.id.in_(processed.opened) & alerts.c.sorted_at.is_(None)
             changed += self._connection.execute(update(alerts).where(condition).values(sorted_at=now)).rowcount
         if processed.dropped:
             condition = alerts.c.id.in_(processed.dropped) & alerts.c.sorted_at.is_(None)
             changed += self._connection.execute(delete(alerts).where(condition)).rowcount
-        if changed != len(processed.kept) + len(processed.dropped):
+        if changed != len(processed.opened) + len(processed.dropped):
             raise FencedError("another alert processor has already processed these alerts")
         if processed.repeated:
             increment = update(alerts).where(alerts.c.id == bindparam("of"))
@@ -126,12 +126,15 @@ class SqlAlertQueries:
             self._connection.execute(
                 increment, [{"of": alert_id, "times": times} for alert_id, times in processed.repeated.items()]
             )
-        if processed.over:
+        if processed.resolved:
             resolve = update(alerts).where(alerts.c.id == bindparam("of"), alerts.c.over_at.is_(None))
             resolve = resolve.values(over_at=bindparam("ended_at"), over_text=bindparam("how"))
             self._connection.execute(
                 resolve,
-                [{"of": alert_id, "ended_at": at, "how": resolution} for alert_id, at, resolution in processed.over],
+                [
+                    {"of": alert_id, "ended_at": at, "how": resolution}
+                    for alert_id, at, resolution in processed.resolved
+                ],
             )
 
 
@@ -216,7 +219,7 @@ class SqlOverdueQueries:
         return [
             UnfinishedRun(
                 run=row.id, workflow=row.workflow, owner=row.owner, site=parse_site_name(row.site), state=row.state,
-                accepted_at=row.accepted_at, moved_at=max([row.accepted_at, *activity.get(row.id, ())]),
+                accepted_at=row.accepted_at, last_activity_at=max([row.accepted_at, *activity.get(row.id, ())]),
                 unfinished=row.unfinished, tasks=row.tasks,
             )
             for row in rows
@@ -283,8 +286,8 @@ class SqlNotificationQueries:
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
         holder = (
             _NOTIFICATIONS_TABLE.c.taken_by.is_(None)
-            if seen.taken_by is None
-            else _NOTIFICATIONS_TABLE.c.taken_by == seen.taken_by
+            if seen.claimed_by is None
+            else _NOTIFICATIONS_TABLE.c.taken_by == seen.claimed_by
         )
         unchanged = (
             (_NOTIFICATIONS_TABLE.c.id == seen.id)
@@ -308,7 +311,7 @@ class SqlNotificationQueries:
     def _update_claimed(self, claimed: NotificationRow, **values: Any) -> None:
         condition = (
             (_NOTIFICATIONS_TABLE.c.id == claimed.id)
-            & (_NOTIFICATIONS_TABLE.c.taken_by == claimed.taken_by)
+            & (_NOTIFICATIONS_TABLE.c.taken_by == claimed.claimed_by)
             & (_NOTIFICATIONS_TABLE.c.tries == claimed.tries)
         )
         self._connection.execute(update(_NOTIFICATIONS_TABLE).where(condition).values(values))

@@ -28,7 +28,7 @@ class SqlHostRestrictionQueries:
         return [DrainRow(**row) for row in rows.mappings()]
 
     def set_drain(self, drain: DrainRow) -> None:
-        self.delete_drain(drain.what, drain.name)
+        self.delete_drain(drain.scope, drain.name)
         self._connection.execute(insert(drains), asdict(drain))
 
     def delete_drain(self, scope: str, name: str) -> bool:

@@ -58,7 +58,7 @@ class SqlLimitQueries:
 
     def set(self, limit: LimitRow) -> None:
         self.remove(limit.name)
-        values = {"name": limit.name, "most": limit.most, "by": limit.by, "reason": limit.reason, "at": limit.at}
+        values = {"name": limit.name, "most": limit.maximum, "by": limit.by, "reason": limit.reason, "at": limit.at}
         self._connection.execute(insert(limits), values | (limit.rate._asdict() if limit.rate else {}))
 
     def remove(self, name: str) -> bool:

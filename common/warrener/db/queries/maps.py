@@ -54,7 +54,7 @@ class SqlMapQueries:
         return self._connection.scalars(select(items.c.first).where(items.c.run == ref.run, items.c.n == ref.n)).all()
 
     def list_item_results(self, map_row: MapRow) -> Sequence[tuple[int, TaskState, str | None]]:
-        condition = tasks.c.n.between(map_row.first, map_row.first + map_row.made - 1)
+        condition = tasks.c.n.between(map_row.first, map_row.first + map_row.created - 1)
         query = select(tasks.c.n, tasks.c.state, tasks.c.output).where(tasks.c.run == map_row.run, condition)
         return [
             (n, TaskState(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))

@@ -68,8 +68,8 @@ class SqlShardQueries:
         for row in wanted.values():
             result = self._connection.execute(
                 update(shards)
-                .where(shards.c.shard == row.shard, shards.c.epoch == row.epoch, shards.c.beat == row.beat)
-                .values(owner=leader, epoch=row.epoch + 1, beat=row.beat + 1, at=None)
+                .where(shards.c.shard == row.shard, shards.c.epoch == row.epoch, shards.c.beat == row.heartbeat)
+                .values(owner=leader, epoch=row.epoch + 1, beat=row.heartbeat + 1, at=None)
             )
             if result.rowcount:
                 acquired[row.shard] = row.epoch + 1
@@ -114,6 +114,8 @@ class SqlSchedulerQueries:
         for row in sorted(seen, key=lambda row: row.name):
             self._connection.execute(
                 delete(schedulers).where(
-                    schedulers.c.name == row.name, schedulers.c.life == row.life, schedulers.c.beat == row.beat
+                    schedulers.c.name == row.name,
+                    schedulers.c.life == row.instance_id,
+                    schedulers.c.beat == row.heartbeat,
                 )
             )

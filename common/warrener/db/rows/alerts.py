@@ -26,11 +26,11 @@ class AlertRow:
     id: int
     alert: Alert
     at: datetime
-    episode: str
-    sorted_at: datetime | None = None
+    incident: str
+    processed_at: datetime | None = None
     repeats: int = 0
-    over_at: datetime | None = None
-    over_text: str | None = None
+    resolved_at: datetime | None = None
+    resolution: str | None = None
     acked_at: datetime | None = None
     acked_by: str | None = None
     note: str | None = None
@@ -63,15 +63,15 @@ class NotificationRow:
 
     token: str
     destination: str
-    fold: str
+    group: str
     content: str
     opened_at: datetime
     due_at: datetime
-    try_at: datetime
-    span_s: float
+    next_try_at: datetime
+    window_s: float
     tries: int = 0
     sealed: bool = False
-    taken_by: str | None = None
+    claimed_by: str | None = None
     ended_at: datetime | None = None
     outcome: str | None = None
     id: int = 0  # The ID is 0 until the row is stored.
@@ -81,11 +81,11 @@ class NotificationRow:
 class ProcessedAlerts:
     """The result of processing alerts. Those in `kept` became incidents, and those in `dropped` added nothing new."""
 
-    kept: list[int] = field(default_factory=list)
+    opened: list[int] = field(default_factory=list)
     dropped: list[int] = field(default_factory=list)
     repeated: dict[int, int] = field(default_factory=dict)  # The number of new repetitions, by incident ID.
     # Resolved incidents, each with the time and the text of its resolution.
-    over: list[tuple[int, datetime, str]] = field(default_factory=list)
+    resolved: list[tuple[int, datetime, str]] = field(default_factory=list)
 
 
 class AlertQueries(Protocol):
@@ -174,7 +174,7 @@ class EmailAddressRow:
 
     owner: str
     address: str | None
-    wanted: str | None
+    pending_address: str | None
     code_digest: str | None
     set_at: datetime
 
@@ -213,7 +213,7 @@ class UnfinishedRun:
     site: str
     state: str
     accepted_at: datetime
-    moved_at: datetime
+    last_activity_at: datetime
     unfinished: int
     tasks: int
 

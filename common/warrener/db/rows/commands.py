@@ -23,10 +23,10 @@ class RunCommand:
 
     id: int
     run: RunId
-    what: CommandAction
+    action: CommandAction
     reason: str | None = None
     detail: str | None = None
-    who: str | None = None
+    actor: str | None = None
     deferred: bool | None = None
     """Whether the command is postponed until its run is admitted."""
 
@@ -54,11 +54,11 @@ class NewRunCommand(NamedTuple):
     """A run command that has not been stored yet."""
 
     run: RunId
-    what: CommandAction
+    action: CommandAction
     at: datetime
     reason: str | None = None
     detail: str | None = None
-    who: str | None = None
+    actor: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +69,9 @@ class AuditEntry:
     """
 
     run: RunId
-    what: str
+    action: str
     at: datetime
-    who: str | None = None
+    actor: str | None = None
     reason: str | None = None
     detail: str | None = None
     problem: str | None = None

@@ -65,7 +65,7 @@ class InboxItemRow(NamedTuple):
     """A notification from a scheduler tick to the event processor."""
 
     id: int
-    about: str
+    type: str
     subject: str
     body: str
     at: datetime
@@ -83,7 +83,7 @@ class WakeupRow(NamedTuple):
     n: int
     ticket: str
     reason: str
-    says: str
+    message: str
     value: str
 
 
@@ -169,7 +169,7 @@ class ConsumerRow(NamedTuple):
     """
 
     name: str
-    sort: str
+    type: str
     project: str
     owner: str
     rule: str
@@ -245,7 +245,7 @@ class WaitRow(NamedTuple):
     due_at: datetime | None
     progress: str = "[]"
     interests: str = "[]"
-    says: str = ""
+    message: str = ""
     is_open: bool = True
     is_stuck: bool = False
     owner: str = ""
@@ -262,7 +262,7 @@ class WaitInterestRow(NamedTuple):
 class InheritedUrgencyRow(NamedTuple):
     """The urgency that a run, or a task written as `RUN/N`, inherits from the tasks that are waiting for it."""
 
-    borrower: str
+    recipient: str
     priority: int
     deadline_at: datetime
     path_s: float
@@ -285,7 +285,7 @@ class CacheEntryRow(NamedTuple):
     at: datetime
     output: str | None = None
     due_at: datetime | None = None
-    is_void: bool = False
+    is_invalidated: bool = False
     """Whether the entry was invalidated while its result was being computed."""
     attempt: int = 0
     """The attempt that computed the result. A rerun of the task may overwrite its files with those for another key."""
@@ -295,8 +295,8 @@ class CacheStatsRow(NamedTuple):
     """The counters of a project's result cache. `asked` is the sum of `returned`, `waited` and `executed`."""
 
     project: str
-    asked: int = 0
-    returned: int = 0
+    requests: int = 0
+    hits: int = 0
     waited: int = 0
     executed: int = 0
     failed: int = 0
@@ -318,7 +318,7 @@ class SubscriptionRow(NamedTuple):
     holder: str = ""
     due_at: datetime | None = None
     faults: int = 0
-    says: str = ""
+    message: str = ""
 
 
 class TimedRun(NamedTuple):

@@ -23,7 +23,7 @@ class DrainRow:
     Drained workers receive no new work, and paused tasks do not start.
     """
 
-    what: DrainScope
+    scope: DrainScope
     name: str
     by: str
     reason: str
@@ -59,7 +59,7 @@ class WorkerCrashRow:
     attempt: int
     shard: int
     worker: WorkerName
-    boot: InstanceId
+    instance_id: InstanceId
     at: datetime
 
     @property

@@ -18,7 +18,7 @@ class LimitRow:
     """A limit that an operator has set, for one name or for all names with a given prefix."""
 
     name: str
-    most: int
+    maximum: int
     by: str
     reason: str
     at: datetime
@@ -60,7 +60,7 @@ class TokenBucketRow(NamedTuple):
 class ShareUsageRow(NamedTuple):
     """The slot-seconds on a task queue that one scheduler has charged to an owner or a project, decayed to `at`."""
 
-    lane: TaskQueue
+    task_queue: TaskQueue
     key: str
     scheduler: str
     slot_s: float
@@ -70,7 +70,7 @@ class ShareUsageRow(NamedTuple):
 class LimitedTaskCount(NamedTuple):
     """The number of in-flight or ready tasks that belong to a ready queue with limits."""
 
-    line: TaskQueue
+    ready_queue: TaskQueue
     in_flight: bool
     tasks: int
 
@@ -158,12 +158,12 @@ class LimitQueries(Protocol):
 
 def load_limit_maximums(limits: LimitQueries) -> dict[str, int]:
     """Return the maximum of each limit, by name."""
-    return {limit.name: limit.most for limit in limits.list_all()}
+    return {limit.name: limit.maximum for limit in limits.list_all()}
 
 
 def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> dict[str, int]:
     """Return the capacity of each limit that is left for tasks after subtracting the holds."""
-    maximums = {limit.name: limit.most for limit in rows}
+    maximums = {limit.name: limit.maximum for limit in rows}
     for hold in holds:
         if (maximum := get_limit_maximum(hold.name, maximums)) is not None:
             maximums[hold.name] = max(0, maximum - hold.weight)
@@ -174,7 +174,7 @@ def compute_limit_usage(in_flight: Iterable[LimitedTaskCount], retained: Iterabl
     """Return the units of each limit that are used by in-flight attempts or retained by tasks."""
     used: Counter[str] = Counter()
     for count in in_flight:
-        for name, weight, keep in parse_limit_uses(parse_queue_limits(count.line)):
+        for name, weight, keep in parse_limit_uses(parse_queue_limits(count.ready_queue)):
             if keep == KEEP_FOR_ATTEMPT:
                 used[name] += weight * count.tasks
     for limit in retained:

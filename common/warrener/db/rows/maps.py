@@ -25,7 +25,7 @@ class MapRow:
     shard: int
     first: int
     size: int
-    made: int = 0
+    created: int = 0
     ended: int = 0
     failed: int = 0
     is_open: bool = True
@@ -42,7 +42,7 @@ class MapRow:
 
     def is_waiting_for(self, n: int) -> bool:
         """Return whether task `n` is one of this open map's items, or its reader task."""
-        return self.first <= n < self.first + (self.size or self.made)
+        return self.first <= n < self.first + (self.size or self.created)
 
 
 @dataclass(frozen=True, slots=True)

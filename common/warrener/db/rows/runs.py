@@ -40,7 +40,7 @@ class RunRow:
     finished_at: datetime | None = None
     project: str = DEFAULT_PROJECT
     paused_at: datetime | None = None
-    closing: int | None = None
+    final_task_count: int | None = None
     on_failure: str | None = None
     outcome: str | None = None
     groups: str | None = None
@@ -48,7 +48,7 @@ class RunRow:
     parent_n: int | None = None
     task_class: str | None = None
     concurrency: str | None = None
-    most_runs: int | None = None
+    max_runs: int | None = None
     when_full: str | None = None
     """The policy that applies when the run's `concurrency` key is full.
 
@@ -61,7 +61,7 @@ class RunRow:
     origin: str | None = None
     """The origin whose limit on active runs applies: an empty string for a schedule, a backfill ID or a trigger name.
     """
-    counts_from: datetime | None = None
+    deadline_base_at: datetime | None = None
     """The time from which deadlines and start timeouts count, if that is not the time of acceptance.
 
     It is the logical time, `not_before`, or the time of a retry.
@@ -129,7 +129,7 @@ class DefinitionRow:
     version: str
     definition: str
     created_at: datetime
-    pack: str | None = None
+    package: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ class CodePackageRow:
 
     digest: str
     key: str = field(repr=False)
-    pieces: Sequence[str]
+    chunks: Sequence[str]
 
     def sign(self, until_s: int) -> str:
         """Return a signature that allows a worker to download this package until `until_s`, in seconds since 1970."""

@@ -77,11 +77,11 @@ class ScheduleRow:
     due_at: datetime | None = None
     """The time at which the shard leader must next process the schedule."""
     waiting: int = 0
-    filled_to: datetime | None = None
+    backfilled_until: datetime | None = None
     """The latest logical time for which a backfill has started a run."""
-    is_troubled: bool = False
+    is_lagging: bool = False
     paused_at: datetime | None = None
-    paused_for: str = ""
+    pause_reason: str = ""
 
 
 class OccurrenceState(StrEnum):
@@ -141,14 +141,14 @@ class BackfillRow:
     ends_at: datetime
     parallel: int
     newest_first: bool
-    again: bool
+    force: bool
     task_class: str | None
     """The task class that the user chose. Without one, tasks get `BACKFILL_CLASS` but keep their own retries."""
     total: int
     by: str
     at: datetime
     cursor: datetime
-    wish: BackfillDesiredState = "running"
+    desired_state: BackfillDesiredState = "running"
     started: int = 0
     existing: int = 0
     refused: int = 0

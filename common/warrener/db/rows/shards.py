@@ -17,9 +17,9 @@ class ShardRow:
     """
 
     shard: int
-    owner: str | None
+    leader: str | None
     epoch: int
-    beat: int
+    heartbeat: int
     at: datetime | None = None
 
 
@@ -28,8 +28,8 @@ class SchedulerRow:
     """A registered scheduler. `life` is its instance ID, and `beat` increases for as long as that instance runs."""
 
     name: str
-    life: str
-    beat: int
+    instance_id: str
+    heartbeat: int
 
 
 class ShardQueries(Protocol):

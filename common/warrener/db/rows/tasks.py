@@ -39,17 +39,17 @@ class TaskRow:
     shard: int
     name: str
     kind: str
-    lane: TaskQueue
+    task_queue: TaskQueue
     workflow: str
-    section: str
+    spec: str
     templated: bool
     policy: str
     priority: int
-    weight: int
+    slots: int
     deadline_at: datetime
     fanout: int
     state: TaskState
-    unmet: int
+    unmet_needs: int
     level: int
     minus_path_s: float = 0.0
     ready_at: datetime | None = None
@@ -59,14 +59,14 @@ class TaskRow:
     tries: int = 0
     requeues: int = 0
     worker: WorkerName | None = None
-    boot: InstanceId | None = None
-    ordered_at: datetime | None = None
+    instance_id: InstanceId | None = None
+    dispatched_at: datetime | None = None
     started_at: datetime | None = None
     finished_at: datetime | None = None
     cause: str | None = None
     exit_code: int | None = None
     project: str = DEFAULT_PROJECT
-    joined: int | None = None
+    join_verdicts: int | None = None
     excused: bool | None = None
     parent: int | None = None
     owner: str = ""
@@ -75,23 +75,23 @@ class TaskRow:
     output: str | None = None
     limits: str = field(default="", init=False)
     site: str = field(default="", init=False)
-    profile: str = field(default="", init=False)
+    scheduling_key: str = field(default="", init=False)
     ref: TaskRef = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)
-        if "@" in self.lane or "/" in self.lane or "?" in self.lane:
-            self.profile = parse_queue_scheduling_key(self.lane)
-            self.limits, self.site, self.lane = (
-                parse_queue_limits(self.lane),
-                parse_queue_site(self.lane),
-                parse_task_queue(self.lane),
+        if "@" in self.task_queue or "/" in self.task_queue or "?" in self.task_queue:
+            self.scheduling_key = parse_queue_scheduling_key(self.task_queue)
+            self.limits, self.site, self.task_queue = (
+                parse_queue_limits(self.task_queue),
+                parse_queue_site(self.task_queue),
+                parse_task_queue(self.task_queue),
             )
 
     @property
     def ready_queue(self) -> TaskQueue:
         """The ready queue in which the task waits while it is ready."""
-        return build_ready_queue_name(self.lane, self.limits, self.site, self.profile)
+        return build_ready_queue_name(self.task_queue, self.limits, self.site, self.scheduling_key)
 
     @property
     def has_failed(self) -> bool:
@@ -128,10 +128,10 @@ class TaskChange:
     """
 
     row: TaskRow
-    was: TaskState
-    was_attempt: int
-    rewritten: bool = False
-    relined: bool = False
+    old_state: TaskState
+    old_attempt: int
+    spec_changed: bool = False
+    ready_queue_changed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,9 +141,9 @@ class AttemptRow:
     run: RunId
     n: int
     attempt: int
-    ended: str
+    transition: str
     worker: str | None
-    ordered_at: datetime | None
+    dispatched_at: datetime | None
     started_at: datetime | None
     ended_at: datetime
     cause: str | None = None
@@ -156,7 +156,7 @@ def list_failed_tries(row: TaskRow, attempts: Sequence[AttemptRow]) -> Sequence[
     failed = [
         get_failure_names(attempt.cause or "", attempt.exit_code)
         for attempt in attempts
-        if attempt.ended == Transition.RETRY
+        if attempt.transition == Transition.RETRY
     ]
     return failed[-row.tries :] if row.tries else ()
 

@@ -259,7 +259,7 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     ):
         occurrence_states[time].add(state)
     for backfill, time in product(backfills, times):
-        repeats = backfill.again or backfill.only_failed
+        repeats = backfill.force or backfill.only_failed
         if _is_pending_in_backfill(backfill, time) and (
             repeats or OccurrenceState.STARTED not in occurrence_states[time]
         ):

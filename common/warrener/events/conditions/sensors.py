@@ -53,7 +53,7 @@ def poll_sensor(
     checked_at, result = check_context.sensors.results.get(name, (now, None))
     if result is not None and checked_at != last and checked_at >= min(wait.at, now):
         state = "unreachable" if result.state == "down" else result.state
-        message = f"{state} at {format_timestamp(checked_at)}{': ' * bool(result.says)}{result.says}"
+        message = f"{state} at {format_timestamp(checked_at)}{': ' * bool(result.message)}{result.message}"
         failures = progress.get("faults", 0) + 1 if result.state == "down" else 0
         progress = {**progress, "seen_at": checked_at.isoformat(), "says": message, "faults": failures}
         return result, pending._replace(message=message, progress=progress, recheck_at=checked_at + interval)
@@ -92,18 +92,18 @@ def check_sensor(
     """Check whether a file or URL exists and has been unchanged for long enough."""
     location = condition[condition["sort"]]
     check, display_location = (
-        SensorCheck(what=condition["sort"], at=location, done=condition.get("done", "")),
+        SensorCheck(type=condition["sort"], location=location, done_marker=condition.get("done", "")),
         location.partition("?")[0],
     )
     request = SensorRequest(check, TaskKind.STAGE.value, condition.get("site"), _get_host_circuit(location))
     result, pending = poll_sensor(check_context, wait, request, condition["every"] * SECOND, progress)
     if result is not None and result.state == "refused":
-        return ConditionResult(WakeReason.REFUSED, f"{display_location}: {result.says}")
+        return ConditionResult(WakeReason.REFUSED, f"{display_location}: {result.message}")
     if result is not None and result.state != "down":
-        signature, checked_at = [result.state, result.mark], pending.progress["seen_at"]
+        signature, checked_at = [result.state, result.fingerprint], pending.progress["seen_at"]
         since = progress["since"] if progress.get("mark") == signature else checked_at
         stable_for = datetime.fromisoformat(checked_at) - datetime.fromisoformat(since)
-        if result.state == "there" and (check.done or stable_for >= condition["stable"] * SECOND):
+        if result.state == "there" and (check.done_marker or stable_for >= condition["stable"] * SECOND):
             return ConditionResult(WakeReason.MET, display_location, result.output)
         pending = pending._replace(progress={**pending.progress, "mark": signature, "since": since})
     hint = "; not yet stable for long enough" * (pending.progress.get("mark", [""])[0] == "there")
@@ -170,9 +170,9 @@ def _check_external_job(
         progress = build_cancel_progress(f"exceeded its timeout of {format_duration(condition['kill_after'])}", now)
     cancel_reason = progress.get("ends")
     check = SensorCheck(
-        what="end" if cancel_reason else "job",
-        at=condition["id"],
-        framework=condition["external_system"],
+        type="end" if cancel_reason else "job",
+        location=condition["id"],
+        external_system=condition["external_system"],
         job=condition["job"],
     )
     interval = _CANCEL_POLL_INTERVAL if cancel_reason else condition["every"] * SECOND
@@ -191,7 +191,7 @@ def _check_external_job(
         )
         return ConditionResult(
             WakeReason.TIMEOUT if cancel_reason else WakeReason.FAILED,
-            f"{job} {detail}{': ' * bool(result.says)}{result.says}",
+            f"{job} {detail}{': ' * bool(result.message)}{result.message}",
         )
     if cancel_reason:
         until = datetime.fromisoformat(progress["ends_since"]) + _CANCEL_TIMEOUT

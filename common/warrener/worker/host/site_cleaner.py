@@ -182,7 +182,7 @@ class PeriodicSiteCleaner:
         except (ForgedMessageError, InvalidMessageError) as error:
             log.debug("ignored an invalid or unsigned reply", reason=str(error))
             return None
-        return response.ends if response.token == token else None
+        return response.completions if response.token == token else None
 
 
 class _CleanupThread:

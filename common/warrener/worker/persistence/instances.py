@@ -55,7 +55,7 @@ class InstanceHistory:
         self._previous = [
             instance
             for instance in await self._state_store.list_instances()
-            if instance.boot != self._identity.instance_id
+            if instance.instance_id != self._identity.instance_id
         ]
         self.journal.open(await self._state_store.open_journal())
         if self.journal.interrupted:
@@ -67,7 +67,7 @@ class InstanceHistory:
         if not self.needs_token:
             return
         self._current = EndedInstance(
-            run=ref.run, n=ref.n, attempt=ref.attempt, boot=self._identity.instance_id, token=token
+            run=ref.run, n=ref.n, attempt=ref.attempt, instance_id=self._identity.instance_id, token=token
         )
         try:
             await self._state_store.save_instance(self._current)
@@ -79,7 +79,7 @@ class InstanceHistory:
     async def mark_graceful_exit(self) -> None:
         """Record for the next instance that this one shut down cleanly."""
         if self._current is not None:
-            self._current = self._current.model_copy(update={"planned": True})
+            self._current = self._current.model_copy(update={"graceful": True})
             with suppress(OSError):  # If this fails, the shutdown counts as a crash.
                 await self._state_store.save_instance(self._current)
 
@@ -93,7 +93,7 @@ class InstanceHistory:
         self.journal.clear_interrupted()
         announced, self._previous = self._previous, []
         try:
-            await self._state_store.delete_instances([instance.boot for instance in announced])
+            await self._state_store.delete_instances([instance.instance_id for instance in announced])
         except OSError as error:  # The next instance then announces them again.
             log.warning(
                 "cannot delete the tokens of earlier worker instances", worker=self._identity.name, error=str(error)

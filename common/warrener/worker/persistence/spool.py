@@ -42,9 +42,9 @@ class SpoolEntry(MessageModel):
     """A report, with its worker and instance ID. The log chunks in `printed` must be sent before the report."""
 
     worker: WorkerNameText
-    boot: InstanceIdText
+    instance_id: InstanceIdText
     report: AttemptReport
-    printed: Sequence[LogChunk] = ()
+    log_chunks: Sequence[LogChunk] = ()
 
     @property
     def ref(self) -> AttemptRef:
@@ -122,7 +122,7 @@ class MemorySpool:
         return list(self.instances.values())
 
     async def save_instance(self, instance: EndedInstance) -> None:
-        self.instances[instance.boot] = instance
+        self.instances[instance.instance_id] = instance
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         for instance_id in instance_ids:
@@ -205,7 +205,7 @@ class DirectorySpool:
         return found
 
     def _save_instance(self, instance: EndedInstance) -> None:
-        _write_model(self._directory / "lives" / f"{instance.boot}.json", instance)
+        _write_model(self._directory / "lives" / f"{instance.instance_id}.json", instance)
 
     def _delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         for instance_id in instance_ids:

@@ -74,7 +74,7 @@ class ClaimClient:
             pending = self._pending.get(grant.ref)
             if pending is not None and grant.seq in pending.sent_s and not pending.reply.done():
                 pending.reply.set_result(GrantedClaim(grant.token, pending.sent_s[grant.seq], grant.run_site))
-        for rejection in reply.refusals:
+        for rejection in reply.rejections:
             pending = self._pending.get(rejection.ref)
             if pending is not None and rejection.seq in pending.sent_s and not pending.reply.done():
                 pending.reply.set_result(rejection)
@@ -120,7 +120,7 @@ class ClaimClient:
             pending.sent_s[self._seq] = now_s
         body = ClaimBatch(
             worker=self._instance.identity.name,
-            boot=self._instance.identity.instance_id,
+            instance_id=self._instance.identity.instance_id,
             site=self._instance.identity.site.name,
             seq=self._seq,
             claims=[pending.claim for pending in batch],

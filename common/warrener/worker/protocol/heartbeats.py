@@ -51,7 +51,7 @@ class LostQueueTracker:
         self._lost_s = {
             task_queue: at_s for task_queue, at_s in self._lost_s.items() if now_s - at_s <= _LOST_QUEUE_REPORT_WINDOW_S
         }
-        return [LostQueue(lane=task_queue, ago_s=now_s - at_s) for task_queue, at_s in self._lost_s.items()]
+        return [LostQueue(task_queue=task_queue, ago_s=now_s - at_s) for task_queue, at_s in self._lost_s.items()]
 
 
 MAX_INTERVAL_S = 10.0
@@ -135,7 +135,9 @@ class HeartbeatSender:
 
     def is_authentic(self, reply: SchedulerReply) -> bool:
         """Return whether a reply repeats a heartbeat's sequence number, which only schedulers can know."""
-        return reply.heard in self._sent_s or any(extension.seq in self._sent_s for extension in reply.extensions)
+        return reply.last_heartbeat_seq in self._sent_s or any(
+            extension.seq in self._sent_s for extension in reply.extensions
+        )
 
     def report_lost_queue(self, task_queue: str) -> None:
         """Notify the schedulers immediately that a task queue has been deleted."""
@@ -185,9 +187,11 @@ class HeartbeatSender:
         self, instances: Sequence[EndedInstance], attempts: Sequence[HeldAttempt]
     ) -> list[HeldAttempt]:
         """Return the attempts that were granted to these instances, without their progress."""
-        instance_ids, current_id = {instance.boot for instance in instances}, self._instance.identity.instance_id
+        instance_ids, current_id = {instance.instance_id for instance in instances}, self._instance.identity.instance_id
         return [
-            held.model_copy(update={"progress": None}) for held in attempts if (held.boot or current_id) in instance_ids
+            held.model_copy(update={"progress": None})
+            for held in attempts
+            if (held.instance_id or current_id) in instance_ids
         ]
 
     async def _send(self, attempts: list[HeldAttempt], ended: list[EndedInstance], *, total: int) -> bool:
@@ -198,7 +202,7 @@ class HeartbeatSender:
         identity, sources, include_attributes = self._instance.identity, self._sources, self._include_attributes
         body = Heartbeat(
             worker=identity.name,
-            boot=identity.instance_id,
+            instance_id=identity.instance_id,
             seq=self._seq,
             task_kind=identity.kind,
             apps=list(identity.apps),
@@ -213,15 +217,15 @@ class HeartbeatSender:
             state=self.state,
             attempts=attempts,
             unlisted=total - len(attempts),
-            ended=ended,
+            ended_instances=ended,
             digest=self.digest,
             attributes=sources.attributes if include_attributes else None,
-            lost=self._lost_queues.list_recent(),
-            isolates=identity.kind is TaskKind.CALL,
-            outlives=identity.detached_jobs,
-            unproved=identity.detached_jobs and self._history.needs_token,
-            beside=list(self.get_standby_hosts()),
-            folder=self.site_dir_id,
+            lost_queues=self._lost_queues.list_recent(),
+            supports_isolation=identity.kind is TaskKind.CALL,
+            detached_jobs=identity.detached_jobs,
+            needs_instance_token=identity.detached_jobs and self._history.needs_token,
+            standby_hosts=list(self.get_standby_hosts()),
+            site_dir_id=self.site_dir_id,
             dedicated=list(identity.dedicated),
             cached=self._site_inventory.cached,
             disk_free_mib=self._site_inventory.free_mib,

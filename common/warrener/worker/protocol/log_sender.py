@@ -136,7 +136,9 @@ class LogSender:
     async def deliver(self, shard: int, chunks: Sequence[LogChunk]) -> bool:
         """Send chunks to a shard's leader, and return whether the broker accepted all of them. This is idempotent."""
         for batch in _split_into_messages(chunks):
-            body = LogBatch(worker=self._instance.identity.name, boot=self._instance.identity.instance_id, chunks=batch)
+            body = LogBatch(
+                worker=self._instance.identity.name, instance_id=self._instance.identity.instance_id, chunks=batch
+            )
             if not await self._instance.publisher.send(REPORTS_EXCHANGE, str(shard), body):
                 return False
         self._release_chunks(chunks)

@@ -111,7 +111,7 @@ class DirectReportSender:
     async def _send(self, report_shard: int, batch: list[ActiveAttempt]) -> None:
         body = ReportBatch(
             worker=self._instance.identity.name,
-            boot=self._instance.identity.instance_id,
+            instance_id=self._instance.identity.instance_id,
             reports=[_build_report(attempt) for attempt in batch],
         )
         tries = 0
@@ -187,13 +187,13 @@ class SpooledReportSender:
     def iter_held_attempts(self) -> Iterator[HeldAttempt]:
         """Yield the finished attempts that have no receipt yet."""
         for ref, entry in self._entries.items():
-            yield to_held_attempt(ref, entry.spooled.report.token, entry.spooled.boot, self._instance.identity)
+            yield to_held_attempt(ref, entry.spooled.report.token, entry.spooled.instance_id, self._instance.identity)
 
     async def load(self) -> None:
         """Load the reports that an earlier instance left in the spool. They are resent immediately."""
         for spooled in await self._spool.load():
             size = len(spooled.report.model_dump_json(exclude_defaults=True))
-            self._entries[spooled.ref] = _PendingReport(spooled, size, log_chunks=spooled.printed)
+            self._entries[spooled.ref] = _PendingReport(spooled, size, log_chunks=spooled.log_chunks)
         if self._entries:
             log.info("sending spooled reports again", count=len(self._entries))
         self._send_needed.set()
@@ -202,7 +202,9 @@ class SpooledReportSender:
         self, report: AttemptReport, instance_id: InstanceId, size_bytes: int, log_chunks: Sequence[LogChunk]
     ) -> None:
         """Queue a report and the log chunks that must precede it. `instance_id` is the instance that got the grant."""
-        spooled = SpoolEntry(worker=self._instance.identity.name, boot=instance_id, report=report, printed=log_chunks)
+        spooled = SpoolEntry(
+            worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
+        )
         entry = _PendingReport(spooled, size_bytes, log_chunks=log_chunks)
         self._entries[report.ref] = entry
         self._unwritten.append(entry)
@@ -317,7 +319,9 @@ class SpooledReportSender:
         first = batch[0].spooled
         shard = get_run_shard(first.report.run)
         arrived = await self._send_logs(shard, batch) and await self._instance.publisher.send(
-            REPORTS_EXCHANGE, str(shard), ReportBatch(worker=first.worker, boot=first.boot, reports=reports)
+            REPORTS_EXCHANGE,
+            str(shard),
+            ReportBatch(worker=first.worker, instance_id=first.instance_id, reports=reports),
         )
         now_s = asyncio.get_running_loop().time()
         for entry in batch:
@@ -350,7 +354,7 @@ def _split_into_batches(due: Sequence[_PendingReport]) -> Iterator[list[_Pending
     """Group reports by shard and worker instance, and split them into batches of limited size."""
     groups: dict[tuple[int, InstanceId], list[_PendingReport]] = {}
     for entry in due:
-        groups.setdefault((get_run_shard(entry.spooled.report.run), entry.spooled.boot), []).append(entry)
+        groups.setdefault((get_run_shard(entry.spooled.report.run), entry.spooled.instance_id), []).append(entry)
     for group in groups.values():
         batch: list[_PendingReport] = []
         size = 0

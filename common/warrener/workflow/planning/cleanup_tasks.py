@@ -111,7 +111,7 @@ def find_cache_conflicts(tasks: Sequence[TaskSpec], cached_workflows: Container[
             continue
         if "cache" in task.data:
             yield Problem((*task.task_path, "cache"), f"{reason}; remove cache from this task")
-        elif task.kind is TaskKind.WORKFLOW and task.section["name"] in cached_workflows:
+        elif task.kind is TaskKind.WORKFLOW and task.spec["name"] in cached_workflows:
             advice = "move the cached task out of that workflow, or remove its cache"
             yield Problem(
                 (*task.task_path, "workflow"), f"the sub-workflow has a task with cache, and {reason}; {advice}"
@@ -167,5 +167,5 @@ def _mark_has_cleanup(tasks: list[TaskSpec], cleaned: set[int]) -> None:
     specs: dict[int, dict[str, Json]] = {}
     for n in cleaned:
         task = tasks[n]
-        spec = specs.setdefault(id(task.section), dict(task.section))
-        tasks[n] = replace(task, section=spec, policy=task.policy.model_copy(update={"has_cleanup": True}))
+        spec = specs.setdefault(id(task.spec), dict(task.spec))
+        tasks[n] = replace(task, spec=spec, policy=task.policy.model_copy(update={"has_cleanup": True}))

@@ -379,7 +379,7 @@ def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, Workflow
 
 def _uses_cache(tasks: Sequence[TaskSpec], children: Mapping[str, WorkflowDefinition]) -> bool:
     return any(
-        children[task.section["name"]].uses_cache if task.kind is TaskKind.WORKFLOW else "cache" in task.data
+        children[task.spec["name"]].uses_cache if task.kind is TaskKind.WORKFLOW else "cache" in task.data
         for task in tasks
     )
 
@@ -459,7 +459,7 @@ def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, Workf
         if task.plan.kind is TaskKind.WORKFLOW:
             over = None if task.for_each is None else task.for_each.fields.get("over")
             items = len(over) if isinstance(over, (list, tuple)) else 1
-            total += items * children[str(task.plan.section["name"])].total_task_count
+            total += items * children[str(task.plan.spec["name"])].total_task_count
     return total
 
 
@@ -467,7 +467,7 @@ def _validate_sub_workflow_task(
     task: TaskSpec, children: Mapping[str, WorkflowDefinition], inner: Container[str], groups: Mapping[str, int]
 ) -> Iterator[Problem]:
     """Yield the problems of a sub-workflow task. `inner` names all sub-workflows, including the invalid ones."""
-    name = task.section["name"]
+    name = task.spec["name"]
     if name in inner and name not in children:
         yield Problem(
             (*task.task_path, "workflow"), f"the sub-workflow {format_name(name)} is invalid; see the other errors"
@@ -476,7 +476,7 @@ def _validate_sub_workflow_task(
         message = f"there is no workflow {describe_value(name).removeprefix('the text ')} in workflows:"
         yield Problem((*task.task_path, "workflow"), message, str(name), children)
     else:
-        yield from validate_call_params(task.section["params"], children[name].params, (*task.task_path, "params"))
+        yield from validate_call_params(task.spec["params"], children[name].params, (*task.task_path, "params"))
         for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
             message = (
                 f"a task of {format_name(name)} uses the group '{format_name(group)}', "
@@ -503,12 +503,12 @@ def _parse_tasks(
     problems.extend(find_cycle_problems(workflow.tasks, edges))
     for task in workflow.tasks:
         if task.kind is TaskKind.JOB:
-            problems.extend(extract_secrets(task.section, workflow.params, task.spec_path))
+            problems.extend(extract_secrets(task.spec, workflow.params, task.spec_path))
         elif task.kind is TaskKind.WORKFLOW:
             problems.extend(_validate_sub_workflow_task(task, children, inner, workflow.groups))
-            if (child := children.get(task.section["name"])) is not None:
-                task.section["digest"] = child.digest
-                given, path = task.section["params"], (*task.task_path, "params")
+            if (child := children.get(task.spec["name"])) is not None:
+                task.spec["digest"] = child.digest
+                given, path = task.spec["params"], (*task.task_path, "params")
                 problems.extend(validate_secret_params(given, child.params, path, workflow.params))
     if not problems:
         reachability = compute_reachability(workflow.tasks, edges, problems)
@@ -534,7 +534,7 @@ def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems:
     found: list[T] = []
     for n, task in enumerate(tasks):
         check_cpu_limit()
-        spec_id, problem_count = id(task.section), len(problems)
+        spec_id, problem_count = id(task.spec), len(problems)
         value = cache[spec_id] if spec_id in cache else build(n)
         if len(problems) == problem_count:
             cache[spec_id] = value
@@ -561,7 +561,7 @@ def _bind_task(shared: ParsedTask, n: int, name: str, edges: TaskEdges) -> Parse
 def _parse_task(
     n: int, task: TaskSpec, task_refs: TaskReferences, numbers: Mapping[str, int], problems: list[Problem]
 ) -> ParsedTask:
-    spec, references, for_each = task.section, task_refs.task, task.for_each
+    spec, references, for_each = task.spec, task_refs.task, task.for_each
     plain = task.when is None and for_each is None and task.repeat is None and not task.data
     data = split_map_data(
         task.data, None if for_each is None else for_each.name, [task.chain.upstream] if task.chain else []
@@ -621,4 +621,4 @@ def _varies_by_attempt(policy: TaskPolicy) -> bool:
 
 
 def _has_templates(task: TaskSpec) -> bool:
-    return any("{{" in text for _, text in list_spec_templates(task.kind, task.section, ()))
+    return any("{{" in text for _, text in list_spec_templates(task.kind, task.spec, ()))

@@ -75,7 +75,7 @@ def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
     if task.kind is not TaskKind.JOB or task.when is not None or task.cleanup_of is not None:
         return
     for field in ("inputs", "outputs"):
-        for text in task.section.get(field, ()):
+        for text in task.spec.get(field, ()):
             if TEMPLATE_OPEN not in text or not compile_template(text).references.names:
                 yield _FileUse(n, normalize_path(text), field == "outputs")
 
@@ -120,7 +120,7 @@ def _conflicting_destinations(
 def _staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
     """Yield the source and destination of each single file that a stage task copies to a fixed destination."""
     items = (
-        task.section.get("items")
+        task.spec.get("items")
         if task.kind is TaskKind.STAGE and task.when is None and task.cleanup_of is None
         else None
     )
@@ -179,11 +179,11 @@ def _find_contested_paths(tasks: Sequence[TaskSpec]) -> Iterator[tuple[str, list
         if task.kind is not TaskKind.JOB:
             continue
         # The job's `files` are written to its own directory.
-        if task.section.get("inputs") or task.section.get("outputs"):
-            for name in task.section.get("outputs", ()):
+        if task.spec.get("inputs") or task.spec.get("outputs"):
+            for name in task.spec.get("outputs", ()):
                 outputs[normalize_path(name)].append(n)
         else:
-            for name, content in task.section.get("files", {}).items():
+            for name, content in task.spec.get("files", {}).items():
                 embedded[normalize_path(name)][content].append(n)
     for path, by_content in embedded.items():
         if len(by_content) > 1 or path in outputs:

@@ -50,7 +50,7 @@ _MAX_REACHABILITY_COST = 2_000_000
 def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) -> Iterator[Problem]:
     """Yield a problem if an edge depends on a case that the upstream task does not have."""
     on, _, cases = condition.partition(":")
-    if on != ON_CASE or not upstream.section:
+    if on != ON_CASE or not upstream.spec:
         return
     if upstream.kind is not TaskKind.SWITCH:
         yield Problem(path, f"'{upstream.name}' is not a switch, so it has no cases; use on: succeeded, failed or done")
@@ -62,8 +62,8 @@ def validate_switch_cases(upstream: TaskSpec, condition: str, path: JsonPath) ->
 
 
 def _list_cases(switch: TaskSpec) -> list[str]:
-    default = switch.section.get("default")
-    return list(dict.fromkeys([*switch.section["cases"].values(), *([default] if default else [])]))
+    default = switch.spec.get("default")
+    return list(dict.fromkeys([*switch.spec["cases"].values(), *([default] if default else [])]))
 
 
 def compute_reachability(
@@ -246,7 +246,7 @@ _TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
 
 def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSource], Sequence[str]]]:
     """Yield groups of a task's templates and expressions, each with the extra names that are defined only there."""
-    templates = list_spec_templates(task.kind, task.section, task.spec_path)
+    templates = list_spec_templates(task.kind, task.spec, task.spec_path)
     runtime_names = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
     yield [(path, text, compile_template) for path, text in templates if "{" in text], runtime_names
     for path, text in _iter_expressions(task):
@@ -293,10 +293,10 @@ def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
     """Yield the expressions of a task that are written without braces, with their paths."""
     if task.when is not None:
         yield (*task.task_path, "when"), task.when
-    if task.kind is TaskKind.SWITCH and task.section:
-        on = task.section.get("on")
+    if task.kind is TaskKind.SWITCH and task.spec:
+        on = task.spec.get("on")
         if on is None:
-            yield from (((*task.spec_path, "cases", text), text) for text in task.section["cases"])
+            yield from (((*task.spec_path, "cases", text), text) for text in task.spec["cases"])
         else:
             yield (*task.spec_path, "on"), on
 

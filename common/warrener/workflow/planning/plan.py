@@ -85,7 +85,7 @@ class TaskPlan:
     kind: TaskKind
     task_queue: TaskQueue
     needs: tuple[int, ...]
-    section: dict[str, Json]
+    spec: dict[str, Json]
     is_unresolved: bool
     priority: int
     slots: int
@@ -127,14 +127,14 @@ class RunPlan:
 
 
 def _renumber_task(task: TaskPlan, new_numbers: Sequence[int], numbers: Mapping[str, int]) -> TaskPlan:
-    spec, text = task.section, task.spec_json
+    spec, text = task.spec, task.spec_json
     if task.is_unresolved:
         spec = {**spec, "ends": {name: numbers[name] for name in spec["ends"]}}
         if "of" in (for_each := spec.get("for_each", {})):
             spec["for_each"] = {**for_each, "of": new_numbers[for_each["of"]], "first": new_numbers[for_each["first"]]}
         text = dump_json(spec)
     return replace(
-        task, n=new_numbers[task.n], needs=tuple(new_numbers[n] for n in task.needs), section=spec, spec_json=text,
+        task, n=new_numbers[task.n], needs=tuple(new_numbers[n] for n in task.needs), spec=spec, spec_json=text,
         conditions={new_numbers[n]: condition for n, condition in task.conditions.items()},
     )  # fmt: skip
 
@@ -235,14 +235,12 @@ def _plan_task(
         return _plan_map(task, task.for_each, known, priority, eval_budget, problems)
     if task.is_constant and (priority is None or priority == plan.priority):
         return plan
-    spec, templated = (
-        (plan.section, False) if task.is_constant else _render_or_defer(task, known, eval_budget, problems)
-    )
+    spec, templated = (plan.spec, False) if task.is_constant else _render_or_defer(task, known, eval_budget, problems)
     text = plan.spec_json if task.is_constant else serialize_spec(spec, ("tasks", plan.name, plan.kind.value), problems)
     if not task.is_constant:
         eval_budget.cost += _SPEC_COST + len(text)
     chosen = plan.priority if priority is None else priority
-    return replace(plan, section=spec, is_unresolved=templated, priority=chosen, spec_json=text)
+    return replace(plan, spec=spec, is_unresolved=templated, priority=chosen, spec_json=text)
 
 
 def serialize_spec(spec: Mapping[str, Json], path: JsonPath, problems: list[Problem]) -> str:
@@ -273,7 +271,7 @@ def _render_or_defer(
     if not guarded:
         context, later = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
         rendered = render_spec(
-            plan.kind, plan.section, context, path, problems, eval_budget=eval_budget, keep_deferred=later
+            plan.kind, plan.spec, context, path, problems, eval_budget=eval_budget, keep_deferred=later
         )
         body = {} if later else validate_spec(plan.kind, rendered, path, problems)
         if not plan.is_unresolved:
@@ -319,7 +317,7 @@ def _plan_map(  # noqa: PLR0917 - the arguments of _plan_task, plus for_each
     text = serialize_spec(unresolved_spec, (*path, plan.kind.value), problems)
     eval_budget.cost += _SPEC_COST + len(text)
     chosen = plan.priority if priority is None else priority
-    return replace(plan, section=unresolved_spec, is_unresolved=True, priority=chosen, spec_json=text, items=chunks)
+    return replace(plan, spec=unresolved_spec, is_unresolved=True, priority=chosen, spec_json=text, items=chunks)
 
 
 def _validate_rendered_spec(
@@ -329,7 +327,7 @@ def _validate_rendered_spec(
     plan, path = task.plan, ("tasks", task.plan.name, task.plan.kind.value)
     later = task.references.is_deferred
     found: list[Problem] = []
-    spec = render_spec(plan.kind, plan.section, context, path, found, eval_budget=eval_budget, keep_deferred=later)
+    spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=later)
     if not later and not found:
         validate_spec(plan.kind, spec, path, found)
     problems.extend(found)

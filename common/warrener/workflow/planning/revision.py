@@ -312,4 +312,4 @@ def _get_structure_key(task: TaskPlan) -> tuple[object, ...]:
 
 def _get_spec_key(task: TaskPlan) -> str:
     """Return a comparable form of a spec without its map limits. It is a string, because `1 == True` in Python."""
-    return repr({**task.section, "for_each": get_item_source(task.section)}) if task.is_unresolved else task.spec_json
+    return repr({**task.spec, "for_each": get_item_source(task.spec)}) if task.is_unresolved else task.spec_json

@@ -121,16 +121,16 @@ def build_run_row(
         state=RunState.ACCEPTED,
         accepted_at=now,
         project=project,
-        closing=definition.finally_count,
+        final_task_count=definition.finally_count,
         on_failure=definition.on_failure,
         groups=dump_json(definition.groups) if definition.groups else None,
         task_class=request.task_class,
         concurrency=key and f"{project}/{key}",
-        most_runs=None if concurrency is None else concurrency.max,
+        max_runs=None if concurrency is None else concurrency.max,
         when_full=None if concurrency is None else concurrency.when_full,
         notify=" ".join(notify["on"]) if (notify := definition.definition.get("notify")) else None,
         blocked=True if not_before else None,
-        counts_from=not_before,
+        deadline_base_at=not_before,
         not_before=not_before,
         expires_at=request.expires,
     )
@@ -191,16 +191,16 @@ def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) 
     """
     if run.concurrency is None or run.when_full != "reject":
         return None
-    others = tx.runs.list_by_concurrency_key(run.concurrency, run.most_runs or 1)
+    others = tx.runs.list_by_concurrency_key(run.concurrency, run.max_runs or 1)
     return (
         None
-        if len(others) + pending_count < (run.most_runs or 1)
+        if len(others) + pending_count < (run.max_runs or 1)
         else f"concurrency: {format_concurrency_full(run, others)}"
     )
 
 
 def format_concurrency_full(run: RunRow, others: Sequence[RunRow]) -> str:
     """Return the message that a run's concurrency key has reached its limit."""
-    key, max_runs = format_name((run.concurrency or "").partition("/")[2]), run.most_runs or 1
+    key, max_runs = format_name((run.concurrency or "").partition("/")[2]), run.max_runs or 1
     holders = ", ".join(other.id for other in others[:3]) or "runs of this submission"
     return f"the key '{key}' allows {max_runs} concurrent run{'s' * (max_runs > 1)}, and is held by {holders}"

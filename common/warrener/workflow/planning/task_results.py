@@ -78,10 +78,10 @@ def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
     eval_budget: EvaluationBudget,
 ) -> dict[str, Json]:
     """Return the result of a map. Its output lists the item outputs in order, with null for items that have none."""
-    length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.made))
+    length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.created))
     eval_budget.cost += _BYTE_COST * length
-    _check_length(name, row.made, length)
-    items = range(row.first, row.first + row.made)
+    _check_length(name, row.created, length)
+    items = range(row.first, row.first + row.created)
     results = {n: (state, output) for n, state, output in tx.maps.list_item_results(row)}
     results |= {
         task.n: (task.state, task.output) for task in dirty_tasks.values() if task.run == row.run and task.n in items

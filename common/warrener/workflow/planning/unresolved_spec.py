@@ -56,7 +56,7 @@ class _TaskPlanLike(Protocol):
     @property
     def kind(self) -> TaskKind: ...
     @property
-    def section(self) -> Mapping[str, Json]: ...
+    def spec(self) -> Mapping[str, Json]: ...
     @property
     def policy(self) -> TaskPolicy: ...
 
@@ -86,7 +86,7 @@ def build_unresolved_spec(
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
     uses_run_status = plan.policy.is_finally and (references.is_deferred or "made_by" in extra.get("for_each", ()))
     return {
-        "template": dict(plan.section),
+        "template": dict(plan.spec),
         "task": plan.name,
         "kind": plan.kind.value,
         "ends": dict(task.task_numbers),

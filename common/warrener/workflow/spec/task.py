@@ -216,7 +216,7 @@ class TaskSpec:
     name: str
     kind: TaskKind
     task_queue: task_queues.TaskQueue
-    section: dict[str, Json]
+    spec: dict[str, Json]
     needs: tuple[Dependency, ...] = ()
     priority: int = 0
     slots: int = 1
@@ -245,7 +245,7 @@ class TaskSpec:
 
     @property
     def spec_path(self) -> JsonPath:
-        args = self.section.get("args")
+        args = self.spec.get("args")
         return (
             "tasks",
             self.name,

@@ -295,7 +295,7 @@ class TaskParser:
             self.problems.append(Problem((*task.task_path, "needs"), message or ""))
             return task
         return replace(
-            task, section=dict(task.section), for_each=ForEachSpec.model_validate({"as": found.item_name}), chain=found
+            task, spec=dict(task.spec), for_each=ForEachSpec.model_validate({"as": found.item_name}), chain=found
         )
 
     def _parse_needs(self, raw: Json, path: JsonPath) -> tuple[Dependency, ...]:
@@ -588,7 +588,7 @@ def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[st
         site = parse_queue_site(task.task_queue)
         if (
             task.kind is TaskKind.JOB
-            and "environment" in task.section
+            and "environment" in task.spec
             and (site or parse_task_queue(task.task_queue) in SITE_BOUND_QUEUES)
         ):
             name = raw_tasks[task.name][TaskKind.JOB]["environment"]

@@ -184,7 +184,7 @@ def _apply_workflow_settings(
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
     if header.code is not None:
         for job in (task for task in tasks if task.kind is TaskKind.JOB):
-            job.section["code"] = header.code.digest
+            job.spec["code"] = header.code.digest
     zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
     if isinstance(zone, str):
         tasks = tuple(_apply_timezone(task, zone) for task in tasks)
@@ -196,9 +196,7 @@ def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
     if task.needs or task.policy.is_finally or task.cleanup_of is not None:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
-    return replace(
-        task, section=dict(task.section), data=data, policy=task.policy.model_copy(update={"uses_events": True})
-    )
+    return replace(task, spec=dict(task.spec), data=data, policy=task.policy.model_copy(update={"uses_events": True}))
 
 
 def _apply_timezone(task: TaskSpec, zone: str) -> TaskSpec:

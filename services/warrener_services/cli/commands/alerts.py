@@ -90,7 +90,7 @@ def list_alerts(
 
 def _format_state(alert: AlertView) -> str:
     repeats = f" ({alert.repeats + 1} times)" if alert.repeats else ""
-    if alert.over_at is not None:
+    if alert.resolved_at is not None:
         return f"resolved{repeats}"
     if alert.acked_at is not None:
         return f"acknowledged by {alert.acked_by}{repeats}"
@@ -117,17 +117,17 @@ def show(alert_id: AlertIdArgument, *, as_json: JsonOption = False) -> None:
         ("message", alert.text),
         ("since", f"{alert.at:%Y-%m-%d %H:%M:%S} UTC ({format_age(alert.at)})"),
         ("repeated", f"{alert.repeats} more times" if alert.repeats else ""),
-        ("resolved", f"{format_age(alert.over_at)}: {alert.over_text}" if alert.over_at else ""),
+        ("resolved", f"{format_age(alert.resolved_at)}: {alert.resolved_text}" if alert.resolved_at else ""),
         ("acknowledged", f"by {alert.acked_by}, {format_age(alert.acked_at)}: {alert.note}" if alert.acked_at else ""),
         ("site", alert.site),
         ("owner", alert.owner),
         ("cause", alert.cause),
-        ("see", alert.look),
+        ("see", alert.suggested_command),
     ]
     for name, value in facts:
         if value:
             print_line(f"{name:<13} {format_one_line(value, 1000)}")
-    for notification in alert.letters:
+    for notification in alert.notifications:
         print_line(f"{'notification':<13} {format_one_line(_format_notification(notification), 1000)}")
     if alert.excerpt:
         print_line(f"\n{alert.excerpt}")
@@ -168,18 +168,20 @@ def send_test_alert(*, as_json: JsonOption = False) -> None:
 
     with Client() as client:
         alert = _wait_for_delivery(client, client.send_test_alert())
-    if not alert.sorted:
+    if not alert.processed:
         print_stderr(
             "No alert processor has picked up the test alert, so it remains queued. "
             "Alerts are processed by the gossip service, which needs a database for this (WARRENER_STORE)."
         )
-    elif not alert.letters:
+    elif not alert.notifications:
         print_stderr("Alerts have no recipient. Set WARRENER_MAIL_TO for `warrener up` or the gossip service.")
     if as_json:
         print_json(alert)
-    for notification in () if as_json else alert.letters:
+    for notification in () if as_json else alert.notifications:
         print_line(_format_notification(notification))
-    if not alert.letters or any(not notification.outcome.startswith("sent") for notification in alert.letters):
+    if not alert.notifications or any(
+        not notification.outcome.startswith("sent") for notification in alert.notifications
+    ):
         raise typer.Exit(1)
 
 
@@ -188,8 +190,8 @@ def _wait_for_delivery(client: Client, alert: AlertDetailView) -> AlertDetailVie
     started_s = time.monotonic()
     while True:
         waited_s = time.monotonic() - started_s
-        ended = alert.sorted and all(notification.ended_at is not None for notification in alert.letters)
-        if ended or waited_s > (_DELIVERY_TIMEOUT_S if alert.sorted else _PROCESSING_TIMEOUT_S):
+        ended = alert.processed and all(notification.ended_at is not None for notification in alert.notifications)
+        if ended or waited_s > (_DELIVERY_TIMEOUT_S if alert.processed else _PROCESSING_TIMEOUT_S):
             return alert
         time.sleep(_POLL_INTERVAL_S)
         alert = client.get_alert(alert.id)

@@ -57,20 +57,20 @@ def _print_pools(pools: list[PoolView]) -> None:
         ("POOL", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
         [
             (
-                pool.name, " ".join(pool.lanes), pool.site, pool.host, str(pool.running), str(pool.leaving),
-                str(pool.wanted), f"{pool.minimum}-{pool.maximum}",
-                f"silent, {format_age(pool.heard_at)}" if pool.silent else format_age(pool.heard_at),
+                pool.name, " ".join(pool.task_queues), pool.site, pool.host, str(pool.running), str(pool.leaving),
+                str(pool.desired), f"{pool.minimum}-{pool.maximum}",
+                f"silent, {format_age(pool.last_heartbeat_at)}" if pool.silent else format_age(pool.last_heartbeat_at),
             )
             for pool in pools
         ],
         right=("RUNNING", "DRAINING", "DESIRED"),
     )  # fmt: skip
     for pool in pools:
-        print_line(f"{pool.name}: {pool.why}.")
+        print_line(f"{pool.name}: {pool.reason}.")
         if pool.action and pool.action_at is not None:
             print_line(f"  last action: {pool.action} ({format_age(pool.action_at)})")
-        if pool.trouble:
-            print_line(f"  error: {pool.trouble}")
+        if pool.error:
+            print_line(f"  error: {pool.error}")
 
 
 @autoscaler.command()

@@ -46,7 +46,7 @@ def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None
         print_json(totals)
         return
     print_line(
-        f"{totals.asked:,} lookups = {totals.returned:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
+        f"{totals.lookups:,} lookups = {totals.returned:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
     )
     print_line(
         f"Keys: {totals.keys:,}. Failed executions: {totals.failed:,}. Lost attempts: {totals.lost:,}. "
@@ -114,4 +114,4 @@ def invalidate(
         done = client.invalidate_cache(
             project=project, key=key, workflow=workflow, older_than_s=age_s, dataset=dataset, version=version
         )
-    print_result(done, f"Results invalidated: {done.number:,}.", as_json=as_json)
+    print_result(done, f"Results invalidated: {done.count:,}.", as_json=as_json)

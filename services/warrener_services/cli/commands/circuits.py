@@ -88,4 +88,4 @@ def close(name: _CircuitArgument, *, as_json: JsonOption = False) -> None:
 
     with Client() as client:
         done = client.close_circuit(name)
-    print_result(done, f"{name} is closed." if done.number else f"{name} was not open.", as_json=as_json)
+    print_result(done, f"{name} is closed." if done.count else f"{name} was not open.", as_json=as_json)

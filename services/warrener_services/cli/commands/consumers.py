@@ -103,7 +103,7 @@ class _ConsumerCommands:
         rows = [
             (
                 item.name,
-                f"{item.behind:,}",
+                f"{item.lag:,}",
                 ", ".join(f"{number:,} {outcome_name}" for outcome_name, number in item.counts.items()),
                 f"paused {format_age(item.paused_at)}" if item.paused_at else format_one_line(item.blocked) or "active",
             )
@@ -220,7 +220,7 @@ class _ConsumerCommands:
             else:
                 send = client.replay_deliveries if action == "replay" else client.discard_deliveries
                 done = send(self._consumer_type, name, offsets=offsets or (), project=project)
-        print_result(done, message.format(name=name, number=done.number), as_json=as_json)
+        print_result(done, message.format(name=name, number=done.count), as_json=as_json)
 
 
 def apply(

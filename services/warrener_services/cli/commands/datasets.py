@@ -186,7 +186,7 @@ def show(
                 _format_state(item),
                 format_age(item.at),
                 _format_producer(item),
-                format_one_line(" ".join(item.taken_by), 51),
+                format_one_line(" ".join(item.consumed_by), 51),
             )
             for item in view.newest
         ]

@@ -143,4 +143,4 @@ def complete(
         )
     with Client() as client:
         response = client.complete(token, parse_json_argument(output, "--output"), error=error)
-    print_result(response, _CALLBACK_MESSAGES[response.fate], as_json=as_json)
+    print_result(response, _CALLBACK_MESSAGES[response.result], as_json=as_json)

@@ -108,7 +108,7 @@ def _to_json(endpoint: str, found: HealthReport | str) -> HealthReport | dict[st
 
 
 def _is_healthy(found: HealthReport | str) -> bool:
-    return not found if isinstance(found, str) else found.well
+    return not found if isinstance(found, str) else found.healthy
 
 
 def _print_health(results: Sequence[tuple[str, HealthReport | str]]) -> None:
@@ -128,9 +128,9 @@ def _format_health_row(report: HealthReport) -> tuple[str | Text, ...]:
     from warrener_services.cli.formatting.terminal import format_duration, now, render_state
 
     errors = "; ".join(
-        f"{name}: {dependency.trouble}" for name, dependency in report.parts.items() if dependency.trouble
+        f"{name}: {dependency.error}" for name, dependency in report.dependencies.items() if dependency.error
     )
-    state = render_state("healthy" if report.well else "unhealthy")
+    state = render_state("healthy" if report.healthy else "unhealthy")
     probe = "" if report.probe_age_s is None else format_duration(report.probe_age_s)
     up = format_duration((now() - report.up_since).total_seconds())
-    return report.name, report.program, state, up, probe, errors
+    return report.name, report.service, state, up, probe, errors

@@ -60,7 +60,7 @@ def list_limits(*, as_json: JsonOption = False) -> None:
             [
                 (
                     item.name,
-                    _format_maximum(item.most),
+                    _format_maximum(item.maximum),
                     item.rate,
                     str(item.used),
                     str(item.waiting),
@@ -99,8 +99,8 @@ def set_limit(
         return
     if maximum is not None:
         print_line(f"The maximum of {name} is {maximum}, with {done.used} in use.")
-    if maximum and done.too_heavy:
-        print_line(f"Ready tasks that need more than this: {done.too_heavy:,}. They wait until the limit is raised.")
+    if maximum and done.oversized:
+        print_line(f"Ready tasks that need more than this: {done.oversized:,}. They wait until the limit is raised.")
     if rate is not None:
         print_line(f"Tasks with {name} start at a rate of {done.rate}, in bursts of up to {done.burst}.")
 
@@ -180,7 +180,7 @@ def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(found)
         return
-    print_line(f"{found.name}: {found.used} of {_format_maximum(found.most)} in use, {found.waiting} waiting")
+    print_line(f"{found.name}: {found.used} of {_format_maximum(found.maximum)} in use, {found.waiting} waiting")
     for item in found.holds:
         has = (
             f"holds {item.weight} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}"

@@ -113,7 +113,8 @@ def _print_policy(found: SchedulingPolicyView) -> None:
     if found.shares and policy.shares is not None:
         numbers = ("SLOT-SECONDS", "USED", "SHARE")
         rows = [
-            (item.lane, item.key, f"{item.slot_s:,.0f}", f"{item.used:.0%}", f"{item.due:.0%}") for item in found.shares
+            (item.task_queue, item.key, f"{item.slot_s:,.0f}", f"{item.used:.0%}", f"{item.entitled:.0%}")
+            for item in found.shares
         ]
         print_line()
         print_table(("QUEUE", policy.shares.by.upper(), *numbers), rows[:_MAX_LISTED_SHARES], right=numbers)
@@ -124,7 +125,7 @@ def _print_policy(found: SchedulingPolicyView) -> None:
         )
     for item in found.paused:
         print_line(
-            f"{item.what} {item.name} is paused{format_drain_period(item)} by {item.by}"
+            f"{item.scope} {item.name} is paused{format_drain_period(item)} by {item.by}"
             + (f": {item.reason}" if item.reason else "")
         )
     print_stderr(

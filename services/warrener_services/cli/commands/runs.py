@@ -292,8 +292,8 @@ def why(run: RunOrTaskArgument, task: TaskArgument = None, *, as_json: JsonOptio
         print_json(found)
         return
     if isinstance(found, TaskExplanationView):
-        print_line(found.why)
+        print_line(found.explanation)
         return
-    print_line(f"{found.run}: {found.why}")
+    print_line(f"{found.run}: {found.explanation}")
     for item in found.tasks:
-        print_line(f"  {item.task}: {item.why}")
+        print_line(f"  {item.task}: {item.explanation}")

@@ -231,7 +231,7 @@ def _print_plan(found: PlanView) -> None:
 
     numbers = ("PRIORITY", "TRIES", "START", "END")
     print_table(("TASK", "CLASS", *numbers, "LIMITS", "BEST WORKER"), map(_format_plan_row, found.tasks), right=numbers)
-    print_line(f"… and {found.left_out:,} more tasks\n" if found.left_out else "")
+    print_line(f"… and {found.omitted:,} more tasks\n" if found.left_out else "")
     by_workers: dict[str, list[str]] = {}
     for task in (planned for planned in found.tasks if planned.workers):
         by_workers.setdefault(task.workers, []).append(task.name)
@@ -250,7 +250,7 @@ def _format_plan_row(task: PlannedTaskView) -> tuple[str, ...]:
         for seconds in (task.start_s, task.end_s)
     )
     costs = ", ".join(f"{name} {seconds:+.3g} s" for name, seconds in task.cost_s.items())
-    best = f"{task.best} ({costs})" if costs else task.best
+    best = f"{task.best_worker} ({costs})" if costs else task.best_worker
     return task.name, task.task_class, str(task.priority), str(task.attempts), *times, task.limits, best
 
 

@@ -53,7 +53,7 @@ def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = F
             subscription.name,
             "; ".join(", ".join(values) for values in subscription.rule.values() if isinstance(values, list)) or "all",
             format_one_line(subscription.rule.get("webhook", "AMQP" * ("amqp" in subscription.rule))),
-            format_one_line(subscription.trouble),
+            format_one_line(subscription.error),
         )
         for subscription in found
     ]

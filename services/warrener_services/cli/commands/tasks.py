@@ -82,8 +82,8 @@ def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
             for item in page.groups
         ],
     )
-    if page.left_out:
-        print_line(f"… and {page.left_out:,} more groups")
+    if page.omitted:
+        print_line(f"… and {page.omitted:,} more groups")
 
 
 _LOGS_EPILOG = """

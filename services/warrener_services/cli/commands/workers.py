@@ -125,7 +125,7 @@ def _print_members(members: Sequence[MemberView], *, as_json: bool) -> None:
 def _list_problem_members(found: Sequence[WorkerView], members: Sequence[MemberView]) -> list[MemberView]:
     """Return the members that need a row of their own: those that are not alive, or have unregistered workers."""
     registered = {worker.name for worker in found}
-    hosts = (member for member in members if not member.asks)
+    hosts = (member for member in members if not member.is_query_only)
     return [member for member in hosts if member.status != "alive" or set(member.workers) - registered]
 
 
@@ -142,7 +142,7 @@ def _format_worker_row(worker: WorkerView) -> tuple[str | Text, ...]:
         worker.site,
         worker.host,
         _format_member_status(worker),
-        format_age(worker.heard_at),
+        format_age(worker.last_heartbeat_at),
         format_one_line(worker.note, 100),
     )
 
@@ -162,7 +162,7 @@ def _format_member_status(worker: WorkerView) -> str | Text:
 def _format_member_row(member: MemberView) -> tuple[str | Text, ...]:
     from warrener_services.cli.formatting.terminal import format_age, render_state
 
-    description = "(query-only member)" if member.asks else " ".join(member.workers)
+    description = "(query-only member)" if member.is_query_only else " ".join(member.workers)
     return member.name, render_state(member.status), format_age(member.since), member.address, description
 
 
@@ -196,7 +196,7 @@ def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterab
 
     yield "worker", worker.name
     yield "serves", " ".join([worker.kind, *worker.apps])
-    yield "state", f"{worker.state}, last heartbeat {format_age(worker.heard_at)}"
+    yield "state", f"{worker.state}, last heartbeat {format_age(worker.last_heartbeat_at)}"
     yield "note", worker.note
     yield "slots", f"{worker.free} free of {worker.slots}, {worker.attempts} attempts held"
     yield "withheld", f"{worker.withheld} of its slots, because of the host's load" if worker.withheld else ""
@@ -204,7 +204,10 @@ def _list_worker_fields(worker: WorkerView, member: MemberView | None) -> Iterab
     yield "speed", f"{worker.speed:g} times the mean of its kind" if worker.speed != 1 else ""
     yield "dedicated", " ".join(worker.dedicated)
     yield "host", f"{worker.host} at site {worker.site}"
-    yield "standby", f"{', '.join(worker.beside)} (ready to take over its jobs)" if worker.beside else ""
+    yield (
+        "standby",
+        f"{', '.join(worker.standby_hosts)} (ready to take over its jobs)" if worker.standby_hosts else "",
+    )
     if worker.member is not None:
         address = f" at {member.address}" if member is not None and member.address else ""
         since = (

@@ -72,7 +72,7 @@ def evaluate_gateway(health: GatewayHealthView, workers: int, *, where: str, own
     if not health.broker:
         yield fault(
             _GATEWAY_SUBJECT,
-            f"the gateway at {where} cannot use its broker: {health.broker_trouble or 'it is unavailable'}",
+            f"the gateway at {where} cannot use its broker: {health.broker_error or 'it is unavailable'}",
             "accepted runs are safe, and will start when the broker recovers",
         )
     if health.version and health.version != own_version:

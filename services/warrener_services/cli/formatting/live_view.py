@@ -97,9 +97,9 @@ def _poll_run(client: Client, run: str, max_tasks: int | None = None) -> Iterato
             time.sleep(1)
             continue
         is_unavailable = False
-        if detail.seen != etag:
+        if detail.etag != etag:
             yield detail
-            etag = detail.seen
+            etag = detail.etag
         if detail.is_finished:
             return
         # A large run changes constantly. Limit the update rate, because nobody reads faster than this and each request
@@ -201,7 +201,7 @@ def _render_tasks(run: RunDetailView) -> RenderableType:
     grid = Table.grid(padding=(0, 2))
     for task in visible:
         grid.add_row(*_render_task_row(task))
-    if more := len(run.tasks) + run.left_out - len(visible):
+    if more := len(run.tasks) + run.omitted - len(visible):
         grid.add_row(Text(f"… and {more:,} more", style="dim"))
     return grid
 

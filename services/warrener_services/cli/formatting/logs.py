@@ -38,8 +38,8 @@ class _LogStreamReader:
         while True:
             page = client.get_log_page(run, task, stream=stream, attempt=attempt, start=self.next)
             attempt, self.next, self.open = page.attempt, page.next, page.open
-            self.chunks += page.pieces
-            if not page.pieces:
+            self.chunks += page.chunks
+            if not page.chunks:
                 return attempt
 
     def print_next(self) -> int | None:
@@ -122,7 +122,7 @@ def print_full_log(
     start: int | None = 0
     while start is not None:
         page = client.get_full_log_page(run, task, attempt=attempt, start=start)
-        for chunk in page.pieces:
+        for chunk in page.chunks:
             if chunk.stream in streams:
                 _write_chunk(chunk.stream, chunk, as_json=as_json)
         attempt, start = page.attempt, page.next

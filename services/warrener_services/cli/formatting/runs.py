@@ -37,9 +37,9 @@ from warrener_services.cli.formatting.terminal import (
 
 def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True) -> str:
     """Format an attempt's progress, such as `40 %, epoch 4, about 12 min left`."""
-    parts = [] if progress.share is None else [f"{100 * progress.share:.3g} %"]
-    if progress.words:
-        parts.append(format_one_line(progress.words))
+    parts = [] if progress.fraction is None else [f"{100 * progress.fraction:.3g} %"]
+    if progress.message:
+        parts.append(format_one_line(progress.message))
     if running and progress.ends_at is not None:
         remaining_s = (progress.ends_at - now()).total_seconds()
         parts.append(f"about {format_duration(remaining_s)} left" if remaining_s > 0 else "should end now")
@@ -48,7 +48,7 @@ def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True)
 
 def format_usage(used: ResourceUsage) -> str:
     """Format an attempt's resource usage, such as `1.2 GiB of 4 GiB memory, 3.4 s of CPU time, read 1.0 GB`."""
-    requested, parts = used.asked, []
+    requested, parts = used.requested, []
     if used.memory_bytes is not None:
         of = "" if requested.memory_bytes is None else f" of {format_binary_size(requested.memory_bytes)}"
         parts.append(f"{format_binary_size(used.memory_bytes)}{of} memory")
@@ -87,15 +87,15 @@ def print_run(run: RunDetailView) -> None:
         return
     print_line()
     print_tasks(run.tasks[:MAX_LISTED_TASKS])
-    if more := len(run.tasks[MAX_LISTED_TASKS:]) + run.left_out:
+    if more := len(run.tasks[MAX_LISTED_TASKS:]) + run.omitted:
         print_line(
             f"… and {more:,} more tasks (failed and running tasks are shown first); see `warrener tasks list {run.id}`"
         )
-    if run.interventions:
+    if run.audit_log:
         print_line()
-    if earlier := len(run.interventions[:-_MAX_AUDIT_ENTRIES]):
+    if earlier := len(run.audit_log[:-_MAX_AUDIT_ENTRIES]):
         print_line(f"… {earlier:,} earlier actions (see --json), followed by:")
-    for entry in run.interventions[-_MAX_AUDIT_ENTRIES:]:
+    for entry in run.audit_log[-_MAX_AUDIT_ENTRIES:]:
         print_line(_format_audit_entry(entry))
     for line in suggest_next_commands(run):
         print_line(line)
@@ -160,8 +160,8 @@ def _format_audit_entry(entry: AuditEntryView) -> str:
     named = f" {', '.join(about)}" if about else ""
     because = f": {format_one_line(entry.reason)}" if entry.reason else ""
     problem = f" (without effect: {format_one_line(entry.problem)})" if entry.problem else ""
-    by = f" by {entry.who}" if entry.who else ""
-    return f"{entry.what}{named}{_format_command_options(entry.detail)}{by} {format_age(entry.at)}{because}{problem}"
+    by = f" by {entry.actor}" if entry.actor else ""
+    return f"{entry.action}{named}{_format_command_options(entry.detail)}{by} {format_age(entry.at)}{because}{problem}"
 
 
 def _format_command_options(detail: Mapping[str, Json]) -> str:
@@ -192,7 +192,7 @@ def print_headline(run: RunDetailView) -> None:
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""
     if run.paused_at is not None and run.state in FINAL_RUN_STATES:
         print_line("resuming soon: its tasks are being reopened")
-    elif run.goes_on:
+    elif run.resume_pending:
         print_line("resuming once a scheduler has processed the request")
     elif run.paused_at is not None:
         print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener runs resume {run.id}")
@@ -304,12 +304,12 @@ def print_task(task: TaskDetailView) -> None:
             print_line(f"         it used {format_usage(attempt.used)}")
         if attempt.progress is not None:
             print_line(f"         it reached {format_attempt_progress(attempt.progress, running=False)}")
-    for stale_report in task.strays:
+    for stale_report in task.stale_reports:
         print_line(
             f"a report of attempt {stale_report.attempt} from {stale_report.worker} was not applied: "
             f"{format_one_line(stale_report.reason)}"
         )
-    for name, value in (("spec", task.section), ("output", task.output)):
+    for name, value in (("spec", task.spec), ("output", task.output)):
         if value is not None:
             text = json.dumps(value, ensure_ascii=False, indent=2)
             print_line(name)

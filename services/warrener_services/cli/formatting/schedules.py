@@ -84,8 +84,8 @@ def print_schedule(view: ScheduleDetailView) -> None:
     print_line(f"{view.workflow}, version {view.version}, owned by {view.owner}. {describe_next_occurrence(view)}")
     for name, value in (view.schedule or {}).items():
         print_line(f"  {name}: {format_one_line(value if isinstance(value, str) else dump_json(value))}")
-    if view.going:
-        print_line(f"Unfinished runs: {', '.join(view.going)}")
+    if view.active_runs:
+        print_line(f"Unfinished runs: {', '.join(view.active_runs)}")
     if view.waiting:
         print_line(f"Occurrences waiting for an earlier run, a quota or the end of a pause: {view.waiting:,}")
     for item in view.backfills:
@@ -114,7 +114,7 @@ def print_upcoming(occurrences: Sequence[UpcomingOccurrenceView], zone: str) -> 
 
 def print_history(page: OccurrencePage) -> None:
     """Print one page of a schedule's history."""
-    if page.fires:
+    if page.occurrences:
         rows = [
             (
                 _format_stored_time(item),
@@ -122,12 +122,12 @@ def print_history(page: OccurrencePage) -> None:
                 item.run or "",
                 ", ".join(_list_occurrence_notes(item)),
             )
-            for item in page.fires
+            for item in page.occurrences
         ]
         print_table(("LOGICAL TIME", "STATE", "RUN", "REASON"), rows)
-    for item in page.folded:
+    for item in page.compacted:
         print_line(f"{item.day:%Y-%m-%d} (UTC): {item.started:,} started, {item.skipped:,} skipped")
-    if not page.fires and not page.folded:
+    if not page.occurrences and not page.compacted:
         print_line("There are no occurrences.")
     if page.next is not None:
         print_stderr(f"For earlier occurrences, add --before {format_timestamp(page.next)}")
@@ -135,9 +135,14 @@ def print_history(page: OccurrencePage) -> None:
 
 def format_backfill_progress(view: BackfillView) -> str:
     """Format the progress of a backfill."""
-    done = view.started - view.going + view.existing + view.refused
+    done = view.started - view.active_runs + view.existing + view.refused
     existing_label = "skipped" if view.only_failed else "already run"
-    totals = {"running": view.going, existing_label: view.existing, "failed": view.failed, "rejected": view.refused}
+    totals = {
+        "running": view.active_runs,
+        existing_label: view.existing,
+        "failed": view.failed,
+        "rejected": view.refused,
+    }
     counts = "".join(f", {number:,} {label}" for label, number in totals.items() if number)
     return f"Backfill {view.id} is {view.state}: {done:,} of {view.total:,} done{counts}."
 

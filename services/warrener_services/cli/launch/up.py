@@ -64,9 +64,11 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
     names: dict[str, None] = {}
     for directory in sorted((site.root / "spool").glob("*/")):
         found = read_interrupted_attempts(directory)
-        last = max((record.instance.boot for record in found), default=None)
+        last = max((record.instance.instance_id for record in found), default=None)
         names.update(
-            (f"{record.instance.run}/{record.task_name}", None) for record in found if record.instance.boot == last
+            (f"{record.instance.run}/{record.task_name}", None)
+            for record in found
+            if record.instance.instance_id == last
         )
     return list(names)
 

@@ -49,7 +49,7 @@ def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
     """Return the task that a token belongs to, and whether the token's try is still in progress."""
     found = DEFER_TOKEN.fullmatch(token)
     for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
-        passed = json.loads(row.section).get("passed", {}) if row.templated else {}
+        passed = json.loads(row.spec).get("passed", {}) if row.templated else {}
         if any(is_same_token(token, known_token) for known_token in passed.get("tokens", ())):
             return row, token == passed["tokens"][-1] and passed[
                 "tries"
@@ -61,15 +61,15 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
     row, is_current = _find_task_by_token(journal.tx, token)
     name, key = format_deferred_topic(row.ref), compute_short_digest(token)
     if journal.rows.entries.count(1, topic=name, key=key):
-        return CallbackResponse(fate="double")
+        return CallbackResponse(result="double")
     journal.append(name, key, body)
     journal.changed_keys.add((name, key))
     wait = journal.rows.waits.get_one(f"{format_task_key(row.ref)}/{DEFERRED_WAIT}")
     if is_current and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
-        return CallbackResponse(fate="taken")
+        return CallbackResponse(result="taken")
     journal.changes.stale_reports.append(
         StaleReportRow(
             row.run, row.n, row.attempt, "callback", "the callback arrived too late", body[:16_384], journal.now
         )
     )
-    return CallbackResponse(fate="late")
+    return CallbackResponse(result="late")

@@ -172,7 +172,7 @@ def remove_source(journal: EventJournal, source: str) -> None:
         ConflictError: If it still has unprocessed events or dead letters, which would be lost.
     """
     view = build_consumer_view(journal.rows, get_consumer(journal.rows, format_source_topic(source)))
-    if remaining := view.behind + sum(
+    if remaining := view.lag + sum(
         view.counts.get(item, 0) for item in (DeliveryOutcome.HELD, DeliveryOutcome.DEAD, DeliveryOutcome.REPLAYED)
     ):
         raise ConflictError(

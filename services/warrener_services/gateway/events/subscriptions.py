@@ -48,7 +48,7 @@ def build_subscription_view(row: SubscriptionRow) -> SubscriptionView:
     rule = json.loads(row.rule)
     if "webhook" in rule:
         rule["webhook"] = "/".join([*rule["webhook"].partition("?")[0].split("/")[:3], "…"])
-    return SubscriptionView(name=get_display_name(row.name), rule=rule, offset=row.offset, trouble=row.says)
+    return SubscriptionView(name=get_display_name(row.name), rule=rule, offset=row.offset, error=row.message)
 
 
 def get_subscription(rows: EventQueries, name: str) -> SubscriptionRow:
@@ -225,7 +225,7 @@ def _record_push_result(name: str, offset: int, error: str, journal: EventJourna
     row = get_subscription(journal.rows, name)
     faults = row.faults + 1 if error else 0
     journal.rows.subscriptions.put(
-        row._replace(offset=max(row.offset, offset), faults=faults, says=error, due_at=row.due_at if error else None)
+        row._replace(offset=max(row.offset, offset), faults=faults, message=error, due_at=row.due_at if error else None)
     )
     if faults == _ALERT_AFTER_FAULTS:
         journal.add_alert(_build_alert(row, f"cannot deliver its events, which are kept for one day: {error}"))

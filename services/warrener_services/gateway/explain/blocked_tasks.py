@@ -54,7 +54,7 @@ class RunContext:
 
     def describe_open_circuit(self, task: TaskRow) -> str | None:
         """Describe the task's circuit breaker if it is open, and otherwise return `None`."""
-        circuit = self.circuits.get(get_circuit_name(task.lane))
+        circuit = self.circuits.get(get_circuit_name(task.task_queue))
         return circuit.describe_blockage() if circuit is not None and circuit.opened_at else None
 
     def get_wait(self, task: TaskRow, wait_type: str | None) -> WaitRow | None:
@@ -65,8 +65,8 @@ class RunContext:
         await_wait, cache_wait = (self.get_wait(task, wait_type) for wait_type in (AWAITS_WAIT, CACHE_WAIT))
         if not task.attempt or (task.state is TaskState.DEFERRED and task.cause != DEFERRED_WAIT):
             return ""
-        return (f" It waited for {await_wait.says}." if await_wait else "") + (
-            f" Cache lookup: {cache_wait.says}." if cache_wait and cache_wait.says != task.message else ""
+        return (f" It waited for {await_wait.message}." if await_wait else "") + (
+            f" Cache lookup: {cache_wait.message}." if cache_wait and cache_wait.message != task.message else ""
         )
 
 
@@ -87,7 +87,7 @@ def load_run_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> 
         for wait_type in WAIT_TYPES
     )
     circuits = tx.events.circuits.get(
-        filter(None, (get_circuit_name(item.lane) for item in tasks if item.state is TaskState.READY))
+        filter(None, (get_circuit_name(item.task_queue) for item in tasks if item.state is TaskState.READY))
     )
     return RunContext(full, maps, waits, circuits)
 
@@ -102,7 +102,7 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
     task, items = tx.tasks.load([ref]).get(ref), tx.maps.load([ref]).get(ref)
     if task is None or task.state in FINAL_TASK_STATES or not _get_for_each(task):
         return None
-    return None if items is not None and items.is_open and items.made >= items.size > 0 else map_name
+    return None if items is not None and items.is_open and items.created >= items.size > 0 else map_name
 
 
 # Waiting tasks
@@ -115,7 +115,7 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
     """Explain a waiting task by the first condition that blocks it."""
     if run.is_reopening:
         return f"Its run is about to resume; see `warrener why {run.id}`."
-    if task.unmet:
+    if task.unmet_needs:
         explanation = _explain_finally(task, run) or _explain_dependencies(task, upstream)
     else:
         explanation = (
@@ -125,9 +125,9 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
 
 
 def _explain_finally(task: TaskRow, run: RunRow) -> str:
-    if run.closing is None or not has_flag(task.policy, "is_finally"):
+    if run.final_task_count is None or not has_flag(task.policy, "is_finally"):
         return ""
-    remaining = run.unfinished - run.closing
+    remaining = run.unfinished - run.final_task_count
     others = (
         "is waiting for the rest of the run: "
         f"{remaining:,} {'task has' if remaining == 1 else 'tasks have'} not finished"
@@ -170,7 +170,7 @@ def _explain_delay(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime)
     if task.due_at is None:
         return ""
     policy, until = parse_policy(task.policy), f"It is waiting until {format_time(task.due_at, now)}"
-    if attempts and attempts[-1].ended in (Transition.REPEAT, Transition.REQUEUE):
+    if attempts and attempts[-1].transition in (Transition.REPEAT, Transition.REQUEUE):
         return f"{until} {_explain_repeat(task, attempts[-1])}."
     if task.tries:
         return (
@@ -187,7 +187,7 @@ def _explain_repeat(task: TaskRow, last: AttemptRow) -> str:
         return "to resume from its checkpoint"
     if not policy.repeats or last.cause is not None:
         return f"to start another attempt, which does not count as a retry: {format_one_line(last.message or '')}"
-    unresolved_spec = json.loads(task.section)
+    unresolved_spec = json.loads(task.spec)
     return (
         f"to start iteration {unresolved_spec['item']['iteration']:,} of at most {unresolved_spec['repeat']['max']:,}"
     )
@@ -237,7 +237,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunContext) -> str
 def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str | None:
     """Explain a deferred task that is waiting for the event processor. Return `None` for any other task."""
     wait = context.get_wait(task, DEFERRED_WAIT if task.cause == FailureCause.CANCELLED else task.cause)
-    if wait is None or not wait.is_open or not wait.says:
+    if wait is None or not wait.is_open or not wait.message:
         return (
             "The event processor is about to check what it is waiting for; if this persists, "
             "run `warrener admin doctor`."
@@ -250,7 +250,7 @@ def explain_event_wait(task: TaskRow, context: RunContext, now: datetime) -> str
         default=None,
     )
     until = "" if timeout_s is None else f"; it times out at {format_time(wait.at + timedelta(seconds=timeout_s), now)}"
-    return f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.says}{until}."
+    return f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.message}{until}."
 
 
 def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datetime) -> str:
@@ -283,7 +283,7 @@ def _explain_map(task: TaskRow, run: RunRow, context: RunContext, now: datetime)
             "It is waiting for a data staging worker to read the file that lists its items. "
             f"{_explain_pause(run, now) or reader}"
         )
-    counts = f"It is waiting for its items: {items.made:,} of {items.size:,} created, {items.ended:,} finished."
+    counts = f"It is waiting for its items: {items.created:,} of {items.size:,} created, {items.ended:,} finished."
     return f"{counts} {_explain_pause(run, now) or _explain_next_item(task, run, items, context)}"
 
 
@@ -297,11 +297,11 @@ def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:
 
 def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunContext) -> str:
     fields = _get_for_each(task)
-    if items.made >= items.size:
+    if items.created >= items.size:
         return "It finishes when the last one does."
     if "of" in fields:
         return f"The next item is created along with the next item of {fields['task']}."
-    if (maximum := fields.get("max_parallel")) and items.made - items.ended >= maximum:
+    if (maximum := fields.get("max_parallel")) and items.created - items.ended >= maximum:
         return f"The next item is blocked by a concurrency limit: its `for_each` has `max_parallel: {maximum}`."
     if full := _describe_full_group(task, run, context):
         return f"The next item is blocked by a concurrency limit: {full}."
@@ -311,9 +311,9 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapRow, context: RunCo
 def _get_for_each(task: TaskRow) -> Mapping[str, Json]:
     """Return a map's `for_each` options. They are empty for other tasks, and if the task spec is corrupt."""
     fields: Mapping[str, Json] = {}
-    if task.templated and '"for_each"' in task.section:
+    if task.templated and '"for_each"' in task.spec:
         with suppress(ValueError):
-            fields = json.loads(task.section).get("for_each", {})
+            fields = json.loads(task.spec).get("for_each", {})
     return fields
 
 

@@ -62,7 +62,7 @@ def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: dateti
         defaultdict[str, float](float),
     )
     for row in tx.limits.list_share_usage(now - min(4 * policy.shares.half_life, timedelta(days=30))):
-        used[row.lane, row.key] += row.slot_s * compute_decay(
+        used[row.task_queue, row.key] += row.slot_s * compute_decay(
             (now - row.at).total_seconds(), policy.shares.half_life.total_seconds()
         )
     for (task_queue, key), slot_s in used.items():
@@ -70,11 +70,11 @@ def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: dateti
         weights[task_queue] += get_share_weight(key, policy.shares.weights)
     return [
         FairShareView(
-            lane=task_queue,
+            task_queue=task_queue,
             key=key,
             slot_s=slot_s,
             used=slot_s / totals[task_queue],
-            due=get_share_weight(key, policy.shares.weights) / weights[task_queue],
+            entitled=get_share_weight(key, policy.shares.weights) / weights[task_queue],
         )
         for (task_queue, key), slot_s in sorted(used.items(), key=lambda entry: -entry[1])
         if slot_s > 0
@@ -113,8 +113,8 @@ class PlacementExplainer:
             return None
         by = f"by {pause.by} since {format_since(pause.at, self.now)}" + (f": {pause.reason}" if pause.reason else "")
         return (
-            f"its {pause.what} {pause.name} has been paused {by}; "
-            f"resume it with `warrener runs resume {pause.what}={pause.name}`"
+            f"its {pause.scope} {pause.name} has been paused {by}; "
+            f"resume it with `warrener runs resume {pause.scope}={pause.name}`"
         )
 
     def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:
@@ -122,9 +122,9 @@ class PlacementExplainer:
 
         Return `None` if any worker could run the task and no capacity is reserved.
         """
-        policy, places = parse_policy(task.policy), self.list_places(task.lane)
-        need = parse_scheduling_key(task.profile).need._replace(slots=task.weight)
-        site = task.site or (parse_site_name(run.site) if task.lane in SITE_BOUND_QUEUES else "")
+        policy, places = parse_policy(task.policy), self.list_places(task.task_queue)
+        need = parse_scheduling_key(task.scheduling_key).need._replace(slots=task.slots)
+        site = task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else "")
         candidate = build_candidate(
             policy, need, site or None, build_dedication_selectors(policy.task_class, run.owner, run.project)
         )
@@ -136,10 +136,12 @@ class PlacementExplainer:
             return None
         if message := explain_no_match(candidate, places):
             return f"no known worker can run it; {message}. It will start when a matching worker joins"
-        if message := self.describe_reserve_conflict(task.lane, task.weight, policy.task_class):
+        if message := self.describe_reserve_conflict(task.task_queue, task.slots, policy.task_class):
             return message
-        rounds = [f"latest placement method: {method}" for method in sorted(self._get_placement_methods(task.lane))]
-        return "; ".join([self.describe_candidates(task.lane, candidate), *reservations, *rounds[:1]])
+        rounds = [
+            f"latest placement method: {method}" for method in sorted(self._get_placement_methods(task.task_queue))
+        ]
+        return "; ".join([self.describe_candidates(task.task_queue, candidate), *reservations, *rounds[:1]])
 
     def describe_reserve_conflict(self, task_queue: TaskQueue, task_slots: int, task_class: str) -> str | None:
         """Explain that a task would fit only by using strictly reserved slots. Return `None` if that is not so."""
@@ -168,12 +170,12 @@ class PlacementExplainer:
                 else f"{len(ahead)} ready tasks are ahead of it, starting with"
             )
             message = f" {count} {ahead[0][1]} of run {ahead[0][0]}."
-        return message + (f" {share}." if (share := self.describe_fair_share(task.lane, run)) else "")
+        return message + (f" {share}." if (share := self.describe_fair_share(task.task_queue, run)) else "")
 
     def _list_competing_queues(self, task: TaskRow) -> list[TaskQueue]:
         """Return the non-empty ready queues whose tasks may compete with this task for the same workers."""
         served = (get_kind_queues(TaskKind(worker.kind), worker.apps) for worker in self.workers)
-        task_queues = {task.lane}.union(*(value for value in served if task.lane in value))
+        task_queues = {task.task_queue}.union(*(value for value in served if task.task_queue in value))
         return [
             ready_queue
             for ready_queue in self._ready_queues
@@ -187,19 +189,19 @@ class PlacementExplainer:
         The result is empty if fair share is disabled, or if no other key has used the task queue.
         """
         share = self._shares.get((task_queue, getattr(run, self.policy.shares.by))) if self.policy.shares else None
-        if share is None or share.due == 1:
+        if share is None or share.entitled == 1:
             return ""
         return (
             f"Fair share: {share.key} recently used {share.used:.0%} of task queue {task_queue}, "
-            f"and is entitled to {share.due:.0%}"
+            f"and is entitled to {share.entitled:.0%}"
         )
 
     def _get_placement_methods(self, task_queue: TaskQueue) -> set[str]:
         """Return the placement methods that the schedulers used for a task queue in their latest rounds."""
         return {
-            value.lanes[task_queue].method
+            value.task_queues[task_queue].method
             for _, value in self._registry.list_demands(self.now)
-            if task_queue in value.lanes
+            if task_queue in value.task_queues
         } - {""}
 
     def find_best_worker(self, task_queue: TaskQueue, candidate: PlacementCandidate) -> tuple[str, dict[str, int]]:
@@ -292,9 +294,9 @@ class PlacementExplainer:
                 return
             holder = next((row.name for row in self.tx.tasks.load([TaskRef(item.run, item.n)]).values()), "a task")
             yield f"capacity on {worker} is reserved for {holder} of run {item.run}, which will start {by}"
-        for name, reserve in self.policy.reserves.get(task.lane, {}).items():
+        for name, reserve in self.policy.reserves.get(task.task_queue, {}).items():
             if name != policy.task_class and not reserve.lend:
-                yield f"class {name} has reserved {reserve.slots[task.lane]} of the slots at each site"
+                yield f"class {name} has reserved {reserve.slots[task.task_queue]} of the slots at each site"
         notes = {place.worker: self.by_name[place.worker].note for place in places}
         if closing := [f"{name} has {note}" for name, note in notes.items() if note.startswith(PLANNED_DRAIN_NOTE)]:
             yield f"{format_list(closing)}, so tasks that would still be running by then do not start there"
@@ -320,7 +322,10 @@ class PlacementExplainer:
             self._attempt_ends[name] = []
             place.free = place.free.minus(ResourceVector(self.by_name[name].withheld))
         for row in self.tx.tasks.list_by_workers(places):
-            place, need = places[row.worker or ""], parse_scheduling_key(row.profile).need._replace(slots=row.weight)
+            place, need = (
+                places[row.worker or ""],
+                parse_scheduling_key(row.scheduling_key).need._replace(slots=row.slots),
+            )
             place.free = place.free.minus(need)
             runs_s = (self.now - (row.started_at or self.now)).total_seconds()
             self._attempt_ends[place.worker].append(
@@ -345,11 +350,11 @@ class PlacementExplainer:
     @cached_property
     def _pauses(self) -> dict[tuple[str, str], DrainRow]:
         return {
-            (drain.what, drain.name): drain
+            (drain.scope, drain.name): drain
             for drain in self.tx.host_restrictions.list_drains()
             if drain.is_active(self.now)
         }
 
     @cached_property
     def _shares(self) -> dict[tuple[str, str], FairShareView]:
-        return {(share.lane, share.key): share for share in list_fair_share_views(self.tx, self.policy, self.now)}
+        return {(share.task_queue, share.key): share for share in list_fair_share_views(self.tx, self.policy, self.now)}

@@ -92,13 +92,13 @@ def build_plan_view(
         :_MAX_LISTED_TASKS
     ]
     return PlanView(
-        workflow=plan.name, tasks=tasks, left_out=len(plan.tasks) - len(tasks), bound=bound, warnings=all_warnings
+        workflow=plan.name, tasks=tasks, omitted=len(plan.tasks) - len(tasks), bound=bound, warnings=all_warnings
     )
 
 
 def _describe_external_waits(task: TaskPlan, *fields: str) -> list[str]:
     """Describe how a task's timing depends on events outside its run."""
-    data = {**task.section.get("data", {}), **task.section.get("item_data", {})} if task.policy.uses_events else {}
+    data = {**task.spec.get("data", {}), **task.spec.get("item_data", {})} if task.policy.uses_events else {}
     return [f"{task.name} {_EXTERNAL_WAIT_TEXT[field]}" for field in fields if field in data]
 
 
@@ -137,7 +137,7 @@ def _compute_spans(
         if task.kind not in WORKERLESS_KINDS:
             bounds.append(slots(parse_task_queue(task.task_queue)) // task.slots)
         for name, weight, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
-            bounds.append((row.most or 0) // weight if (row := find_limit_entry(name, limits)) is not None else None)
+            bounds.append((row.maximum or 0) // weight if (row := find_limit_entry(name, limits)) is not None else None)
         size = _count_items(plan, task)
         waves = math.ceil(size / min(filter(None, bounds), default=size or 1))
         head_start_s = spans[for_each["of"]].tail_s if "of" in for_each else 0.0
@@ -152,7 +152,7 @@ def _compute_start_s(task: TaskPlan, spans: Sequence[_TaskSpan], ends_s: Sequenc
 
 
 def _get_for_each(task: TaskPlan) -> Mapping[str, Any]:
-    for_each: Mapping[str, Any] = task.section.get("for_each", {})
+    for_each: Mapping[str, Any] = task.spec.get("for_each", {})
     return for_each
 
 
@@ -183,11 +183,7 @@ def _get_finite(seconds: float) -> float | None:
 
 def _count_max_attempts(task: TaskPlan, count_child_attempts: Callable[[str], int]) -> int:
     """Return the maximum number of tries of a task, multiplied by those within any child workflow that it runs."""
-    inner = (
-        count_child_attempts(task.section.get("template", task.section)["name"])
-        if task.kind is TaskKind.WORKFLOW
-        else 1
-    )
+    inner = count_child_attempts(task.spec.get("template", task.spec)["name"]) if task.kind is TaskKind.WORKFLOW else 1
     return min((task.policy.retry.count + 1) * inner, _MAX_ATTEMPTS)
 
 
@@ -197,7 +193,7 @@ def _describe_placement(
     if task.kind in WORKERLESS_KINDS:
         return {}
     task_queue, candidate = parse_task_queue(task.task_queue), build_planned_candidate(task, run)
-    keys = () if task.is_unresolved else get_cache_keys(task.kind, task.section)
+    keys = () if task.is_unresolved else get_cache_keys(task.kind, task.spec)
     inputs = {
         key: place.cached[key] for key in keys for place in explainer.list_places(task_queue) if key in place.cached
     }
@@ -227,8 +223,8 @@ def _list_lower_bounds(
             yield slot_s / slots, f"the {slots:,} slot{'s' * (slots > 1)} of task queue {task_queue}"
     rows = {row.name: row for row in explainer.tx.limits.list_all()}
     for name, seconds in taken.items():
-        if (row := find_limit_entry(name, rows)) is not None and row.most:
-            yield seconds / row.most, f"the limit {name} (maximum: {row.most:,})"
+        if (row := find_limit_entry(name, rows)) is not None and row.maximum:
+            yield seconds / row.maximum, f"the limit {name} (maximum: {row.maximum:,})"
         if row is not None and row.rate is not None:
             yield (
                 (starts[name] - row.rate.burst) * row.rate.per_s / row.rate.starts,
@@ -251,8 +247,8 @@ def _list_blockers(
     ):
         yield reserve_conflict
     for name, weight, _ in uses:
-        if (view := find_limit_entry(name, limits)) is not None and view.used + weight > (view.most or 0):
-            yield f"the limit {name} currently has too little capacity: {view.used:,} of {view.most or 0:,} in use"
+        if (view := find_limit_entry(name, limits)) is not None and view.used + weight > (view.maximum or 0):
+            yield f"the limit {name} currently has too little capacity: {view.used:,} of {view.maximum or 0:,} in use"
 
 
 def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) -> Iterator[str]:
@@ -267,8 +263,8 @@ def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) ->
                     "strictly reserved "
                     f"for class {name}"
                 )
-    others = explainer.tx.runs.list_by_concurrency_key(run.concurrency, run.most_runs or 1) if run.concurrency else ()
-    if len(others) >= (run.most_runs or 1):
+    others = explainer.tx.runs.list_by_concurrency_key(run.concurrency, run.max_runs or 1) if run.concurrency else ()
+    if len(others) >= (run.max_runs or 1):
         yield (
             f"{format_concurrency_full(run, [item for item in others if not item.blocked])} (when_full: "
             f"{run.when_full})"

@@ -82,7 +82,9 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
                 return f"It has been ready{_format_ready_since(task, now)}, but {paused}."
             taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
             placement = None if explainer is None or taken else explainer.explain_placement(task, run)
-            if not (taken or placement) and any(_can_serve_queue(item, task.lane) and item.free for item in workers):
+            if not (taken or placement) and any(
+                _can_serve_queue(item, task.task_queue) and item.free for item in workers
+            ):
                 taken, rates = rates, ""
             ready = (
                 _explain_limited(task, taken, now)
@@ -200,11 +202,11 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     crash_count: int,
     placement: str | None,
 ) -> str:
-    eligible = [worker for worker in workers if _can_serve_queue(worker, task.lane)]
+    eligible = [worker for worker in workers if _can_serve_queue(worker, task.task_queue)]
     alive = [worker for worker in eligible if worker.state == "up"]
     paused = next((worker.note for worker in eligible if worker.note.startswith(TARGET_PAUSED_NOTE)), None)
     if paused is not None:
-        resume = f"resume it with `warrener admin targets resume {get_queue_target(task.lane)}`"
+        resume = f"resume it with `warrener admin targets resume {get_queue_target(task.task_queue)}`"
         return f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
     if not alive:
         hint = (
@@ -216,7 +218,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
             f"{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
         )
-    if site := task.site or (parse_site_name(run.site) if task.lane in SITE_BOUND_QUEUES else ""):
+    if site := task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else ""):
         at_site = [worker for worker in alive if worker.site == site]
         if not at_site:
             return _explain_no_worker_at_site(task, run, upstream, workers, now)
@@ -226,12 +228,12 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
             f"It is ready, but site {parse_site_name(run.site)}, which has its files, "
             f"is not responding{_format_start_deadline(task, now)}."
         )
-    if crash_count > 1 and task.weight <= max(worker.free for worker in alive):
+    if crash_count > 1 and task.slots <= max(worker.free for worker in alive):
         return (
             f"It has been ready{_format_ready_since(task, now)}, but workers crashed {crash_count} times while "
             f"running it, and each host runs only one such task at a time; {_explain_queue_position(task)}."
         )
-    if placement is not None and task.weight <= max(worker.slots for worker in alive):
+    if placement is not None and task.slots <= max(worker.slots for worker in alive):
         return f"It has been ready{_format_ready_since(task, now)}{_format_start_deadline(task, now)}; {placement}."
     return (
         f"It has been ready{_format_ready_since(task, now)}, "
@@ -250,7 +252,7 @@ def _explain_no_worker_at_site(
             f"{prefix}, which has its run's directory: {_suggest_worker_start(task)} at that "
             f"site{_format_start_deadline(task, now)}.{_suggest_rerun(run, upstream)}"
         )
-    others = format_list(sorted({item.site for item in alive if _can_serve_queue(item, task.lane)}))
+    others = format_list(sorted({item.site for item in alive if _can_serve_queue(item, task.task_queue)}))
     targets = sorted({app for item in alive if (item.site, item.kind) == (site, task.kind) for app in item.apps})
     instead = f" Jobs with the target {format_list(targets)} can run at that site." if targets else ""
     return (
@@ -265,7 +267,9 @@ def _explain_limited(task: TaskRow, reason: str, now: datetime) -> str:
 
 def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
     """Suggest how to rerun the upstream tasks whose files are at the run's site, in case the site is lost for good."""
-    producers = [row.name for row in upstream if row.lane in SITE_BOUND_QUEUES and row.state is TaskState.SUCCEEDED]
+    producers = [
+        row.name for row in upstream if row.task_queue in SITE_BOUND_QUEUES and row.state is TaskState.SUCCEEDED
+    ]
     if not producers or any(row.site == parse_site_name(run.site) for row in upstream):
         return ""
     flags = " ".join(f"--from {name}" for name in producers[:MAX_LISTED_NAMES])
@@ -284,7 +288,7 @@ def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerVie
     return (
         policy.on_site_lost != "wait"
         and bool(site)
-        and (task.lane in SITE_BOUND_QUEUES or policy.allows_cross_site)
+        and (task.task_queue in SITE_BOUND_QUEUES or policy.allows_cross_site)
         and not has_live_worker
     )
 
@@ -300,10 +304,10 @@ def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
     slots = sum(worker.slots for worker in alive)
     largest = max(alive, key=lambda worker: worker.slots)
     free = max(worker.free for worker in alive)
-    if task.weight > largest.slots:
+    if task.slots > largest.slots:
         return (
-            f"it needs {task.weight} slots on one worker, and the largest worker, {largest.name}, has only "
-            f"{largest.slots}: start a worker with WARRENER_SLOTS={task.weight}, or `warrener up --slots {task.weight}`"
+            f"it needs {task.slots} slots on one worker, and the largest worker, {largest.name}, has only "
+            f"{largest.slots}: start a worker with WARRENER_SLOTS={task.slots}, or `warrener up --slots {task.slots}`"
         )
     held_back = [worker for worker in alive if worker.note]
     if not free and held_back:
@@ -345,7 +349,7 @@ def _can_serve_queue(worker: WorkerView, task_queue: str) -> bool:
 
 
 def _describe_queue(task: TaskRow) -> str:
-    _, _, app = task.lane.partition(".")
+    _, _, app = task.task_queue.partition(".")
     if app and task.kind == TaskKind.JOB:
         return f"target {app.replace(ACCOUNT_SEPARATOR, ' with the account ', 1)}"
     return f"app {app}" if app else f"kind {task.kind}"
@@ -365,11 +369,11 @@ def _describe_worker_state(worker: WorkerView) -> str:
 
 
 def _suggest_worker_start(task: TaskRow) -> str:
-    _, _, app = task.lane.partition(".")
+    _, _, app = task.task_queue.partition(".")
     if app and task.kind == TaskKind.JOB:
         settings = f"WARRENER_TARGET={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
-    if app and f'"{app}.launch"' in task.section:
+    if app and f'"{app}.launch"' in task.spec:
         return f"add {app} to the WARRENER_EXTERNAL_SYSTEMS file of `warrener serve external` or `warrener up`"
     if app:
         return f"start the Python program that defines `Worker({app!r})`, or pass its module to `warrener up --app`"
@@ -397,7 +401,7 @@ def _explain_dispatched(task: TaskRow, now: datetime) -> str:
     )
     requeue_note = f"; if no worker starts it by {format_time(task.due_at, now)}, it {then}" if task.due_at else ""
     return (
-        f"It was dispatched {to}at {format_since(task.ordered_at, now)} and is waiting for a worker to start "
+        f"It was dispatched {to}at {format_since(task.dispatched_at, now)} and is waiting for a worker to start "
         f"it{requeue_note}."
     )
 
@@ -410,13 +414,13 @@ def _explain_running(
     progress: ProgressSnapshot | None,
 ) -> str:
     holder = next((worker for worker in workers if worker.name == task.worker), None)
-    if holder is not None and (holder.state == "gone" or now - holder.heard_at > HEARTBEAT_OVERDUE_AFTER):
+    if holder is not None and (holder.state == "gone" or now - holder.last_heartbeat_at > HEARTBEAT_OVERDUE_AFTER):
         return _explain_unreachable(task, workers, now)
     held, progress_text = (
         f"{task.worker} since {format_since(task.started_at, now)}",
-        progress.words.rstrip(".") if progress else "",
+        progress.message.rstrip(".") if progress else "",
     )
-    if progress is not None and progress.waits:
+    if progress is not None and progress.is_waiting:
         return f"It has been assigned to {held}. Status: {progress_text}."
     return f"It has been running on {held}{_format_timeout(task, attempts)}." + (
         f" Progress: {progress_text}." if progress_text else ""
@@ -436,7 +440,7 @@ def _format_timeout(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
 def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
     policy = parse_policy(task.policy)
     if policy.on_lost == "retry" and policy.survives_worker:
-        last_heartbeat_at = next((worker.heard_at for worker in workers if worker.name == task.worker), None)
+        last_heartbeat_at = next((worker.last_heartbeat_at for worker in workers if worker.name == task.worker), None)
         silence = f" since {format_since(last_heartbeat_at, now)}" if last_heartbeat_at else ""
         return (
             f"Its job is still on its target, but no worker has monitored it{silence}. Start its worker "

@@ -170,7 +170,7 @@ class RunProvenance:
         built: dict[str, str] = {}
         for start in range(0, len(listed), _BATCH_SIZE):  # Load in batches, because specs and outputs can be large.
             for _, row in sorted(tasks.load([item.ref for item in listed[start : start + _BATCH_SIZE]]).items()):
-                step, spec = prefix + names.get(row.parent, row.name), json.loads(row.section)
+                step, spec = prefix + names.get(row.parent, row.name), json.loads(row.spec)
                 spec = spec.get("template", {}) if row.templated else spec  # The other fields contain tokens.
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
@@ -203,8 +203,8 @@ class RunProvenance:
         if is_done:
             earlier.pop(row.attempt, None)
         for item in earlier.values():
-            is_good = item.ended in (Transition.REPEAT, Transition.SUCCEED)
-            error = "" if is_good else self._format_message(item.cause or item.ended, item.exit_code, item.message)
+            is_good = item.transition in (Transition.REPEAT, Transition.SUCCEED)
+            error = "" if is_good else self._format_message(item.cause or item.transition, item.exit_code, item.message)
             description = self._format_message(item.message) if is_good else ""
             yield Activity(
                 *get_names(item.attempt), item.started_at, item.ended_at, error, description, worker=item.worker

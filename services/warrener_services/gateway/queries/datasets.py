@@ -69,7 +69,7 @@ def build_dataset_detail(
         **dict(build_dataset_view(row or DatasetRow(name, project), now)),
         newest=[
             build_version_view(
-                item, taken_by=[related.run for related in rows.reads.find(_MAX_LISTED_RUNS, offset=item.offset)]
+                item, consumed_by=[related.run for related in rows.reads.find(_MAX_LISTED_RUNS, offset=item.offset)]
             )
             for item in versions
         ],

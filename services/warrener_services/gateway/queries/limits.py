@@ -23,14 +23,14 @@ _MAX_LISTED_TASKS = 20
 def list_limit_views(tx: Transaction) -> list[LimitView]:
     """Return every limit that has been set or is used by a task, sorted by name."""
     rows = {limit.name: limit for limit in tx.limits.list_all()}
-    bounds = {name: limit.most for name, limit in rows.items()}
+    bounds = {name: limit.maximum for name, limit in rows.items()}
     demand = tx.limits.count_limited_tasks()
     used = compute_limit_usage((item for item in demand if item.in_flight), tx.limits.list_retained())
     for hold in tx.limits.list_holds():
         used[hold.name] += hold.weight
     waiting, oversized = Counter[str](), Counter[str]()
     for item in demand:
-        for name, weight, _ in () if item.in_flight else parse_limit_uses(parse_queue_limits(item.line)):
+        for name, weight, _ in () if item.in_flight else parse_limit_uses(parse_queue_limits(item.ready_queue)):
             waiting[name] += item.tasks
             oversized[name] += item.tasks * (weight > (get_limit_maximum(name, bounds) or 0))
     found = []
@@ -40,7 +40,7 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
         if (entry := find_limit_entry(name, rows)) is not None and entry.rate is not None:
             fields |= {"rate": str(entry.rate), "burst": entry.rate.burst}
         fields |= {"used": used[name], "waiting": waiting[name], "too_heavy": oversized[name]}
-        found.append(LimitView(name=name, most=get_limit_maximum(name, bounds), **fields))
+        found.append(LimitView(name=name, maximum=get_limit_maximum(name, bounds), **fields))
     return found
 
 
@@ -54,9 +54,9 @@ def get_limits_for_tasks(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str,
 def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     """Extend a limit's view with the tasks that hold it and the first tasks that are waiting for it."""
     uses = {
-        item.line: use
+        item.ready_queue: use
         for item in tx.limits.count_limited_tasks()
-        for use in parse_limit_uses(parse_queue_limits(item.line))
+        for use in parse_limit_uses(parse_queue_limits(item.ready_queue))
         if use.name == view.name
     }
     retained = [item for item in tx.limits.list_retained() if item.name == view.name][:_MAX_LISTED_TASKS]
@@ -95,18 +95,18 @@ def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Describe the first of a task's limits that has no capacity for it. Return `None` if all have capacity."""
     for name, weight, keep in parse_limit_uses(task.limits):
-        if keep != KEEP_FOR_ATTEMPT and keep[0] in parse_scheduling_key(task.profile).flags:
+        if keep != KEEP_FOR_ATTEMPT and keep[0] in parse_scheduling_key(task.scheduling_key).flags:
             continue  # The task already holds this limit.
         view = views.get(name)
-        if view is None or view.most is None:
+        if view is None or view.maximum is None:
             return f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`"
-        if weight > view.most:
+        if weight > view.maximum:
             return (
-                f"it needs {weight} units of the limit {name}, whose maximum is {view.most}; "
+                f"it needs {weight} units of the limit {name}, whose maximum is {view.maximum}; "
                 f"raise it with `warrener admin limits set {name} {weight}`"
             )
-        if view.used + weight > view.most:
-            message = f"its limit {name} has {view.used} of {view.most} units in use"
+        if view.used + weight > view.maximum:
+            message = f"its limit {name} has {view.used} of {view.maximum} units in use"
             message += f", and it needs {weight}" if weight > 1 else ""
             return f"{message}; `warrener admin limits show {name}` lists the holders"
     return None

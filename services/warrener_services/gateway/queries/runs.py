@@ -126,7 +126,7 @@ def _parse_stored_json(text: str | None) -> Json:
 def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
     """Return whether a finished run has a pending command that will resume it, so clients must keep waiting."""
     return run.state in FINAL_RUN_STATES and any(
-        item.what in REOPENING_ACTIONS for item in tx.commands.list_by_run(run.id)
+        item.action in REOPENING_ACTIONS for item in tx.commands.list_by_run(run.id)
     )
 
 
@@ -134,7 +134,7 @@ def build_run_view(run: RunRow, *, resume_pending: bool = False) -> RunView:
     """Build the summary view of a run that is used in lists."""
     fields = {name: getattr(run, name) for name in _RUN_FIELDS}
     return RunView(
-        task_count=run.tasks, goes_on=resume_pending, **{**fields, "site": parse_site_name(run.site) or None}
+        task_count=run.tasks, resume_pending=resume_pending, **{**fields, "site": parse_site_name(run.site) or None}
     )
 
 
@@ -165,12 +165,12 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
         note="".join(annotation.text for annotation in annotations if not annotation.n),
         counts=counts,
         tasks=build_task_views(tx, rows, maps),
-        interventions=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
-        left_out=sum(counts.values()) - item_count - top_level_count if truncated else 0,
+        audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
+        omitted=sum(counts.values()) - item_count - top_level_count if truncated else 0,
     )
     # Exclude due times, because they change with every lease renewal.
     content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
-    return detail.model_copy(update={"seen": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
+    return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
 
 
 def _build_audit_entry_view(entry: AuditEntry) -> AuditEntryView:
@@ -199,7 +199,7 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int
         for item in tx.tasks.list_usage([row.ref for row in rows if row.state in LEASED_STATES])
         if AttemptRef(item.run, item.n, item.attempt) in attempts
         and (progress := parse_progress(item.progress)) is not None
-        and progress.words
+        and progress.message
     }
 
 
@@ -230,7 +230,7 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
         output=output,
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
         attempts=build_views(attempts, lambda item: _build_attempt_view(item, usage.get(item.attempt))),
-        strays=build_views(
+        stale_reports=build_views(
             stale_reports,
             lambda item: StaleReportView(attempt=item.attempt, worker=item.worker, reason=item.reason, at=item.at),
         ),
@@ -260,7 +260,7 @@ def check_output_size(tx: Transaction, run: RunRow) -> None:
 def _get_item_outputs_length(tx: Transaction, row: TaskRow) -> int:
     """Return the total length of the outputs of a map's items, in characters."""
     (map_row,) = tx.maps.load([row.ref]).values()
-    return tx.tasks.get_output_length(row.run, range(map_row.first, map_row.first + map_row.made))
+    return tx.tasks.get_output_length(row.run, range(map_row.first, map_row.first + map_row.created))
 
 
 def list_item_outputs(tx: Transaction, row: TaskRow) -> list[object]:

@@ -68,7 +68,7 @@ def build_group_page(tx: Transaction, run: RunId) -> TaskGroupPage:
     groups = list(tx.tasks.count_by_group(run).items())
     return TaskGroupPage(
         groups=build_views(groups[:MAX_PAGE_SIZE], lambda entry: _build_group_view(*entry)),
-        left_out=len(groups[MAX_PAGE_SIZE:]),
+        omitted=len(groups[MAX_PAGE_SIZE:]),
     )
 
 
@@ -94,15 +94,15 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         detail = f"has had only {task.attempt}" if task.attempt else "has not been attempted yet"
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
     attempts = tx.tasks.list_attempts(task.ref)
-    later = sum(row.ended == Transition.RETRY and row.attempt >= attempt for row in attempts)
-    if any(row.ended == Transition.REPEAT and row.attempt >= attempt for row in attempts):
+    later = sum(row.transition == Transition.RETRY and row.attempt >= attempt for row in attempts)
+    if any(row.transition == Transition.REPEAT and row.attempt >= attempt for row in attempts):
         raise NotFoundError(
             f"the task spec of attempt {attempt} can no longer be reconstructed, "
             "because it depended on the previous attempt's output"
         )
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
-    spec, retry = json.loads(task.section), parse_policy(task.policy).retry
+    spec, retry = json.loads(task.spec), parse_policy(task.policy).retry
     if task.templated:
         try:
             budget = EvaluationBudget()

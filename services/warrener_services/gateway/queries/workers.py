@@ -27,7 +27,7 @@ _DRAIN_NOTES = {
 def apply_host_restrictions(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
     """Return the workers with their states adjusted for drains and quarantines, each with a note giving the reason."""
     drains: dict[tuple[str, str], DrainRow] = {
-        (drain.what, drain.name): drain for drain in tx.host_restrictions.list_drains()
+        (drain.scope, drain.name): drain for drain in tx.host_restrictions.list_drains()
     }
     quarantines = {item.host: item for item in tx.host_restrictions.list_quarantines() if not item.is_expired(now)}
     return [_apply_restrictions(worker, drains, quarantines, now) for worker in workers]
@@ -61,7 +61,7 @@ def _apply_restrictions(
     if drain is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
-        label = _DRAIN_NOTES[drain.what]
+        label = _DRAIN_NOTES[drain.scope]
         reason = f": {drain.reason}" if drain.reason else ""
         return worker.model_copy(
             update={"state": state, "note": f"{label} by {drain.by}{_format_drain_end(drain, now)}{reason}"}

@@ -125,7 +125,7 @@ def _build_alert_detail(row: AlertRow, notifications: Sequence[NotificationRow])
         )
         for notification in notifications
     ]
-    return AlertDetailView(**_get_view_fields(row), excerpt=row.alert.excerpt, letters=views)
+    return AlertDetailView(**_get_view_fields(row), excerpt=row.alert.excerpt, notifications=views)
 
 
 def _get_view_fields(row: AlertRow) -> dict[str, Any]:
@@ -141,10 +141,10 @@ def _get_view_fields(row: AlertRow) -> dict[str, Any]:
         "cause": alert.cause,
         "look": alert.suggested_command,
         "at": row.at,
-        "sorted": row.sorted_at is not None,
+        "sorted": row.processed_at is not None,
         "repeats": row.repeats,
-        "over_at": row.over_at,
-        "over_text": row.over_text or "",
+        "over_at": row.resolved_at,
+        "over_text": row.resolution or "",
         "acked_at": row.acked_at,
         "acked_by": row.acked_by or "",
         "note": row.note or "",

@@ -76,4 +76,4 @@ async def invalidate_cache(
     while after is not None:
         dropped, after = await gateway.write_journal(partial(invalidate_batch, after))
         count += dropped
-    return AffectedCountResponse(number=count)
+    return AffectedCountResponse(count=count)

@@ -1,14 +1,13 @@
 """Routes for the circuit breakers of targets, external systems and hosts."""
 
 from __future__ import annotations
-
 import asyncio
 import re
-
 from fastapi import APIRouter
-
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.data import AffectedCountResponse, CircuitActionRequest, CircuitView
+from warrener.api.data import AffectedCountResponse
+from warrener.api.data import CircuitActionRequest
+from warrener.api.data import CircuitView
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation import format_name
 from warrener.events import circuits
@@ -37,7 +36,7 @@ async def open_circuit(name: str, request: CircuitActionRequest, gateway: Gatewa
         lambda journal: circuits.open_circuit(journal, name, f"{request.by}: {request.reason or 'opened manually'}")
     )
     await asyncio.sleep(PROPAGATION_DELAY_S)
-    return AffectedCountResponse(number=1)
+    return AffectedCountResponse(count=1)
 
 
 @router.post("/circuits/{name}/close", summary="Close a circuit breaker")
@@ -45,7 +44,7 @@ async def close_circuit(name: str, request: CircuitActionRequest, gateway: Gatew
     """Close a circuit breaker. The response contains 0 if the circuit was not open."""
     _validate_name(name)
     was_open = await gateway.write_journal(lambda journal: circuits.close_circuit(journal, name, request.by))
-    return AffectedCountResponse(number=int(was_open))
+    return AffectedCountResponse(count=int(was_open))
 
 
 def _validate_name(name: str) -> None:

@@ -42,13 +42,13 @@ async def upload_package(
 
     if await gateway.write(offer):
         return OfferPackageResponse(missing=[])
-    missing = {*request.pieces}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(digest)))
+    missing = {*request.chunks}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(digest)))
     if not missing:
         async with gateway.package_check_lock:
             await asyncio.to_thread(
-                _verify_package, digest, [await _read_chunk(gateway, digest, chunk) for chunk in request.pieces]
+                _verify_package, digest, [await _read_chunk(gateway, digest, chunk) for chunk in request.chunks]
             )
-        await gateway.write(lambda tx: tx.packages.mark_complete(digest, request.pieces))
+        await gateway.write(lambda tx: tx.packages.mark_complete(digest, request.chunks))
     return OfferPackageResponse(missing=sorted(missing))
 
 
@@ -84,9 +84,9 @@ async def download_chunk(
         if until_s > gateway.clock.now().timestamp()
         else None
     )
-    if row is None or not is_same_token(row.sign(until_s), signature) or n >= len(row.pieces):
+    if row is None or not is_same_token(row.sign(until_s), signature) or n >= len(row.chunks):
         raise NotFoundError("this code package URL is invalid or has expired; each dispatch message contains a new one")
-    return Response(await _read_chunk(gateway, digest, row.pieces[n]), media_type="application/octet-stream")
+    return Response(await _read_chunk(gateway, digest, row.chunks[n]), media_type="application/octet-stream")
 
 
 async def _read_chunk(gateway: GatewayContext, package: str, digest: str) -> bytes:

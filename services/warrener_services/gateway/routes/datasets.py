@@ -112,6 +112,6 @@ async def get_dataset(
         found = found if version is None else [shown.get_version(rows, project, path, version)]
         related, truncated = shown.get_lineage(rows, found[0], lineage) if lineage and found else ([], False)
         view = shown.build_dataset_detail(rows, project, path, found, gateway.clock.now())
-        return view.model_copy(update={"lineage": related, "is_cut": truncated})
+        return view.model_copy(update={"lineage": related, "truncated": truncated})
 
     return await gateway.read(read)

@@ -61,7 +61,7 @@ async def drain(scope: DrainScope, name: DrainNameParam, request: DrainRequest, 
 @router.delete("/{scope}/{name}", summary="End a drain or pause")
 async def undrain(scope: DrainScope, name: DrainNameParam, gateway: GatewayDep) -> DrainView:
     """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
-    known = {(row.what, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
+    known = {(row.scope, row.name): row for row in await gateway.read(lambda tx: tx.host_restrictions.list_drains())}
     row = known.get((scope, name))
     if row is None and scope not in ("worker", "host", "target"):
         raise NotFoundError(f"{scope} {format_name(name)!r} is not paused; `warrener admin policy` lists the pauses")

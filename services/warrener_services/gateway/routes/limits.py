@@ -60,7 +60,7 @@ async def set_limit(name: LimitNameParam, request: SetLimitRequest, gateway: Gat
         message = "use letters and digits, optionally separated by . _ : or -; a pattern ends with *"
         raise InvalidWorkflowError([f"{format_name(name)!r} is not a valid limit name: {message}"])
     _reject_quota_name(name)
-    maximum = MAX_LIMIT_VALUE if request.most is None else request.most
+    maximum = MAX_LIMIT_VALUE if request.maximum is None else request.maximum
     row = LimitRow(name, maximum, request.by, request.reason, gateway.clock.now(), _parse_rate(request))
     await gateway.write(lambda tx: tx.limits.set(row))
     return await _read_limit_view(gateway, name)
@@ -132,7 +132,7 @@ def _get_hold_view(tx: Transaction, name: str, hold: str) -> HoldView:
 
 
 def _parse_rate(request: SetLimitRequest) -> StartRate | None:
-    if request.rate is None and (request.most is None or request.burst is not None):
+    if request.rate is None and (request.maximum is None or request.burst is not None):
         raise InvalidWorkflowError(["specify a maximum concurrency, a rate, or both; a burst requires a rate"])
     try:
         return None if request.rate is None else parse_rate(request.rate, request.burst)

@@ -88,8 +88,8 @@ async def confirm_email_address(request: ConfirmMailboxRequest, gateway: Gateway
                 "this code is invalid, already used, or more than a day old; "
                 "`warrener admin emails set` sends a new one"
             )
-        tx.email_addresses.put(replace(found, address=found.wanted, wanted=None, code_digest=None))
-        return MailboxView(owner=found.owner, address=found.wanted)
+        tx.email_addresses.put(replace(found, address=found.pending_address, pending_address=None, code_digest=None))
+        return MailboxView(owner=found.owner, address=found.pending_address)
 
     return await gateway.write(write)
 
@@ -117,20 +117,24 @@ def _hash_code(code: str) -> str:
 
 
 def _get_group_key(mailbox: EmailAddressRow) -> tuple[str, str]:
-    return f"mail:{mailbox.wanted}", f"{CONFIRMATION_GROUP_PREFIX}{mailbox.owner}"
+    return f"mail:{mailbox.pending_address}", f"{CONFIRMATION_GROUP_PREFIX}{mailbox.owner}"
 
 
 def _build_mailbox_views(tx: Transaction, found: Sequence[EmailAddressRow], now: datetime) -> list[MailboxView]:
-    notifications = tx.notifications.get_latest([_get_group_key(mailbox) for mailbox in found if mailbox.wanted])
+    notifications = tx.notifications.get_latest(
+        [_get_group_key(mailbox) for mailbox in found if mailbox.pending_address]
+    )
     outcomes = {group: notification.outcome or "pending" for group, notification in notifications.items()}
     outcomes |= {
-        _get_group_key(mailbox): "expired" for mailbox in found if mailbox.wanted and now > mailbox.set_at + _CODE_TTL
+        _get_group_key(mailbox): "expired"
+        for mailbox in found
+        if mailbox.pending_address and now > mailbox.set_at + _CODE_TTL
     }
     return [
         MailboxView(
             owner=mailbox.owner,
             address=mailbox.address,
-            wanted=mailbox.wanted,
+            pending_address=mailbox.pending_address,
             outcome=outcomes.get(_get_group_key(mailbox), ""),
         )
         for mailbox in found

@@ -30,7 +30,7 @@ router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 @router.post("/rerun", status_code=202, summary="Rerun tasks of a run")
 async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
     """Run tasks of a run again. If no tasks are named, the failed tasks and their downstream tasks run again."""
-    if request.alone and not request.tasks:
+    if request.skip_downstream and not request.tasks:
         raise ConflictError("alone: requires the names of the tasks to rerun")
     if request.workflow is not None:
         if request.fresh_items:
@@ -38,14 +38,14 @@ async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gatew
                 "fresh_items: cannot be combined with an edited workflow; "
                 "changed maps recompute their items automatically"
             )
-        if request.alone or request.cancel:
+        if request.skip_downstream or request.cancel:
             raise ConflictError(
                 "workflow: cannot be combined with `alone` or `cancel`; with an edited workflow, "
                 "all downstream tasks run again and must have stopped first"
             )
         await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), request.tasks))
         return await rerun_with_definition(gateway, caller, run, request)
-    detail: dict[str, Json] = {"tasks": request.tasks, "alone": request.alone, "cancel": request.cancel}
+    detail: dict[str, Json] = {"tasks": request.tasks, "alone": request.skip_downstream, "cancel": request.cancel}
     if request.fresh_items:
         detail["fresh_items"] = True
     return await _submit_command(gateway, run, "rerun", request, detail, request.tasks)
@@ -105,7 +105,7 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
         if request.answer:
             raise ConflictError(f"answer: {request.task} only needs approval and has no input fields")
         return None
-    return resolve_params(parse_params(get_approval_fields(row.section), []), request.answer, ("answer",), "field")
+    return resolve_params(parse_params(get_approval_fields(row.spec), []), request.answer, ("answer",), "field")
 
 
 def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest) -> Json:
@@ -123,9 +123,7 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
         raise InvalidWorkflowError(
             [f"output: {request.task} has input fields; pass a mapping of field names to values"]
         )
-    return resolve_params(
-        parse_params(get_approval_fields(row.section), []), request.output or {}, ("output",), "field"
-    )
+    return resolve_params(parse_params(get_approval_fields(row.spec), []), request.output or {}, ("output",), "field")
 
 
 def _get_task(tx: Transaction, run: RunRow, name: str) -> TaskRow:

@@ -166,9 +166,9 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     until the run has changed or `wait_s` seconds have passed.
     """
     detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), max_tasks))
-    if wait_s and detail.seen == etag:
+    if wait_s and detail.etag == etag:
         detail = await _wait_for_change(gateway, detail, wait_s, max_tasks)
-    etag_header = f'"{detail.seen}"'
+    etag_header = f'"{detail.etag}"'
     # Serializing this many tasks can take seconds, which would block all other requests.
     if len(detail.tasks) > _MAX_INLINE_TASKS:
         body = await asyncio.to_thread(detail.model_dump_json)
@@ -186,7 +186,7 @@ async def _wait_for_change(
         while True:
             detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, previous.id), max_tasks))
             remaining_s = deadline_s - clock()
-            if detail.seen != previous.seen or remaining_s <= 0 or gateway.run_watchers.closed:
+            if detail.etag != previous.etag or remaining_s <= 0 or gateway.run_watchers.closed:
                 return detail
             await watcher.wait(remaining_s)
             await asyncio.sleep(_DEBOUNCE_S)
@@ -260,7 +260,7 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
             )
 
         explanations = [
-            TaskExplanationView(task=task.name, state=task.state, why=explain(task))
+            TaskExplanationView(task=task.name, state=task.state, explanation=explain(task))
             for task in unfinished[:_MAX_EXPLAINED_TASKS]
         ]
         explanation = explain_run_state(
@@ -268,10 +268,12 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
         )
         if row.state == RunState.CANCELLED:
             reasons = [
-                item.reason for item in tx.commands.list_audit_entries(row.id) if item.what == "cancel" and item.reason
+                item.reason
+                for item in tx.commands.list_audit_entries(row.id)
+                if item.action == "cancel" and item.reason
             ]
             explanation += f" Reason: {reasons[-1]}." if reasons else ""
-        return RunExplanationView(run=row.id, state=row.state, why=explanation, tasks=explanations)
+        return RunExplanationView(run=row.id, state=row.state, explanation=explanation, tasks=explanations)
 
     return await gateway.read(read)
 
@@ -336,7 +338,7 @@ async def retry_many(request: BulkRunsRequest, gateway: GatewayDep) -> list[Bulk
     A rejected retry has a `problem` in its result. A retry that is queued or has not been processed yet has `pending`.
     """
     ticket = new_token(gateway.rng)
-    owned = await gateway.read(lambda tx: {item.shard for item in tx.shards.list_all() if item.owner})
+    owned = await gateway.read(lambda tx: {item.shard for item in tx.shards.list_all() if item.leader})
     stored = await _submit_bulk_commands(gateway, request, "retry", detail=dump_json({TICKET_FIELD: ticket}))
     runs = [RunId(item.run) for item in stored if not item.problem]
     outcomes = await wait_for_outcomes(

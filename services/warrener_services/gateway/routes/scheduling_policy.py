@@ -47,7 +47,7 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
             build_views(list_open_drains(tx, now), build_drain_view),
         )
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
-        broken = sorted({row.alert.subject for row in alerts if row.over_at is None})
+        broken = sorted({row.alert.subject for row in alerts if row.resolved_at is None})
         return SchedulingPolicyView(
             **get_file_view_fields(tx.scheduling.get_latest()), shares=shares, paused=paused, broken_reserves=broken
         )

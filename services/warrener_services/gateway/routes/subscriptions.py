@@ -55,7 +55,7 @@ async def unsubscribe(name: NameText, project: ProjectDep, gateway: GatewayDep) 
         lambda journal: subscriptions.unsubscribe(format_topic("watch", project, name), journal)
     )
     gateway.streams.changed.set()
-    return AffectedCountResponse(number=1)
+    return AffectedCountResponse(count=1)
 
 
 @router.get("/subscriptions", summary="List subscriptions")

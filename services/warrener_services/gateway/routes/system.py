@@ -66,7 +66,7 @@ async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthVi
         gateway.store_health(lambda: _check_store(gateway)), gateway.broker_health(lambda: _check_broker(gateway))
     )
     response.status_code = 200 if store else 503
-    return GatewayHealthView(store=store, broker=not error, broker_trouble=error, version=version("warrener"))
+    return GatewayHealthView(store=store, broker=not error, broker_error=error, version=version("warrener"))
 
 
 @router.get("/schema", summary="Get the JSON Schema of workflow files")

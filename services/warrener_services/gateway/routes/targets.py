@@ -20,7 +20,7 @@ async def get_targets(gateway: GatewayDep) -> TargetsView:
     paused = {
         drain.name: f"by {drain.by}" + (f": {drain.reason}" if drain.reason else "")
         for drain in drains
-        if drain.what == "target"
+        if drain.scope == "target"
     }
     return TargetsView(**get_file_view_fields(row), paused=paused)
 

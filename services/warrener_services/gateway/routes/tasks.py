@@ -61,7 +61,7 @@ async def get_task(
     def read(tx: Transaction) -> TaskDetailView:
         _, task = find_task(tx, run, name)
         detail = build_task_detail(tx, task)
-        return detail if attempt is None else detail.model_copy(update={"section": get_attempt_spec(tx, task, attempt)})
+        return detail if attempt is None else detail.model_copy(update={"spec": get_attempt_spec(tx, task, attempt)})
 
     return await gateway.read(read)
 
@@ -95,9 +95,9 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
         )
         if parent_map is not None:
             return TaskExplanationView(
-                task=name, state=TaskState.WAITING, why=f"{parent_map} has not created this item yet. {explanation}"
+                task=name, state=TaskState.WAITING, explanation=f"{parent_map} has not created this item yet. {explanation}"
             )
-        return TaskExplanationView(task=task.name, state=task.state, why=explanation)
+        return TaskExplanationView(task=task.name, state=task.state, explanation=explanation)
 
     return await gateway.read(read)
 
@@ -133,7 +133,7 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
         return LogPage(
             attempt=number,
             stream=stream,
-            pieces=views,
+            chunks=views,
             next=views[-1].start + len(views[-1].text) if views else start,
             open=len(chunks) == limit or (number >= task.attempt and _can_produce_logs(task.state)),
         )

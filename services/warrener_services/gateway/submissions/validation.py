@@ -127,7 +127,7 @@ def parse_submission(body: bytes, now: datetime, shards: int, project: str, file
                 definition, plan, done = _plan_rescue(
                     definition, planner, row, run_request, is_single=len(run_requests) == 1
                 )
-                row.digest, row.closing = definition.digest, definition.finally_count
+                row.digest, row.final_task_count = definition.digest, definition.finally_count
                 row.paused_at = now  # Nothing may start until the completed tasks have been marked.
                 commands.append(NewRunCommand(row.id, "rescue", now, None, dump_json({"done": done})))
             if len(violations) <= MAX_PROBLEMS:
@@ -178,7 +178,7 @@ def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[T
     if constrained_tasks is not None:
         constrained = filter(_has_placement_constraints, reversed(tasks))
         different = {
-            (task.task_queue, task.policy_json, get_required_resources(task.slots, task.section)): task
+            (task.task_queue, task.policy_json, get_required_resources(task.slots, task.spec)): task
             for task in constrained
         }
         constrained_tasks += islice(reversed(different.values()), _MAX_CONSTRAINED_TASKS)
@@ -187,7 +187,7 @@ def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[T
 
 def _has_placement_constraints(task: TaskPlan) -> bool:
     policy = task.policy
-    return bool(policy.requires or policy.spread or policy.together or task.slots > 1 or "resources" in task.section)
+    return bool(policy.requires or policy.spread or policy.together or task.slots > 1 or "resources" in task.spec)
 
 
 def _parse_definition(workflow: dict[str, object] | str) -> WorkflowDefinition:

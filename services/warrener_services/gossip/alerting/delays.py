@@ -192,9 +192,11 @@ class DelayMonitor:
             lambda tx: tx.overdue.list_unfinished_runs(self._open_runs_cursor, before, _PAGE_SIZE)
         )
         self._open_runs_cursor = (page[-1].accepted_at, page[-1].run) if page else (_EPOCH, "")
-        stuck = {build_incident_key(AlertKind.RUN_STUCK, run.run): run for run in page if run.moved_at <= before}
+        stuck = {
+            build_incident_key(AlertKind.RUN_STUCK, run.run): run for run in page if run.last_activity_at <= before
+        }
         latest = await self._store.read(lambda tx: tx.alerts.get_latest(stuck))
-        running = {incident for incident, row in latest.items() if row.over_at is None}
+        running = {incident for incident, row in latest.items() if row.resolved_at is None}
         return [(_build_stuck_alert(run, now), now) for incident, run in stuck.items() if incident not in running]
 
     async def _find_recovered_runs(self, before: datetime, now: datetime) -> TimedAlerts:
@@ -209,7 +211,7 @@ class DelayMonitor:
         found: TimedAlerts = []
         for name in (row.alert.subject for row in rows):
             run = open_runs.get(name)
-            if run is None or run.moved_at > before:
+            if run is None or run.last_activity_at > before:
                 text = "has ended" if run is None else "is making progress again"
                 found.append((Alert(AlertKind.RUN_STUCK, name, f"Run {name} {text}.", resolved=True), now))
         return found
@@ -240,7 +242,7 @@ def _build_backlog_alert(threshold: int) -> Alert:
 
 
 def _build_stuck_alert(run: UnfinishedRun, now: datetime) -> Alert:
-    hours = (now - run.moved_at).total_seconds() / 3600
+    hours = (now - run.last_activity_at).total_seconds() / 3600
     done = f"{run.tasks - run.unfinished} of {run.tasks} tasks are done" if run.tasks else "no scheduler has started it"
     return Alert(
         AlertKind.RUN_STUCK,

@@ -91,28 +91,28 @@ def classify_alerts(
     """
     done, changes, known = ProcessedAlerts(), [], dict(latest)
     for row in rows:
-        last = known.get(row.episode)
-        running = last is not None and last.over_at is None
+        last = known.get(row.incident)
+        running = last is not None and last.resolved_at is None
         if row.alert.resolved:
             done.dropped.append(row.id)
             if last is not None and running:
-                done.over.append((last.id, row.at, row.alert.text))
-                ended = replace(last, over_at=row.at, over_text=row.alert.text)
-                known[row.episode] = ended
+                done.resolved.append((last.id, row.at, row.alert.text))
+                ended = replace(last, resolved_at=row.at, resolution=row.alert.text)
+                known[row.incident] = ended
                 changes.append(IncidentChange(ended, resolved=True))
         elif row.alert.kind in OWNER_ALERT_KINDS:  # These are never repeats, because a retried run can end again.
-            done.kept.append(row.id)
-            done.over.append((row.id, row.at, "This was a notification for the run's owner."))
+            done.opened.append(row.id)
+            done.resolved.append((row.id, row.at, "This was a notification for the run's owner."))
             changes.append(IncidentChange(row, resolved=False))
-        elif last is not None and (running or (last.over_at is not None and row.at < last.over_at)):
+        elif last is not None and (running or (last.resolved_at is not None and row.at < last.resolved_at)):
             # The incident is already open, or this alert arrived late, after the incident was resolved.
             done.dropped.append(row.id)
             done.repeated[last.id] = done.repeated.get(last.id, 0) + 1
         else:
-            done.kept.append(row.id)
-            known[row.episode] = row
+            done.opened.append(row.id)
+            known[row.incident] = row
             if row.alert.kind == AlertKind.TEST:
-                done.over.append((row.id, row.at, "This was a test."))
+                done.resolved.append((row.id, row.at, "This was a test."))
             changes.append(IncidentChange(row, resolved=False))
     return done, changes
 
@@ -155,9 +155,15 @@ def _open_notification(
             return last, NotificationContent.from_json(last.content)
     due_at, span = compute_due_time(last, key[1], destination, now)
     notification = NotificationRow(
-        token=new_token(), destination=key[0], fold=key[1], content="", opened_at=now, due_at=due_at, try_at=due_at,
-        span_s=span.total_seconds(),
-    )  # fmt: skip
+        token=new_token(),
+        destination=key[0],
+        group=key[1],
+        content="",
+        opened_at=now,
+        due_at=due_at,
+        next_try_at=due_at,
+        window_s=span.total_seconds(),
+    )
     return notification, NotificationContent()
 
 
@@ -175,6 +181,6 @@ def compute_due_time(
         now if urgent or group.startswith(_TEST_GROUP_PREFIX) else now + destination.window / 10,
         initial_span,
     )
-    if last is not None and now < (end := last.due_at + timedelta(seconds=last.span_s)):
-        due_at, span = end, min(_SPAN_GROWTH_FACTOR * timedelta(seconds=last.span_s), max_span)
+    if last is not None and now < (end := last.due_at + timedelta(seconds=last.window_s)):
+        due_at, span = end, min(_SPAN_GROWTH_FACTOR * timedelta(seconds=last.window_s), max_span)
     return destination.get_next_allowed_time(due_at), span

@@ -286,7 +286,7 @@ class AlertProcessor:
     def _process_in_transaction(self, tx: Transaction, only: int | None = None) -> int:
         tx.notifications.lock()
         rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
-        done, changes = classify_alerts(rows, tx.alerts.get_latest({row.episode for row in rows}))
+        done, changes = classify_alerts(rows, tx.alerts.get_latest({row.incident for row in rows}))
         tx.alerts.save_processed(done, now)
         get_destinations = self._routes.include_owners(
             get_owner_addresses(tx, [change.row.alert for change in changes])

@@ -108,7 +108,7 @@ def _format_counts(content: NotificationContent) -> Iterator[str]:
 
 def _is_resolved(row: AlertRow) -> bool:
     """Return whether an alert is shown as resolved. A notice that a run has ended is never shown that way."""
-    return row.over_at is not None and row.alert.kind not in OWNER_ALERT_KINDS
+    return row.resolved_at is not None and row.alert.kind not in OWNER_ALERT_KINDS
 
 
 def _format_time(at: datetime) -> str:
@@ -119,16 +119,19 @@ def _list_details(row: AlertRow) -> list[tuple[str, str]]:
     alert = row.alert
     details = [
         ("Since", _format_time(row.at)),
-        ("Resolved", f"{_format_time(row.over_at)}: {row.over_text}" if row.over_at and _is_resolved(row) else ""),
+        (
+            "Resolved",
+            f"{_format_time(row.resolved_at)}: {row.resolution}" if row.resolved_at and _is_resolved(row) else "",
+        ),
         ("Site", alert.site),
         ("Owner", alert.owner),
         ("Raised again", f"{row.repeats} times" if row.repeats else ""),
-        ("Probable cause", "" if row.over_at else alert.cause),
+        ("Probable cause", "" if row.resolved_at else alert.cause),
         ("Investigate", alert.suggested_command),
         ("Acknowledged", f"by {row.acked_by}: {row.note}" if row.acked_at else ""),
         (
             "Acknowledge",
-            "" if row.over_at or row.acked_at or not row.id else f'warrener admin alerts ack {row.id} "your note"',
+            "" if row.resolved_at or row.acked_at or not row.id else f'warrener admin alerts ack {row.id} "your note"',
         ),
     ]
     return [(name, value) for name, value in details if value]
@@ -251,7 +254,7 @@ def build_email(notification: LoadedNotification, *, sender: str, recipient: str
     if notification.content.code:
         message.set_content(
             _CONFIRM_TEMPLATE.format(
-                owner=notification.row.fold.removeprefix(CONFIRMATION_GROUP_PREFIX), code=notification.content.code
+                owner=notification.row.group.removeprefix(CONFIRMATION_GROUP_PREFIX), code=notification.content.code
             )
         )
         return message
@@ -283,8 +286,8 @@ def build_webhook_payload(notification: LoadedNotification) -> dict[str, Any]:
                 "look": row.alert.suggested_command,
                 "excerpt": _format_excerpt(notification, row),
                 "at": row.at.isoformat(),
-                "over_at": row.over_at.isoformat() if row.over_at else None,
-                "over_text": row.over_text,
+                "over_at": row.resolved_at.isoformat() if row.resolved_at else None,
+                "over_text": row.resolution,
             }
             for row in notification.alert_rows
         ],

@@ -167,9 +167,9 @@ class NotificationSender:
 
     def _can_claim(self, notification: NotificationRow) -> bool:
         """Return whether a notification is unclaimed, or its claim has shown no progress for a whole lease."""
-        if notification.taken_by is None:
+        if notification.claimed_by is None:
             return True
-        now_s, state = asyncio.get_running_loop().time(), (notification.taken_by, notification.tries)
+        now_s, state = asyncio.get_running_loop().time(), (notification.claimed_by, notification.tries)
         seen, since_s = self._observed_claims.setdefault(notification.id, (state, now_s))
         if seen != state:
             self._observed_claims[notification.id] = (state, now_s)
@@ -222,10 +222,10 @@ class NotificationSender:
 
     def _write_outcome(self, tx: Transaction, loaded: LoadedNotification, result: SendResult, now: datetime) -> None:
         notification = loaded.row
-        if result.status == "sent" or notification.fold.startswith(f"{AlertKind.TEST}:"):
+        if result.status == "sent" or notification.group.startswith(f"{AlertKind.TEST}:"):
             tx.notifications.finish(notification, now, _format_outcome(result))
         elif (
-            result.status == "refused" or notification.fold.startswith(CONFIRMATION_GROUP_PREFIX)
+            result.status == "refused" or notification.group.startswith(CONFIRMATION_GROUP_PREFIX)
         ) and now - notification.due_at >= _REJECTED_GIVE_UP_AFTER:
             tx.notifications.finish(notification, now, f"given up: {result.detail}")
         else:

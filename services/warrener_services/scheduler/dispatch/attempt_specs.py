@@ -36,7 +36,7 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    unresolved_spec = json.loads(row.section)
+    unresolved_spec = json.loads(row.spec)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     return serialize_spec(
         row,
@@ -118,7 +118,7 @@ def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
         return f"it will not be retried, because its {resource} cannot be increased any further"
     sizes = [
         get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker).memory_mib
-        for worker in tick.state.fleet.list_known(row.lane)
+        for worker in tick.state.fleet.list_known(row.task_queue)
     ]
     if resource == "memory" and sizes and grown > max(sizes) * MIB:
         return f"it will not be retried, because no worker has {format_binary_size(int(grown))} of memory"
@@ -128,7 +128,7 @@ def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
 def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
     """Return the spec of an attempt, rendering its templates at most once per tick."""
     if not row.templated:
-        return row.section
+        return row.spec
     key = (row.ref, attempt)
     if key not in tick.rendered_specs:
         retry = parse_policy(row.policy).retry

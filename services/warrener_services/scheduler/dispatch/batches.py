@@ -55,7 +55,7 @@ def send_dispatches(
                 tick,
                 [row],
                 task_queues.get_worker_queue(row.worker),
-                ttl=tick.config.dispatch_timeout if row.weight > 1 else None,
+                ttl=tick.config.dispatch_timeout if row.slots > 1 else None,
             )
     tick.current_row = None
     for group in filter(None, light.values()):
@@ -73,7 +73,7 @@ def is_direct(tick: Tick, row: TaskRow) -> bool:
 
 
 def _is_light(row: TaskRow) -> bool:
-    return row.kind == TaskKind.CALL and row.weight == 1 and row.worker is None and not parse_policy(row.policy).once
+    return row.kind == TaskKind.CALL and row.slots == 1 and row.worker is None and not parse_policy(row.policy).once
 
 
 def _split_into_batches(
@@ -84,11 +84,11 @@ def _split_into_batches(
     batch: list[TaskRow] = []
     size_bytes = 0
     for row in light:
-        if batch and (len(batch) == size or size_bytes + len(row.section) > MAX_BATCH_BYTES):
+        if batch and (len(batch) == size or size_bytes + len(row.spec) > MAX_BATCH_BYTES):
             yield batch
             batch, size_bytes = [], 0
         batch.append(row)
-        size_bytes += len(row.section)
+        size_bytes += len(row.spec)
     if batch:
         yield batch
 
@@ -131,16 +131,16 @@ def serialize_dispatches(
 
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
-    policy, spec = row.policy, row.section
+    policy, spec = row.policy, row.spec
     if row.tries or row.templated:
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
     priority = tick.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
-        row.name, row.workflow, row.kind, priority, row.weight, policy, tick.config.get_lease(row)
+        row.name, row.workflow, row.kind, priority, row.slots, policy, tick.config.get_lease(row)
     )
     token = ""
     if not claim:
-        app = task_queues.get_queue_app(row.lane) or ""
+        app = task_queues.get_queue_app(row.task_queue) or ""
         token = f',"token":"{tick.config.keys.claims.direct_token(row.attempt_ref, app)}"'
     isolated = ',"isolated":true' if needs_isolation(tick, row) else ""
     project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
@@ -149,7 +149,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if row.first_attempt is not None:
         own_fields += f',"first_attempt":{row.first_attempt}'
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and has_flag(policy, "repeats"):
-        packed = json.loads(row.section)
+        packed = json.loads(row.spec)
         if "repeat" in packed:  # The reader task of a map also repeats, but has no iteration number.
             own_fields += f',"iteration":{packed["item"]["iteration"]}'
     if claim and (stale := list_stale_ranges(tick, row)):
@@ -164,7 +164,7 @@ def _serialize_package_address(tick: Tick, digest: str | None) -> str:
     if digest is None or (package := tick.tx.packages.get_complete(digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
-    address = CodePackageAddress(pieces=len(package.pieces), until_s=until_s, signature=package.sign(until_s))
+    address = CodePackageAddress(pieces=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
     return f',"code_at":{address.model_dump_json()}'
 
 

@@ -50,7 +50,9 @@ class DispatchBudget:
         self._may_start_alone = True
         if state.peers.others:
             peer_demands = [
-                entry.lanes[task_queue] for entry in state.peers.list_demands(tick.now) if task_queue in entry.lanes
+                entry.task_queues[task_queue]
+                for entry in state.peers.list_demands(tick.now)
+                if task_queue in entry.task_queues
             ]
             self._available_slots -= sum(entry.in_flight for entry in peer_demands)
             share = (
@@ -158,8 +160,8 @@ class DispatchBudget:
         held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
         for row in self._tick.state.in_flight.values() if any(self._load.classes[name] for name in held) else ():
-            if row.profile and row.worker in sites:
-                used[sites[row.worker], parse_scheduling_key(row.profile).task_class] += row.weight
+            if row.scheduling_key and row.worker in sites:
+                used[sites[row.worker], parse_scheduling_key(row.scheduling_key).task_class] += row.slots
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
 
 

@@ -172,7 +172,7 @@ def explain_worker_mismatch(worker: WorkerRecord, row: TaskRow) -> str | None:
     """
     if not worker.has_attributes:
         return None
-    need = parse_scheduling_key(row.profile).need._replace(slots=1)
+    need = parse_scheduling_key(row.scheduling_key).need._replace(slots=1)
     dedication_keys = (
         build_dedication_selectors(parse_policy(row.policy).task_class, row.owner, row.project)
         if worker.dedicated

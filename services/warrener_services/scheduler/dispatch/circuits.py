@@ -38,7 +38,7 @@ def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
         return 1
     if events.probe_requested.get(circuit.name) != events.read_at and circuit.can_probe(tick.now):
         events.probe_requested[circuit.name] = events.read_at
-        dispatch_times = (row.ordered_at for row in tick.state.in_flight.values() if row.lane == task_queue)
+        dispatch_times = (row.dispatched_at for row in tick.state.in_flight.values() if row.task_queue == task_queue)
         if circuit.name not in events.probing_attempts.values() and not any(
             dispatched_at and dispatched_at > circuit.at for dispatched_at in dispatch_times
         ):
@@ -51,12 +51,12 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 
     An attempt that cannot reach its target keeps its slot, because its job may already have been submitted.
     """
-    events, name = tick.state.events, get_circuit_name(row.lane)
-    if progress.down and name is not None:
+    events, name = tick.state.events, get_circuit_name(row.task_queue)
+    if progress.is_target_down and name is not None:
         events.probing_attempts[row.attempt_ref] = name
         circuit = events.circuits.get(name)
         if circuit is None or (circuit.opened_at is None and circuit.at != tick.now):
-            _count_fault(tick, name, progress.words)
+            _count_fault(tick, name, progress.message)
     elif row.attempt_ref in events.probing_attempts:
         record_target_response(tick, row)
 
@@ -65,13 +65,13 @@ def record_target_response(tick: Tick, row: TaskRow) -> None:
     """Close a circuit if this attempt has reached the target since the circuit's last fault."""
     events = tick.state.events
     circuit, was_probing = (
-        events.circuits.get(get_circuit_name(row.lane) or ""),
+        events.circuits.get(get_circuit_name(row.task_queue) or ""),
         events.probing_attempts.pop(row.attempt_ref, None),
     )
     if circuit is None:
         return
     if circuit.opened_at is None or (
-        circuit.next_try_at and (was_probing or (row.ordered_at or tick.now) > circuit.at)
+        circuit.next_try_at and (was_probing or (row.dispatched_at or tick.now) > circuit.at)
     ):
         del events.circuits[circuit.name]
         tick.add_inbox_item(InboxItemType.UP, circuit.name)
@@ -90,13 +90,13 @@ def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
     Returns:
         False if no attempt was scheduled, in which case the caller must end the attempt as usual.
     """
-    name = get_circuit_name(row.lane)
+    name = get_circuit_name(row.task_queue)
     if name is None or row.state is TaskState.CANCELLING:
         return False
     circuit = _count_fault(tick, name, message)
     if circuit.opened_at is None and row.attempt >= MAX_TARGET_FAULTS:
         last = takewhile(
-            lambda attempt: attempt.ended == Transition.REPEAT, reversed(tick.tx.tasks.list_attempts(row.ref))
+            lambda attempt: attempt.transition == Transition.REPEAT, reversed(tick.tx.tasks.list_attempts(row.ref))
         )
         if (
             sum(

@@ -83,10 +83,14 @@ def publish_demand(tick: Tick) -> None:
     }
     speeds = ((worker.name, worker.speed) for worker in tick.state.fleet if worker.speed != 1)
     demand = SchedulerDemand(
-        scheduler=peers.name, lanes=detailed, used=used, slots=slots, speeds=_truncate_table(speeds, each_bytes=24),
+        scheduler=peers.name,
+        task_queues=detailed,
+        used=used,
+        slots=slots,
+        speeds=_truncate_table(speeds, each_bytes=24),
         resources=_truncate_table(tick.state.resources.items(), each_bytes=32),
         reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
-    )  # fmt: skip
+    )
     tick.outbox.send_hint("demand", demand)
     peers.mark_published(demands, tick.now)
 
@@ -163,8 +167,8 @@ def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
     """Return the slot count of the largest in-flight task, for each task queue with a multi-slot task in flight."""
     found: dict[TaskQueue, int] = {}
     for row in tick.state.in_flight.values():
-        if row.weight > 1:
-            found[row.lane] = max(row.weight, found.get(row.lane, 1))
+        if row.slots > 1:
+            found[row.task_queue] = max(row.slots, found.get(row.task_queue, 1))
     return found
 
 
@@ -173,18 +177,18 @@ def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand,
     state = tick.state
     load = state.queue_loads.get(task_queue)
     ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))
-    weights = [row.weight for row in ready]
+    weights = [row.slots for row in ready]
     sites: Counter[str] = Counter()
     if task_queue in SITE_BOUND_QUEUES:
         for row in ready:
             if is_valid_name(site := row.site or parse_site_name(state.sites.get(row.run))):
-                sites[site] += row.weight
+                sites[site] += row.slots
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(
         update={
             "queued": sum(weights),
             "sites": dict(sites.most_common(_MAX_SITES)),
-            "heaviest": max([max_task_slots, *weights]),
+            "max_task_slots": max([max_task_slots, *weights]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), MAX_DURATION_S),
             "method": load.placement_method if load else "",
             "mean_s": load.typical_s if load else 0.0,

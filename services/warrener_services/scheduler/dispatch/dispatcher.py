@@ -189,7 +189,7 @@ class _QueueDispatcher:
         ):
             if not is_alone:
                 row, seconds = self._dispatched[-1]
-                quantum_left_s -= row.weight * max(seconds or DEFAULT_DURATION_S, MIN_RUN_TIME_S)
+                quantum_left_s -= row.slots * max(seconds or DEFAULT_DURATION_S, MIN_RUN_TIME_S)
                 if quantum_left_s <= 0:
                     break
         return should_continue
@@ -316,7 +316,7 @@ class _QueueDispatcher:
 
         A task may block only tasks that have the same key.
         """
-        is_misplaced = format_scheduling_key(scheduling_key) != row.profile
+        is_misplaced = format_scheduling_key(scheduling_key) != row.scheduling_key
         if is_misplaced:
             self._tick.update_task(row, profile=format_scheduling_key(scheduling_key))
         return is_misplaced
@@ -338,10 +338,10 @@ class _QueueDispatcher:
         """Return whether a task leaves the reserved slots free. This is also true if no worker has capacity for it."""
         budget = self._budget
         if budget.get_reserved_free(scheduling_key.task_class) or budget.leaves_reserves_free(
-            row.weight, is_boosted=is_boosted
+            row.slots, is_boosted=is_boosted
         ):
             return True
-        return row.weight > 1 and not self._placer.has_capacity(row, scheduling_key, reserved_worker)
+        return row.slots > 1 and not self._placer.has_capacity(row, scheduling_key, reserved_worker)
 
     def _wait_for_unreserved_slots(self, ready_queue: ReadyQueue, row: TaskRow) -> bool:
         """Hold back a task that would use reserved slots, and return whether the pass should continue.
@@ -349,7 +349,7 @@ class _QueueDispatcher:
         If the task needs several slots, later tasks may still start as long as they do not delay it.
         """
         budget = self._budget
-        if row.weight == 1:
+        if row.slots == 1:
             budget.dispatched = max(budget.dispatched, budget.credit.total)
             return False
         self._steps += 1
@@ -374,9 +374,9 @@ class _QueueDispatcher:
             or get_backfill_duration_s(self._state.history, row) <= window.within_s
         ):
             return True
-        if row.weight > window.spare.slots:
+        if row.slots > window.spare.slots:
             return False
-        self._backfill = BackfillWindow(window.within_s, ResourceVector(window.spare.slots - row.weight))
+        self._backfill = BackfillWindow(window.within_s, ResourceVector(window.spare.slots - row.slots))
         return True
 
     def _handle_unplaced(
@@ -430,7 +430,7 @@ class _QueueDispatcher:
         seconds: float | None,
     ) -> None:
         tick, state, load = self._tick, self._state, self._load
-        self._budget.spend(row.weight, scheduling_key.task_class)
+        self._budget.spend(row.slots, scheduling_key.task_class)
         if row.limits:
             acquire_limits(tick, row, ready_queue.name)
         if seconds is not None and seconds >= _LONG_S:

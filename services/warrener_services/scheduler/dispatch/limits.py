@@ -162,7 +162,7 @@ def declare_allocations(tx: Transaction, scheduler: str, shards: Collection[int]
 def _get_shard_leaders(tx: Transaction, scheduler: str, known: Collection[int]) -> dict[int, str | None]:
     """Return the leader of each shard. A shard that names this scheduler but is not in `known` has no leader."""
     return {
-        row.shard: None if row.owner == scheduler and row.shard not in known else row.owner
+        row.shard: None if row.leader == scheduler and row.shard not in known else row.leader
         for row in tx.shards.list_all()
     }
 
@@ -207,7 +207,10 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     first = int(command.detail or 0)
     stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
     for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):
-        if row.state is TaskState.READY and (scheduling_key := format_initial_key(tick.state, row)) != row.profile:
+        if (
+            row.state is TaskState.READY
+            and (scheduling_key := format_initial_key(tick.state, row)) != row.scheduling_key
+        ):
             tick.update_task(row, profile=scheduling_key)
     if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):
         tick.changes.forwarded_commands.append(

@@ -76,7 +76,7 @@ def run_periodic_checks(tick: Tick) -> None:
 def load_broken_reserves(tx: Transaction, now: datetime) -> dict[TaskQueue, tuple[datetime, bool]]:
     """Return the task queues with an open reserve alert, in the format of `SchedulerState.broken_reserves`."""
     alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
-    return {TaskQueue(row.alert.subject): (now, True) for row in alerts if row.over_at is None}
+    return {TaskQueue(row.alert.subject): (now, True) for row in alerts if row.resolved_at is None}
 
 
 def _alert_broken_reserves(tick: Tick) -> None:
@@ -125,7 +125,9 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
         return None
     sites = len({worker.site for worker in workers})
     slots = sum(worker.slots for worker in workers) + state.fleet.count_excess_slots(task_queue, state.used_slots, now)
-    demands = [entry.lanes[task_queue] for entry in state.peers.list_demands(now) if task_queue in entry.lanes]
+    demands = [
+        entry.task_queues[task_queue] for entry in state.peers.list_demands(now) if task_queue in entry.task_queues
+    ]
     used = (
         state.queue_loads[task_queue].in_flight
         - count_reserved_in_flight(state, task_queue, sites)
@@ -213,8 +215,10 @@ def _alert_unmatched(tick: Tick) -> None:
             )
     before, state.unmatched, budget = state.unmatched, set(), MatchBudget()
     for subject, row in islice(firsts.items(), _MAX_MATCH_CHECKS):
-        workers = [entry for entry in state.fleet.list_known(row.lane) if row.site in ("", parse_site_name(entry.site))]
-        entry = build_base_candidate(state, row, parse_scheduling_key(row.profile).need, None)
+        workers = [
+            entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", parse_site_name(entry.site))
+        ]
+        entry = build_base_candidate(state, row, parse_scheduling_key(row.scheduling_key).need, None)
         is_described = workers and all(worker.has_attributes for worker in workers)
         matches = budget.has_match(entry, _iter_empty_nodes(workers)) if is_described else None
         reason = explain_no_match(entry, [*_iter_empty_nodes(workers)]) if matches is False else None

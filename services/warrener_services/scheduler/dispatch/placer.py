@@ -274,7 +274,7 @@ class TaskPlacer:
         """
         state, found = self._state, tuple(iter_affinity_costs(self._tick, row))
         if self._by_site and not is_owed:
-            found += tuple(self._budget.iter_reserved_exclusions(row.weight))
+            found += tuple(self._budget.iter_reserved_exclusions(row.slots))
         duration_s = self._estimate_duration_s(seconds) if state.fleet.restrictions.planned or self._has_speeds else 0.0
         is_reserved = state.peers.others or state.queue_loads[self._task_queue].reservations
         max_duration_s = 0.0 if is_owed else get_backfill_duration_s(state.history, row) if is_reserved else math.inf
@@ -284,7 +284,7 @@ class TaskPlacer:
         """Return the inputs of a task that at least one site has cached, each with its fetch time in milliseconds."""
         if not self._cached or row.templated:
             return ()
-        keys = get_cache_keys(row.kind, json.loads(row.section))
+        keys = get_cache_keys(row.kind, json.loads(row.spec))
         return tuple((key, self._cached[key]) for key in keys if key in self._cached)
 
     def _should_wait_for_locality(self, row: TaskRow, extra_cost_ms: int) -> bool:

@@ -49,7 +49,7 @@ def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers
     """
     ahead = [
         requirement_key
-        for priority, requirement_key in tick.state.queue_loads[row.lane].reservations
+        for priority, requirement_key in tick.state.queue_loads[row.task_queue].reservations
         if priority >= row.priority
     ]
     return _build_reservation_key(row, candidate)[1] not in ahead and 2 * len(ahead) < workers
@@ -78,7 +78,7 @@ def reserve_worker(
 
     `reserved_worker` is the worker that the task had reserved before, if any.
     """
-    nodes, reservations = capacity.cost_table.nodes, tick.state.queue_loads[row.lane].reservations
+    nodes, reservations = capacity.cost_table.nodes, tick.state.queue_loads[row.task_queue].reservations
     members = [n for _, cohort in capacity.cost_table.get_costs(candidate) for n in cohort.members]
     eligible = {nodes[n].worker: n for n in members if nodes[n].backfill is None or nodes[n].worker == reserved_worker}
     eligible = {
@@ -102,7 +102,7 @@ def _list_expected_releases(tick: Tick, workers: Container[str]) -> dict[str, li
     found: dict[str, list[ExpectedRelease]] = defaultdict(list)
     for row in tick.state.in_flight.values():
         if row.worker is not None and row.worker in workers and row.state is not TaskState.UNREACHABLE:
-            need = ResourceVector(row.weight, *parse_scheduling_key(row.profile).need[1:])
+            need = ResourceVector(row.slots, *parse_scheduling_key(row.scheduling_key).need[1:])
             found[row.worker].append((_get_remaining_s(tick, row), need))
     return found
 
@@ -122,15 +122,17 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
         free: The number of unreserved slots that are free now.
     """
     held = {
-        name for name, reserve in tick.state.scheduling.policy.reserves[large_task.lane].items() if not reserve.lend
+        name
+        for name, reserve in tick.state.scheduling.policy.reserves[large_task.task_queue].items()
+        if not reserve.lend
     }
     releases = [
-        (_get_remaining_s(tick, row), ResourceVector(row.weight))
+        (_get_remaining_s(tick, row), ResourceVector(row.slots))
         for row in tick.state.in_flight.values()
-        if row.lane == large_task.lane and parse_scheduling_key(row.profile).task_class not in held
+        if row.task_queue == large_task.task_queue and parse_scheduling_key(row.scheduling_key).task_class not in held
     ]
     free = max(0, free)
-    need = min(large_task.weight, free + sum(taken.slots for _, taken in releases))
+    need = min(large_task.slots, free + sum(taken.slots for _, taken in releases))
     return compute_vacancy(ResourceVector(need), ResourceVector(free), releases).backfill
 
 

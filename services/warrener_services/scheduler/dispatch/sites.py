@@ -22,7 +22,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def uses_run_directory(row: TaskRow) -> bool:
     """Return whether a task may use its run's directory."""
-    return row.lane in SITE_BOUND_QUEUES or has_flag(row.policy, "allows_cross_site")
+    return row.task_queue in SITE_BOUND_QUEUES or has_flag(row.policy, "allows_cross_site")
 
 
 def get_required_location(tick: Tick, row: TaskRow) -> str | None:
@@ -31,7 +31,7 @@ def get_required_location(tick: Tick, row: TaskRow) -> str | None:
     if location is None:
         return row.site or None
     location = tick.state.fleet.site_directories.resolve_location(location)
-    if row.site == parse_site_name(location) or (not row.site and row.lane in SITE_BOUND_QUEUES):
+    if row.site == parse_site_name(location) or (not row.site and row.task_queue in SITE_BOUND_QUEUES):
         return location
     return (
         location
@@ -47,7 +47,7 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
     lost-site check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
     """
     fleet, now = tick.state.fleet, tick.now
-    if not row.site and any(worker.site == location for worker in fleet.list_available(row.lane, now)):
+    if not row.site and any(worker.site == location for worker in fleet.list_available(row.task_queue, now)):
         return True
     site_workers = (worker for worker in fleet if worker.site == location and worker.kind in SITE_BOUND_KINDS)
     return parse_policy(row.policy).on_site_lost != "wait" and not any(
@@ -73,7 +73,9 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
             if named == parse_site_name(location)
             else build_stable_location(named, tick.state.fleet.site_directories.get_directory_suffix(named))
         )
-    elif row.site or row.lane not in SITE_BOUND_QUEUES:  # The run's other tasks may have no workers at this location.
+    elif (
+        row.site or row.task_queue not in SITE_BOUND_QUEUES
+    ):  # The run's other tasks may have no workers at this location.
         task_queues = SITE_BOUND_QUEUES.intersection(
             parse_task_queue(ready_queue)
             for ready_queue in tick.tx.tasks.list_run_ready_queues(run.id)
@@ -108,4 +110,4 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | 
         return None
     waits = parse_policy(row.policy).on_site_lost == "wait"
     timeout_s = None if waits else tick.config.site_lost_after.total_seconds()
-    return RunSite(name=parse_site_name(bound), folder=run_dir, patience_s=timeout_s)
+    return RunSite(name=parse_site_name(bound), site_dir_id=run_dir, unreachable_timeout_s=timeout_s)

@@ -55,7 +55,7 @@ def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> 
 
     Such a claim must wait for a heartbeat, because only heartbeats identify the directory to which a run gets pinned.
     """
-    if message.boot <= worker.instance_id:
+    if message.instance_id <= worker.instance_id:
         return False
     rows = (tick.state.in_flight.get(claim.task) for claim in message.claims)
     return any(
@@ -74,12 +74,14 @@ def _has_requirements(row: TaskRow) -> bool:
 
 
 def _serves_task(worker: WorkerRecord, row: TaskRow, message: ClaimBatch) -> bool:
-    return row.lane in worker.task_queues and message.site == parse_site_name(worker.site)
+    return row.task_queue in worker.task_queues and message.site == parse_site_name(worker.site)
 
 
 def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> None:
-    replies = tick.outbox.get_replies(message.worker, message.boot)
-    location = build_stable_location(message.site, worker.directory_id if worker.instance_id == message.boot else "")
+    replies = tick.outbox.get_replies(message.worker, message.instance_id)
+    location = build_stable_location(
+        message.site, worker.directory_id if worker.instance_id == message.instance_id else ""
+    )
     for claim in message.claims:
         refusal = _check_claim(tick, worker, message, claim)
         if refusal is not None:
@@ -91,7 +93,7 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
             pin_run_to_site(tick, row, location)
         else:  # The claim is a repeat. The worker measures its lease from this claim, so extend the lease to match.
             tick.state.leases[row.ref] = tick.now + tick.config.get_lease(row) + LEASE_MARGIN
-        token = tick.config.keys.claims.token(claim.ref, message.worker, message.boot)
+        token = tick.config.keys.claims.token(claim.ref, message.worker, message.instance_id)
         run_site = get_cross_site_origin(tick, row, location)
         replies.grants.append(
             ClaimGrant(run=claim.run, n=claim.n, attempt=claim.attempt, token=token, seq=message.seq, run_site=run_site)
@@ -106,7 +108,7 @@ def process_pending_claims(tick: Tick) -> None:
     """
     pending = tick.state.pending_claims
     for message in pending.take_expired(tick.now):
-        replies = tick.outbox.get_replies(message.worker, message.boot)
+        replies = tick.outbox.get_replies(message.worker, message.instance_id)
         reason = f"no heartbeat was received from {message.worker}"
         replies.refusals += [_build_refusal(message, claim, reason, requeue=True) for claim in message.claims]
         tick.state.count_ignored("claim from worker without heartbeat")
@@ -118,7 +120,9 @@ def process_pending_claims(tick: Tick) -> None:
 
 
 def _build_refusal(message: ClaimBatch, claim: Claim, reason: str, *, requeue: bool = False) -> ClaimRejection:
-    return ClaimRejection(run=claim.run, n=claim.n, attempt=claim.attempt, reason=reason, seq=message.seq, back=requeue)
+    return ClaimRejection(
+        run=claim.run, n=claim.n, attempt=claim.attempt, reason=reason, seq=message.seq, requeue=requeue
+    )
 
 
 # one return per reason
@@ -132,12 +136,12 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: C
         return "superseded"
     if not _serves_task(worker, row, message):
         tick.state.count_ignored("claim for another task queue or site")
-        return f"{worker.name} does not serve {row.lane} at site {message.site}"
+        return f"{worker.name} does not serve {row.task_queue} at site {message.site}"
     if row.state in LEASED_STATES:
-        is_holder = row.worker == message.worker and row.boot == message.boot
+        is_holder = row.worker == message.worker and row.instance_id == message.instance_id
         return None if is_holder else "another worker holds it"
     if row.state is TaskState.CANCELLING:
-        if row.boot is None:
+        if row.instance_id is None:
             tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return "cancelled"
     if row.worker not in (None, message.worker):
@@ -175,7 +179,7 @@ def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
 
 def _get_worker_location(worker: WorkerRecord | None, message: ClaimBatch) -> str:
     """Return a worker's location: its site name, with a suffix if several directories use that name."""
-    return message.site if worker is None or worker.instance_id != message.boot else worker.site
+    return message.site if worker is None or worker.instance_id != message.instance_id else worker.site
 
 
 def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
@@ -200,4 +204,6 @@ def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
     outlives = worker is not None and worker.jobs_outlive_worker
     if outlives != has_flag(row.policy, "survives_worker"):
         tick.set_flag(row, "survives_worker", outlives)
-    tick.transition(row, Transition.GRANT, worker=message.worker, boot=message.boot, started_at=tick.now, due_at=due_at)
+    tick.transition(
+        row, Transition.GRANT, worker=message.worker, boot=message.instance_id, started_at=tick.now, due_at=due_at
+    )

@@ -96,11 +96,11 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
     if _must_wait_for_commit(tick, run, command):
         tick.state.schedule_poll(tick.now)
         return False
-    if command.what in _TASK_REOPENING_ACTIONS and tick.finished:
+    if command.action in _TASK_REOPENING_ACTIONS and tick.finished:
         propagate_task_results(tick)
-    if command.what in REOPENING_ACTIONS and run.is_finished:
+    if command.action in REOPENING_ACTIONS and run.is_finished:
         return _restart(tick, run, command)
-    if run.previous_state is not None and command.what in _TASK_REOPENING_ACTIONS:
+    if run.previous_state is not None and command.action in _TASK_REOPENING_ACTIONS:
         return _continue_restart(tick, run, command)
     return _start_command(tick, run, command)
 
@@ -161,7 +161,7 @@ def _defer_command(tick: Tick, command: RunCommand) -> bool:
 
 def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
     """Return why a restart would be refused, so that the user gets the error now instead of after queueing."""
-    if command.what == "retry":
+    if command.action == "retry":
         return "the run has succeeded" if run.previous_state == RunState.SUCCEEDED else None
     if run.tasks > LARGE_RUN_TASKS or any(other.id == run.id for other in tick.runs.ended):
         return None  # A dry run would take too long, or the run's final state is not committed yet.
@@ -185,35 +185,35 @@ def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Return whether a command must wait until this tick's new or reopened tasks of the run are committed."""
-    if command.what == "cancel":
+    if command.action == "cancel":
         return run.id in tick.revised_edges or run.id in tick.changes.cleared_crash_counts
     return run.id in tick.revised_edges or run.id in tick.expanded
 
 
 def _needs_chunked_reopen(run: RunRow, command: RunCommand) -> bool:
     is_large = run.state in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS
-    return is_large and command.what in REOPENING_ACTIONS and "digest" not in json.loads(command.detail or "{}")
+    return is_large and command.action in REOPENING_ACTIONS and "digest" not in json.loads(command.detail or "{}")
 
 
 def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Call a command's handler, record the result in the audit log, and return whether the command is complete."""
     problem = None
     try:
-        if not _COMMAND_HANDLERS[command.what](tick, run, command):
+        if not _COMMAND_HANDLERS[command.action](tick, run, command):
             return False
     except InvalidStateError as error:
         problem = sanitize_for_storage(str(error))  # The message may quote user input.
     remove_outdated_tasks(tick, run)
-    if command.what == "rerun":
+    if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if command.what not in ("release", "reline", "lend", "admit"):
+    if command.action not in ("release", "reline", "lend", "admit"):
         _record_audit_entry(tick, command, problem)
     return True
 
 
 def _record_audit_entry(tick: Tick, command: RunCommand, problem: str | None) -> None:
     tick.changes.audit_entries.append(
-        AuditEntry(command.run, command.what, tick.now, command.who, command.reason, command.detail, problem)
+        AuditEntry(command.run, command.action, tick.now, command.actor, command.reason, command.detail, problem)
     )
 
 
@@ -268,7 +268,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE)
     for row in rows:
         # Even a second cancellation spares `finally` tasks that are still waiting for the other tasks.
-        waits = run.closing is not None and has_flag(row.policy, "is_finally")
+        waits = run.final_task_count is not None and has_flag(row.policy, "is_finally")
         if waits or (is_teardown(row.policy) and not cancel_all):
             release_task(tick, row)  # The pause may have held this task.
         else:
@@ -317,7 +317,7 @@ def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 def _has_all_items(tick: Tick, row: TaskRow) -> bool:
     open_map = tick.state.maps.get(row.ref)
-    return row.state is TaskState.DEFERRED and open_map is not None and 0 < open_map.row.made == open_map.row.size
+    return row.state is TaskState.DEFERRED and open_map is not None and 0 < open_map.row.created == open_map.row.size
 
 
 def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -329,18 +329,18 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
     if fail_if_corrupt(tick, row):
         return True
-    if command.what == "approve" and row.kind == TaskKind.APPROVE:
+    if command.action == "approve" and row.kind == TaskKind.APPROVE:
         tick.transition(
             row, Transition.RESOLVE, message=None, output=dump_json(json.loads(command.detail or "{}").get("answer"))
         )
-    elif command.what == "approve":
+    elif command.action == "approve":
         tick.transition(row, Transition.UNDEFER, cause=APPROVED_CAUSE, message=None, due_at=None)
         start_task(tick, row)
     else:
         tick.transition(
             row,
             Transition.FAIL,
-            message=f"{command.who or 'a user'} rejected it: {command.reason or 'no reason given'}",
+            message=f"{command.actor or 'a user'} rejected it: {command.reason or 'no reason given'}",
         )
     return True
 
@@ -500,15 +500,15 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         if revision is not None:
             tick.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
             revise_run(tick, run, load_run_graph(tick, run), revision)
-        if run.closing is not None and has_flag(row.policy, "is_finally"):
-            run.closing = run.closing - 1 or None
+        if run.final_task_count is not None and has_flag(row.policy, "is_finally"):
+            run.final_task_count = run.final_task_count - 1 or None
         _skip_task(tick, row, as_succeeded)
     return True
 
 
 def _validate_switch_case(switch: TaskRow, output: Any) -> None:
     """Raise `InvalidStateError` if the output is not a case of the switch, as every branch would be skipped."""
-    cases = list_switch_cases(json.loads(switch.section))
+    cases = list_switch_cases(json.loads(switch.spec))
     if output not in cases:
         raise InvalidStateError(
             f"{switch.name} is a switch, so its output must be one of its cases: {dump_json(cases[:20])}"
@@ -571,7 +571,7 @@ def _handle_cancel(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 def _reject_earlier_restarts(tick: Tick, run: RunRow, cancel: RunCommand) -> None:
     for other in tick.tx.commands.list_by_run(run.id):
-        if other.id < cancel.id and other.what in REOPENING_ACTIONS and other.id not in tick.changes.done_commands:
+        if other.id < cancel.id and other.action in REOPENING_ACTIONS and other.id not in tick.changes.done_commands:
             tick.changes.done_commands.append(other.id)
             tick.state.quarantined_rows.pop((run.id, other.id), None)  # SQLite may reuse this ID for the next command.
             _record_audit_entry(tick, other, _WITHDRAWN_MESSAGE)

@@ -80,10 +80,10 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None:
     if row.cause in (DEFERRED_WAIT, FailureCause.CANCELLED):
         _complete_deferred_task(tick, row, wakeup)
     elif reason is WakeReason.HIT and not unresolved_spec["passed"].get("outputs"):
-        succeed_task(tick, row, Transition.RESOLVE, output=value[0]["output"], cause=None, message=wakeup.says)
+        succeed_task(tick, row, Transition.RESOLVE, output=value[0]["output"], cause=None, message=wakeup.message)
     elif reason is WakeReason.HIT:
         cache_attempt = {"fetch": unresolved_spec["passed"]["outputs"], **value[0]["made_by"]}
-        _resume_after_wait(tick, row, unresolved_spec, errand=cache_attempt, hit={**value[0], "says": wakeup.says})
+        _resume_after_wait(tick, row, unresolved_spec, errand=cache_attempt, hit={**value[0], "says": wakeup.message})
     elif reason is WakeReason.LEAD:
         _resume_after_wait(tick, row, unresolved_spec, leads=wakeup.ticket)
         # Keep the original queue time. Otherwise each handover would send the work to the back of the queue.
@@ -95,9 +95,9 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None:
         _resume_after_wait(tick, row, {**unresolved_spec, "awaited": value, "waited": waited}, met=True)
     elif reason is WakeReason.UPSTREAM_FAILED:
         tick.transition(row, Transition.UNDEFER)
-        tick.transition(row, Transition.UPSTREAM_FAIL, cause=AWAITS_WAIT, message=wakeup.says)
+        tick.transition(row, Transition.UPSTREAM_FAIL, cause=AWAITS_WAIT, message=wakeup.message)
     else:
-        tick.transition(row, Transition.FAIL, cause=FailureCause(reason), message=wakeup.says)
+        tick.transition(row, Transition.FAIL, cause=FailureCause(reason), message=wakeup.message)
 
 
 def _resume_after_wait(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], **wait_fields: Json) -> None:
@@ -132,10 +132,10 @@ def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
 def _is_held_back(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task is held back by anything other than busy workers."""
     if row.state is not TaskState.READY:
-        return row.state is TaskState.WAITING and not row.unmet and (row.due_at is None or row.due_at > tick.now)
+        return row.state is TaskState.WAITING and not row.unmet_needs and (row.due_at is None or row.due_at > tick.now)
     ready_queue = tick.state.ready_queues.get(row.ready_queue)
     is_blocked = ready_queue is not None and get_block_condition(ready_queue) not in ("", BLOCKED_BY_CAPACITY)
-    return is_blocked or not tick.state.fleet.list_available(row.lane, tick.now)
+    return is_blocked or not tick.state.fleet.list_available(row.task_queue, tick.now)
 
 
 def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None:
@@ -144,7 +144,7 @@ def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None
     if output is not None and len(output.encode()) <= MAX_OUTPUT_BYTES:
         succeed_task(tick, row, Transition.RESOLVE, output=output, cause=None, message=None)
     elif row.cause == FailureCause.CANCELLED:
-        tick.transition(row, Transition.CANCEL, message=wakeup.says)
+        tick.transition(row, Transition.CANCEL, message=wakeup.message)
     elif output is not None:
         fail_attempt(
             tick, row, FailureCause.ERROR, f"its result exceeds the output limit of {MAX_OUTPUT_BYTES:,} bytes"
@@ -154,7 +154,7 @@ def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: WakeupRow) -> None
             tick,
             row,
             FailureCause.ERROR if wakeup.reason == WakeReason.FAILED else FailureCause(wakeup.reason),
-            wakeup.says,
+            wakeup.message,
         )
 
 
@@ -210,9 +210,9 @@ def notify_event_processor(tick: Tick) -> bool:
         tick.add_inbox_item(InboxItemType.RUNS, "", dump_json([(CACHE_WAIT, key) for key in sorted(keys)]))
     if tick.outbox.subscription_events:
         _save_subscription_events(tick, tick.outbox.subscription_events)
-    is_urgent = any(item.about not in _NON_URGENT_ITEM_TYPES for item in tick.changes.inbox_items)
+    is_urgent = any(item.type not in _NON_URGENT_ITEM_TYPES for item in tick.changes.inbox_items)
     if is_urgent and not tick.state.owns(EVENT_PROCESSOR_SHARD):
-        tick.outbox.send_hint("wake", WakeupMessage(shards=[EVENT_PROCESSOR_SHARD], dispatch=True))
+        tick.outbox.send_hint("wake", WakeupMessage(shards=[EVENT_PROCESSOR_SHARD], event_processor=True))
     is_signalled, tick.state.events.is_signalled = tick.state.events.is_signalled, False
     return is_urgent or is_signalled
 
@@ -222,10 +222,10 @@ def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
     for change in tick.changed:
         row = change.row
         if row.templated and (
-            row.state is TaskState.WAITING or (row.state is TaskState.READY and change.was in IN_FLIGHT_STATES)
+            row.state is TaskState.WAITING or (row.state is TaskState.READY and change.old_state in IN_FLIGHT_STATES)
         ):
             with suppress(ValueError, KeyError, TypeError):  # A corrupt row is handled later, when the task is used.
-                if '"leads"' in row.section and "leads" in (wait_state := parse_unresolved_spec(row)["passed"]):
+                if '"leads"' in row.spec and "leads" in (wait_state := parse_unresolved_spec(row)["passed"]):
                     yield wait_state["key"]
 
 

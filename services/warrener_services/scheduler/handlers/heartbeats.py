@@ -55,10 +55,10 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
             record_reachability(tick, row, held.progress)
         extended.append(AttemptModel(run=held.run, n=held.n, attempt=held.attempt))
     if extended:
-        tick.outbox.extend(heartbeat.worker, heartbeat.boot, heartbeat.seq, extended)
+        tick.outbox.extend(heartbeat.worker, heartbeat.instance_id, heartbeat.seq, extended)
     if tick.state.fleet.duplicates and (duplicate := tick.state.fleet.duplicates.get(heartbeat.worker)) is not None:
         _handle_duplicate_name(tick, heartbeat, duplicate, has_proof=bool(extended))
-    if heartbeat.ended:
+    if heartbeat.ended_instances:
         _handle_ended_instances(tick, heartbeat)
 
 
@@ -67,7 +67,7 @@ def _handle_duplicate_name(
 ) -> None:
     """Raise an alert about two workers with the same name, and tell the newer one to exit."""
     if has_proof:
-        duplicate.mark_verified(heartbeat.boot)
+        duplicate.mark_verified(heartbeat.instance_id)
     if not duplicate.is_confirmed:
         return
     if not duplicate.is_alerted:
@@ -83,12 +83,12 @@ def _handle_duplicate_name(
                 suggested_command=f"warrener workers {heartbeat.worker}",
             )
         )
-    if heartbeat.boot in duplicate.superfluous:
+    if heartbeat.instance_id in duplicate.superfluous:
         taken = DuplicateWorkerNotice(
             to=heartbeat.worker,
             kid=tick.config.keys.signer.kid,
             worker=heartbeat.worker,
-            boot=heartbeat.boot,
+            instance_id=heartbeat.instance_id,
             host=duplicate.hosts[duplicate.first],
         )
         tick.outbox.send_hint("rollcall", taken, signed=True)
@@ -97,8 +97,10 @@ def _handle_duplicate_name(
 def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -> None:
     """Tell a worker to stop an attempt that it no longer holds, if its token proves that it was once granted."""
     keys = tick.config.keys
-    if was_granted((keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.boot or heartbeat.boot):
-        tick.outbox.get_replies(heartbeat.worker, heartbeat.boot).stops.append(_build_unowned_stop(held))
+    if was_granted(
+        (keys.claims, *keys.previous_claim_keys), held, heartbeat.worker, held.instance_id or heartbeat.instance_id
+    ):
+        tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).stops.append(_build_unowned_stop(held))
     else:
         tick.state.count_ignored("heartbeat with invalid claim token")
 
@@ -107,25 +109,25 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     """Update the worker registry from a heartbeat, and handle the worker's pending claims and lost queues."""
     fleet = tick.state.fleet
     known = fleet.record_heartbeat(heartbeat, tick.now)
-    if heartbeat.unproved:
-        tick.outbox.get_replies(heartbeat.worker, heartbeat.boot).proof = tick.config.keys.claims.token(
-            NO_ATTEMPT, heartbeat.worker, heartbeat.boot
+    if heartbeat.needs_instance_token:
+        tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).proof = tick.config.keys.claims.token(
+            NO_ATTEMPT, heartbeat.worker, heartbeat.instance_id
         )
-    if heartbeat.folder and (alert := fleet.site_directories.take_alert(heartbeat.site)) is not None:
+    if heartbeat.site_dir_id and (alert := fleet.site_directories.take_alert(heartbeat.site)) is not None:
         tick.alert(alert)
     if fleet.restrictions.is_stale:
         tick.state.schedule_poll(tick.now)
-    if heartbeat.boot in tick.state.crashed_instances:
-        clear_instance_crashes(tick, heartbeat.boot)
+    if heartbeat.instance_id in tick.state.crashed_instances:
+        clear_instance_crashes(tick, heartbeat.instance_id)
     if not known:
         return
     if tick.state.pending_claims:
         for message in tick.state.pending_claims.take(heartbeat.worker):
             handle_claims(tick, message, has_heartbeat=True)
-    for lost in heartbeat.lost:
-        if fleet.serves(heartbeat.worker, TaskQueue(lost.lane)):
+    for lost in heartbeat.lost_queues:
+        if fleet.serves(heartbeat.worker, TaskQueue(lost.task_queue)):
             tick.state.lost_queues.record_report(
-                get_dispatch_queue(lost.lane).name, tick.now - timedelta(seconds=lost.ago_s), tick.now
+                get_dispatch_queue(lost.task_queue).name, tick.now - timedelta(seconds=lost.ago_s), tick.now
             )
         else:
             tick.state.count_ignored("lost queue report for another task queue")
@@ -140,12 +142,14 @@ def request_worker_attributes(tick: Tick) -> None:
 def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
     """Immediately requeue the attempts of a worker's previous instances. Each instance needs a valid token."""
     ended = {
-        instance.boot: instance for instance in heartbeat.ended if verify_instance_token(tick, heartbeat, instance)
+        instance.instance_id: instance
+        for instance in heartbeat.ended_instances
+        if verify_instance_token(tick, heartbeat, instance)
     }
     direct = [
         instance
-        for instance in heartbeat.ended
-        if instance.boot not in ended and tick.owns(get_run_shard(instance.run))
+        for instance in heartbeat.ended_instances
+        if instance.instance_id not in ended and tick.owns(get_run_shard(instance.run))
     ]
     if direct:
         _record_direct_crashes(tick, heartbeat, direct)
@@ -153,15 +157,15 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
         return
     listed = {held.task for held in heartbeat.attempts}
     # A job that runs outside the worker process cannot have crashed it.
-    is_harmless = heartbeat.outlives or heartbeat.state == "leaving"
+    is_harmless = heartbeat.detached_jobs or heartbeat.state == "leaving"
     for row in list(tick.state.in_flight.values()):
-        if row.worker != heartbeat.worker or row.boot not in ended or row.ref in listed:
+        if row.worker != heartbeat.worker or row.instance_id not in ended or row.ref in listed:
             continue
         if row.state is TaskState.CANCELLING:
             tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         elif row.state not in LEASED_STATES or parse_policy(row.policy).on_lost != "retry":
             continue
-        elif is_harmless or ended[row.boot].planned or not record_worker_crash(tick, row):
+        elif is_harmless or ended[row.instance_id].graceful or not record_worker_crash(tick, row):
             requeue(tick, row)
 
 
@@ -180,10 +184,10 @@ def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence
         ):
             continue
         if is_same_token(
-            instance.token, tick.config.keys.claims.direct_token(instance.ref, get_queue_app(row.lane) or "")
+            instance.token, tick.config.keys.claims.direct_token(instance.ref, get_queue_app(row.task_queue) or "")
         ):
-            held_tasks = {other.task for other in instances if other.boot == instance.boot}
-            record_direct_crash(tick, row, heartbeat.worker, instance.boot, held_tasks)
+            held_tasks = {other.task for other in instances if other.instance_id == instance.instance_id}
+            record_direct_crash(tick, row, heartbeat.worker, instance.instance_id, held_tasks)
 
 
 def handle_members(tick: Tick, message: MembershipUpdate) -> None:

@@ -124,7 +124,7 @@ def _with_quiet_intents(tick: Tick, page: Sequence[RunCommand], limit: int) -> l
 
 def _overtakes_rerun(tick: Tick, command: RunCommand) -> bool:
     """Return whether a command may overtake a rerun that is waiting for tasks to stop, because it may unblock it."""
-    may_unblock = command.what in ("cancel", "pause", "resume", "approve", "reject")
+    may_unblock = command.action in ("cancel", "pause", "resume", "approve", "reject")
     return may_unblock and any(run.rerun_pending for run in tick.runs.read_many({command.run}).values())
 
 
@@ -133,7 +133,7 @@ def _run_command(tick: Tick, command: RunCommand) -> bool:
     run = tick.runs.read_many({command.run}).get(command.run)
     if run is None:
         return True
-    if command.what != "cancel" and not tick.cpu.allows(run):
+    if command.action != "cancel" and not tick.cpu.allows(run):
         return False
     with tick.cpu.step(run):
         return commands.handle_command(tick, command)
@@ -166,7 +166,7 @@ def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterat
     for command in pending:
         if tick.state.is_quarantined((command.run, command.id), tick.now):
             stuck.add(command.run)
-        elif command.run not in stuck or command.what == "cancel":
+        elif command.run not in stuck or command.action == "cancel":
             yield command
 
 

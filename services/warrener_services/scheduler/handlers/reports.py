@@ -61,7 +61,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
 
 
 def _accept(tick: Tick, message: ReportBatch, row: TaskRow, report: AttemptReport) -> None:
-    if row.boot is not None:
+    if row.instance_id is not None:
         _send_receipt(tick, message, report, applied=True)
     apply_report(tick, row, report, message.worker)
 
@@ -87,16 +87,16 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
     """Change a task's state according to its worker's report and its retry policy."""
     if _handle_uncounted_attempt(tick, row, report):
         return
-    if report.used is not None or report.progress is not None:
+    if report.usage is not None or report.progress is not None:
         save_usage(tick, row, report)
     seconds = min(report.seconds, 1e9)
-    tick.state.queue_loads[row.lane].record_completion(seconds)
+    tick.state.queue_loads[row.task_queue].record_completion(seconds)
     # A long direct call is claimed only after it has started.
     started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))
-    if row.started_at and row.ordered_at:
-        started_at = max(started_at, row.ordered_at)
+    if row.started_at and row.dispatched_at:
+        started_at = max(started_at, row.dispatched_at)
     # Short function calls run without a lease, so the row has no worker.
-    worker = row.worker if row.boot else WorkerName(reporter)
+    worker = row.worker if row.instance_id else WorkerName(reporter)
     aborts = _abort_run_if_requested(tick, row, report)
     if report.outcome is AttemptOutcome.SUCCEEDED:
         output = _serialize_output(report.output)
@@ -115,9 +115,9 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
             }
         )
     row.started_at = started_at
-    can_requeue = not report.begun or parse_policy(row.policy).on_lost == "retry"
+    can_requeue = not report.started or parse_policy(row.policy).on_lost == "retry"
     if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
-        row.started_at = started_at if report.begun else None
+        row.started_at = started_at if report.started else None
         # For example, the job's node failed, or the lease expired on the worker first.
         requeue(tick, row, report.message)
         return
@@ -238,8 +238,8 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
     for report in reports:
         row = tick.get_changed(report.task) or tick.state.in_flight.get(report.task) or rows.get(report.task)
         duplicate = row is not None and _was_applied(row, report)
-        before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.boot)
-        granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.boot)
+        before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.instance_id)
+        granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.instance_id)
         if granted and not before_restore and _is_task_quarantined(tick, report, row):
             tick.state.count_ignored("report for quarantined task")
             continue  # Without a receipt, the worker resends the report until the row can be processed.
@@ -270,7 +270,7 @@ def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None)
 def dismiss_reports(tick: Tick, message: ReportBatch) -> None:
     """Tell a worker to stop resending reports that cannot be processed. The attempts end when their leases expire."""
     for report in message.reports:
-        if was_granted([tick.config.keys.claims], report, message.worker, message.boot):
+        if was_granted([tick.config.keys.claims], report, message.worker, message.instance_id):
             _send_receipt(tick, message, report, applied=False)
 
 
@@ -288,7 +288,7 @@ def _was_applied(row: TaskRow, report: AttemptReport) -> bool:
 
 def _send_receipt(tick: Tick, message: ReportBatch, report: AttemptReport, *, applied: bool) -> None:
     receipt = ReportReceipt(run=report.run, n=report.n, attempt=report.attempt, applied=applied)
-    tick.outbox.get_replies(message.worker, message.boot).receipts.append(receipt)
+    tick.outbox.get_replies(message.worker, message.instance_id).receipts.append(receipt)
 
 
 def _record_stale_report(tick: Tick, message: ReportBatch, report: AttemptReport, reason: str) -> None:

@@ -18,7 +18,7 @@ from warrener_services.scheduler.tick.tick import Tick
 def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
     """Save a running attempt's progress and emit an event, if the progress has changed."""
     known = tick.state.progress.get(row.ref)
-    if known is not None and (known.share, known.words) == (reported.share, reported.words):
+    if known is not None and (known.fraction, known.message) == (reported.fraction, reported.message):
         return
     tick.state.progress[row.ref] = current = _to_known_progress(tick, reported)
     tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
@@ -31,7 +31,7 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     last_known = (
         tick.state.progress.get(row.ref) if report.progress is None else _to_known_progress(tick, report.progress)
     )
-    used = None if report.used is None else report.used.model_dump_json(exclude_defaults=True)
+    used = None if report.usage is None else report.usage.model_dump_json(exclude_defaults=True)
     progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
     tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
     if used is not None:
@@ -51,19 +51,25 @@ def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, 
         TaskRef(entry.run, entry.n): parse_progress(entry.progress) for entry in found if entry.progress is not None
     }
     return {
-        ref: format_progress_line(entry.share, entry.words) for ref, entry in known.items() if entry and not entry.waits
+        ref: format_progress_line(entry.fraction, entry.message)
+        for ref, entry in known.items()
+        if entry and not entry.is_waiting
     }
 
 
 def _to_known_progress(tick: Tick, reported: ProgressReport) -> ProgressSnapshot:
-    ends_at = None if reported.left_s is None else tick.now + timedelta(seconds=reported.left_s)
+    ends_at = None if reported.remaining_s is None else tick.now + timedelta(seconds=reported.remaining_s)
     return ProgressSnapshot(
-        share=reported.share, words=reported.words, at=tick.now, ends_at=ends_at, waits=reported.waits
+        fraction=reported.fraction,
+        message=reported.message,
+        at=tick.now,
+        ends_at=ends_at,
+        is_waiting=reported.is_waiting,
     )
 
 
 def _serialize_progress(progress: ProgressSnapshot) -> str:
-    return progress.model_dump_json(exclude_none=True, exclude=None if progress.waits else {"waits"})
+    return progress.model_dump_json(exclude_none=True, exclude=None if progress.is_waiting else {"waits"})
 
 
 def handle_logs(tick: Tick, message: LogBatch) -> None:

@@ -74,7 +74,7 @@ def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
     """Apply a task's default decision after its approval has timed out."""
     approve = parse_policy(row.policy).approve
     if approve is not None and approve.default == "approve" and row.kind == TaskKind.APPROVE:
-        specs = parse_params(get_approval_fields(row.section), [])
+        specs = parse_params(get_approval_fields(row.spec), [])
         tick.transition(row, Transition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
     elif approve is not None and approve.default == "approve":
         tick.transition(row, Transition.UNDEFER, cause=APPROVED_CAUSE, message=None, due_at=None)
@@ -137,9 +137,9 @@ def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
 
 def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
     """Return whether a dispatch has timed out while no worker of its task queue has enough free slots for it."""
-    if row.ordered_at is None or tick.now - row.ordered_at < tick.config.dispatch_timeout:
+    if row.dispatched_at is None or tick.now - row.dispatched_at < tick.config.dispatch_timeout:
         return False
-    return all(worker.free < row.weight for worker in tick.state.fleet.list_available(row.lane, tick.now))
+    return all(worker.free < row.slots for worker in tick.state.fleet.list_available(row.task_queue, tick.now))
 
 
 def recall_overbooked(tick: Tick) -> None:
@@ -159,7 +159,11 @@ def recall_overbooked(tick: Tick) -> None:
         else []
     )
     for row in reversed(waiting):
-        if row.ordered_at is not None and tick.now - row.ordered_at >= _RECALL_AFTER and _is_overbooked(tick, row):
+        if (
+            row.dispatched_at is not None
+            and tick.now - row.dispatched_at >= _RECALL_AFTER
+            and _is_overbooked(tick, row)
+        ):
             tick.current_row = row.ref
             requeue(tick, row, f"other tasks took the slots of {row.worker} first")
     tick.current_row = None
@@ -175,9 +179,9 @@ def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
 
 def _extend_direct_dispatch(tick: Tick, row: TaskRow) -> bool:
     """Extend a dispatch to a specific live worker, up to the dispatch timeout, and return whether it was extended."""
-    if row.worker is None or row.ordered_at is None or not tick.state.fleet.is_alive(row.worker, tick.now):
+    if row.worker is None or row.dispatched_at is None or not tick.state.fleet.is_alive(row.worker, tick.now):
         return False
-    ends_at = row.ordered_at + tick.config.dispatch_timeout
+    ends_at = row.dispatched_at + tick.config.dispatch_timeout
     if ends_at <= tick.now:
         return False
     tick.mark_dirty(row)

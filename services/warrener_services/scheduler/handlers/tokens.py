@@ -16,11 +16,11 @@ from warrener_services.scheduler.tick.tick import Tick
 def verify_attempt_token(tick: Tick, row: TaskRow, worker: str, part: AttemptReport | LogChunk) -> bool:
     """Return whether the token in a report or log chunk authorizes this worker to report on the attempt."""
     keys = tick.config.keys.claims
-    if row.boot is None:
-        app = get_queue_app(row.lane)
+    if row.instance_id is None:
+        app = get_queue_app(row.task_queue)
         return app is not None and is_same_token(part.token, keys.direct_token(part.ref, app))
     assert row.worker is not None
-    return row.worker == worker and is_same_token(part.token, keys.token(part.ref, row.worker, row.boot))
+    return row.worker == worker and is_same_token(part.token, keys.token(part.ref, row.worker, row.instance_id))
 
 
 def was_granted(
@@ -36,22 +36,28 @@ def was_granted(
 def has_known_token(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Return whether a report carries the attempt's dispatch token or the token of the attempt's holder."""
     keys = tick.config.keys
-    app = get_queue_app(row.lane) or ""
+    app = get_queue_app(row.task_queue) or ""
     if any(
         is_same_token(report.token, key.direct_token(report.ref, app))
         for key in (keys.claims, *keys.previous_claim_keys)
     ):
         return True
-    return row.worker is not None and row.boot is not None and was_granted([keys.claims], report, row.worker, row.boot)
+    return (
+        row.worker is not None
+        and row.instance_id is not None
+        and was_granted([keys.claims], report, row.worker, row.instance_id)
+    )
 
 
 def verify_instance_token(tick: Tick, heartbeat: Heartbeat, instance: EndedInstance) -> bool:
     """Return whether a heartbeat proves that an attempt was granted to a previous instance of the worker."""
-    return is_same_token(instance.token, tick.config.keys.claims.token(instance.ref, heartbeat.worker, instance.boot))
+    return is_same_token(
+        instance.token, tick.config.keys.claims.token(instance.ref, heartbeat.worker, instance.instance_id)
+    )
 
 
 def verify_holder_token(tick: Tick, row: TaskRow, heartbeat: Heartbeat, token: str) -> bool:
     """Return whether a token proves that the sender of a heartbeat holds the task's current attempt."""
-    if row.worker != heartbeat.worker or row.boot is None:
+    if row.worker != heartbeat.worker or row.instance_id is None:
         return False
-    return is_same_token(token, tick.config.keys.claims.token(row.attempt_ref, row.worker, row.boot))
+    return is_same_token(token, tick.config.keys.claims.token(row.attempt_ref, row.worker, row.instance_id))

@@ -66,7 +66,7 @@ A live worker sends a heartbeat every third of the lease.
 def is_holder_dead(tick: Tick, row: TaskRow) -> bool:
     """Return whether the worker instance that held an attempt appears to be dead, rather than merely unreachable."""
     worker = tick.state.fleet.get(row.worker or "")
-    if worker is not None and worker.instance_id != row.boot:
+    if worker is not None and worker.instance_id != row.instance_id:
         return True
     silent = tick.config.get_lease(row) * _SILENT_LEASE_FRACTION
     if worker is not None and tick.now - worker.last_heartbeat_at < silent:
@@ -78,13 +78,13 @@ def is_holder_dead(tick: Tick, row: TaskRow) -> bool:
 def record_worker_crash(tick: Tick, row: TaskRow) -> bool:
     """Record that an attempt's worker crashed, and return whether the task has now failed as poison."""
     assert row.worker is not None
-    assert row.boot is not None
+    assert row.instance_id is not None
     held_tasks = _get_instance_attempts(tick, row)
-    count_worker_crash(tick, row.worker, row.boot, held_tasks)
-    crashes = _add_crash(tick, row, row.worker, row.boot)
-    if len({entry.boot for entry in crashes}) < POISON_CRASH_COUNT or _has_other_suspects(tick, row, held_tasks):
+    count_worker_crash(tick, row.worker, row.instance_id, held_tasks)
+    crashes = _add_crash(tick, row, row.worker, row.instance_id)
+    if len({entry.instance_id for entry in crashes}) < POISON_CRASH_COUNT or _has_other_suspects(tick, row, held_tasks):
         return False
-    if len({entry.boot for entry in crashes}) < MAX_CRASHES_WITHOUT_ISOLATION and _can_isolate(tick, row):
+    if len({entry.instance_id for entry in crashes}) < MAX_CRASHES_WITHOUT_ISOLATION and _can_isolate(tick, row):
         return False
     fail_as_poison(tick, row)
     return True
@@ -127,13 +127,13 @@ def is_isolated_retry(tick: Tick, row: TaskRow) -> bool:
     """Return whether a function call has crashed so many workers that an isolated retry decides if it is poison."""
     return (
         row.kind == TaskKind.CALL
-        and len({entry.boot for entry in tick.state.worker_crashes.get(row.ref, ())}) >= POISON_CRASH_COUNT
+        and len({entry.instance_id for entry in tick.state.worker_crashes.get(row.ref, ())}) >= POISON_CRASH_COUNT
     )
 
 
 def _can_isolate(tick: Tick, row: TaskRow) -> bool:
     return row.kind == TaskKind.CALL and any(
-        row.lane in worker.task_queues and worker.isolates for worker in tick.state.fleet
+        row.task_queue in worker.task_queues and worker.isolates for worker in tick.state.fleet
     )
 
 
@@ -144,7 +144,7 @@ def record_direct_crash(
 
     Repeated reports of the same crash count once. Later attempts of the call must be claimed.
     """
-    if all(crash.boot != instance_id for crash in tick.state.worker_crashes.get(row.ref, ())):
+    if all(crash.instance_id != instance_id for crash in tick.state.worker_crashes.get(row.ref, ())):
         _add_crash(tick, row, worker, instance_id)
         count_worker_crash(tick, worker, instance_id, held_tasks)
 
@@ -153,7 +153,7 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
     crash = WorkerCrashRow(row.run, row.n, row.attempt, row.shard, worker, instance_id, tick.now)
     crashes = tick.state.worker_crashes.setdefault(row.ref, [])
     crashes.append(crash)
-    tick.state.crashed_instances.add(crash.boot)
+    tick.state.crashed_instances.add(crash.instance_id)
     tick.changes.worker_crashes.append(crash)
     return crashes
 
@@ -175,10 +175,12 @@ def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:
     state = tick.state
     state.crashed_instances.discard(instance_id)
     affected = [
-        ref for ref, crashes in state.worker_crashes.items() if any(entry.boot == instance_id for entry in crashes)
+        ref
+        for ref, crashes in state.worker_crashes.items()
+        if any(entry.instance_id == instance_id for entry in crashes)
     ]
     for ref in affected:
-        remaining = [entry for entry in state.worker_crashes[ref] if entry.boot != instance_id]
+        remaining = [entry for entry in state.worker_crashes[ref] if entry.instance_id != instance_id]
         if remaining:
             state.worker_crashes[ref] = remaining
         else:
@@ -189,16 +191,16 @@ def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:
 
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
     """Return the tasks of this scheduler that were held by the same worker instance as this task."""
-    assert row.boot is not None
-    held_tasks = tick.attempts_of_dead_workers.get(row.boot)
+    assert row.instance_id is not None
+    held_tasks = tick.attempts_of_dead_workers.get(row.instance_id)
     if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
-        held = {other.ref for other in tick.state.in_flight.values() if other.boot == row.boot}
+        held = {other.ref for other in tick.state.in_flight.values() if other.instance_id == row.instance_id}
         died = {
             ref
             for ref, task_crashes in tick.state.worker_crashes.items()
-            if any(entry.boot == row.boot for entry in task_crashes)
+            if any(entry.instance_id == row.instance_id for entry in task_crashes)
         }
-        held_tasks = tick.attempts_of_dead_workers[row.boot] = held | died
+        held_tasks = tick.attempts_of_dead_workers[row.instance_id] = held | died
     return held_tasks
 
 
@@ -221,7 +223,8 @@ def _get_silent_host_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
 def _has_other_suspects(tick: Tick, row: TaskRow, held_tasks: set[TaskRef]) -> bool:
     other_crashes = (tick.state.worker_crashes.get(ref, ()) for ref in held_tasks if ref != row.ref)
     return any(
-        sum(entry.boot != row.boot for entry in crashes) >= SUSPECT_CRASH_COUNT for crashes in other_crashes
+        sum(entry.instance_id != row.instance_id for entry in crashes) >= SUSPECT_CRASH_COUNT
+        for crashes in other_crashes
     ) or bool(_get_silent_host_attempts(tick, row))
 
 
@@ -235,7 +238,7 @@ _MAX_LOST_ALERTS = 1_000
 def load_alerted_lost_workers(tx: Transaction) -> set[str]:
     """Return the workers that have an open `WORKER_LOST` alert."""
     alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.WORKER_LOST], limit=_MAX_LOST_ALERTS))
-    return {row.alert.subject for row in alerts if row.over_at is None}
+    return {row.alert.subject for row in alerts if row.resolved_at is None}
 
 
 def detect_silent_workers(tick: Tick) -> None:

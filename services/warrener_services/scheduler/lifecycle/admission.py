@@ -157,7 +157,7 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
     for command in tick.tx.commands.list_by_run(run.id):
         is_deferred = command.deferred or command.id in tick.deferred_commands
         if command.id not in tick.changes.done_commands and (
-            is_deferred or (command.id < before and command.what in REOPENING_ACTIONS)
+            is_deferred or (command.id < before and command.action in REOPENING_ACTIONS)
         ):
             tick.changes.done_commands.append(command.id)
             tick.state.quarantined_rows.pop(
@@ -165,7 +165,7 @@ def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
             )  # SQLite may reuse this ID for the next command.
             problem = "the run was cancelled while it waited to restart"
             tick.changes.audit_entries.append(
-                AuditEntry(run.id, command.what, tick.now, command.who, command.reason, command.detail, problem)
+                AuditEntry(run.id, command.action, tick.now, command.actor, command.reason, command.detail, problem)
             )
     tick.runs.unqueue(run)
     tick.runs.abandon_restart(run)
@@ -289,7 +289,7 @@ class OriginSlots:
         self._waiting = defaultdict[str, dict[str, list[RunId]]](dict)
         stored = tick.tx.schedules.list_origin_slots(names)
         granted = {slot.run for slot in stored if slot.is_granted}
-        granted |= {new_command.run for new_command in tick.changes.forwarded_commands if new_command.what == "admit"}
+        granted |= {new_command.run for new_command in tick.changes.forwarded_commands if new_command.action == "admit"}
         origins = {slot.run: (slot.schedule, slot.origin) for slot in stored}
         waits_for = {slot.run: slot.waits_for for slot in stored}
         priorities = {slot.run: slot.queue_priority or 0 for slot in stored}
@@ -349,7 +349,7 @@ def _admit_by_key(tick: Tick, key: str) -> None:
     runs = _list_runs_with_key(tick, key)
     holders = [run.id for run in runs if run.blocked is False]
     for run in _choose_admitted(
-        tick, holders, (run for run in runs if run.blocked is not False), lambda other: other.most_runs
+        tick, holders, (run for run in runs if run.blocked is not False), lambda other: other.max_runs
     ):
         run.blocked = False
         tick.runs.mark_dirty(run)
@@ -384,7 +384,7 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
     reason = f"{SUPERSEDED} by run {run.id}"
     replaced = [*filter(is_replaceable, waiting)]
     if run.when_full == "cancel_running":  # Keep the newest runs.
-        too_many = len(active) + len(replaced) + 1 - (run.most_runs or 1)
+        too_many = len(active) + len(replaced) + 1 - (run.max_runs or 1)
         replaced = [*filter(is_replaceable, active), *replaced][: max(0, too_many)]
     for other in replaced:
         if other.blocked:
@@ -403,10 +403,10 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
 def _inherit_bounds(tick: Tick, run: RunRow) -> None:
     """Give a restarting child run the limits of its top-level run, unless its parent task is waiting for it."""
     if _is_awaited_by_task(tick, run):
-        run.concurrency = run.most_runs = run.origin = run.origin_max = run.origin_workflow = None
+        run.concurrency = run.max_runs = run.origin = run.origin_max = run.origin_workflow = None
         return
     root = list_run_ancestry(tick, run.id)[-1]
-    run.concurrency, run.most_runs = root.concurrency, root.most_runs
+    run.concurrency, run.max_runs = root.concurrency, root.max_runs
     run.origin, run.origin_max = root.origin, root.origin_max
     run.origin_workflow = None if root.origin is None else root.workflow
 

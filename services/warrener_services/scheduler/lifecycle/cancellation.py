@@ -29,7 +29,7 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     if (
         old_state is TaskState.DEFERRED
         and open_map is not None
-        and open_map.row.ended < open_map.row.made
+        and open_map.row.ended < open_map.row.created
         and find_row_fault(row) is None
     ):
         tick.mark_dirty(row)
@@ -52,17 +52,17 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     if old_state in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         tick.transition(row, Transition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
         return
-    direct = old_state is TaskState.DISPATCHED and get_queue_app(row.lane) is not None
+    direct = old_state is TaskState.DISPATCHED and get_queue_app(row.task_queue) is not None
     # A held task (`on_lost: hold`) no longer has a lease, so its worker gets a short time to confirm.
     due_at = row.due_at if row.due_at is not None and not direct else tick.now + CANCEL_CONFIRM_TIMEOUT
-    if row.boot is None:
+    if row.instance_id is None:
         tick.state.leases.pop(row.ref, None)
     is_damaged = row.ref not in tick.state.in_flight
     tick.transition(row, Transition.CANCEL, due_at=due_at, message=reason)
     if is_damaged:
         # Keep the corrupt row out of memory, where rows are used without validation. Its timer finishes the task.
         tick.state.untrack(row)
-    if row.boot is not None:
+    if row.instance_id is not None:
         tick.outbox.stop(row, "cancelled")
     elif not direct:  # The task cannot start any more, because its claim will be refused.
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)

@@ -116,9 +116,9 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
         finish_parent_task(tick, child)
         return
     timeout_s = parse_policy(build_attempt_policy(tick, row)).timeout_s
-    if timeout_s is None or row.ordered_at is None:
+    if timeout_s is None or row.dispatched_at is None:
         return  # An operator restarted the child run while the task's completion was postponed.
-    if (timeout_at := row.ordered_at + timedelta(seconds=timeout_s)) > tick.now:
+    if (timeout_at := row.dispatched_at + timedelta(seconds=timeout_s)) > tick.now:
         row.due_at = timeout_at
         return
     _request_cancel(tick, child, "its parent task timed out")
@@ -335,7 +335,7 @@ def _list_pending_actions(tick: Tick, child: RunRow) -> list[CommandAction]:
     """Return the actions of a run's pending commands, oldest first."""
     stored = [entry for entry in tick.tx.commands.list_by_run(child.id) if entry.id not in tick.changes.done_commands]
     commands: list[RunCommand | NewRunCommand] = [*stored, *tick.changes.forwarded_commands]
-    return [entry.what for entry in commands if entry.run == child.id]
+    return [entry.action for entry in commands if entry.run == child.id]
 
 
 def _request_cancel(tick: Tick, child: RunRow, reason: str | None, detail: str | None = None) -> None:

@@ -110,7 +110,7 @@ def _batch_task_changes(changes: Sequence[TaskChange]) -> Iterator[Sequence[Task
         if end - start == CHUNK_TASKS or size >= CHUNK_BYTES:
             yield changes[start:end]
             start, size = end, 0
-        size += len(change.row.section)
+        size += len(change.row.spec)
     if start < len(changes):
         yield changes[start:]
 
@@ -126,7 +126,7 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: ReopenChunk) -> bool:
         reopen_run(tick, run)
         # Emit these events here, because the messages of the scratch tick were never sent.
         for change in chunk.changes.tasks:
-            if change.row.state in FINAL_TASK_STATES and change.row.state is not change.was:
+            if change.row.state in FINAL_TASK_STATES and change.row.state is not change.old_state:
                 tick.outbox.add_task_event(change.row)
         if not run.unfinished:  # All reopened tasks have finished again without running.
             tick.runs.transition(

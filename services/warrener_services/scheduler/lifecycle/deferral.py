@@ -83,7 +83,7 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
         and job.isprintable()
         and len(job) <= _MAX_JOB_ID_LENGTH
     ):
-        condition |= {"external_system": get_queue_app(row.lane), "id": job, "job": output["job"]}
+        condition |= {"external_system": get_queue_app(row.task_queue), "id": job, "job": output["job"]}
         if "timeout" in condition:
             condition["kill_after"] = condition.pop("timeout")
     elif is_cancelled:

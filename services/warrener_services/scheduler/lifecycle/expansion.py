@@ -183,7 +183,7 @@ def build_task_row(
     """
     deadline_s = task.policy.deadline_s
     if task.policy.deadline_at is not None:
-        latest_deadline = min(latest_deadline, get_next_wall_time(task.policy.deadline_at, run.counts_from or now))
+        latest_deadline = min(latest_deadline, get_next_wall_time(task.policy.deadline_at, run.deadline_base_at or now))
     # Give all tasks the same path length. With `lifo`, a later run gets a slightly longer one, so it sorts first.
     if task.policy.queue_order != "path":
         path_s = DEFAULT_DURATION_S + (task.policy.queue_order == "lifo") * run.accepted_at.timestamp() * 1e-11
@@ -193,19 +193,19 @@ def build_task_row(
         shard=run.shard,
         name=task.name,
         kind=task.kind.value,
-        lane=task.task_queue,
+        task_queue=task.task_queue,
         workflow=run.workflow,
-        section=task.spec_json,
+        spec=task.spec_json,
         templated=task.is_unresolved,
         policy=task.policy_json,
         priority=task.priority,
-        weight=task.slots,
+        slots=task.slots,
         deadline_at=latest_deadline
         if deadline_s is None
-        else min(latest_deadline, (run.counts_from or now) + timedelta(seconds=deadline_s)),
+        else min(latest_deadline, (run.deadline_base_at or now) + timedelta(seconds=deadline_s)),
         fanout=fanout,
         state=TaskState.WAITING,
-        unmet=len(task.needs) + task.policy.is_finally,
+        unmet_needs=len(task.needs) + task.policy.is_finally,
         level=get_initial_level(task.priority),
         minus_path_s=-path_s,
         project=run.project,

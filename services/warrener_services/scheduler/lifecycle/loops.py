@@ -35,7 +35,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
     if is_reader(row):
         save_page(tick, row, output)
         return True
-    unresolved_spec, problem = json.loads(row.section), None
+    unresolved_spec, problem = json.loads(row.spec), None
     is_last = unresolved_spec["item"]["iteration"] >= unresolved_spec["repeat"]["max"]
     done = is_last and unresolved_spec["repeat"]["until"] is None
     try:
@@ -86,7 +86,7 @@ def continue_if_requested(tick: Tick, row: TaskRow, exit_code: int | None) -> bo
 
 def reset_iterations(tick: Tick, row: TaskRow) -> None:
     """Reset a `repeat` task to its first iteration for a manual rerun."""
-    unresolved_spec = json.loads(row.section)
+    unresolved_spec = json.loads(row.spec)
     tick.replace_spec(
         row,
         dump_json({**unresolved_spec, "item": {**unresolved_spec["item"], **FIRST_ITERATION_CONTEXT}}),

@@ -66,17 +66,17 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         shard=map_task.shard,
         name=f"{map_task.name}[]",
         kind=TaskKind.STAGE,
-        lane=TaskQueue(TaskKind.STAGE.value),
+        task_queue=TaskQueue(TaskKind.STAGE.value),
         workflow=map_task.workflow,
-        section=dump_json(_build_first_request(tick, template).to_payload()),
+        spec=dump_json(_build_first_request(tick, template).to_payload()),
         templated=False,
         policy=policy.model_dump_json(exclude_defaults=True),
         priority=map_task.priority,
-        weight=1,
+        slots=1,
         deadline_at=map_task.deadline_at,
         fanout=0,
         state=TaskState.WAITING,
-        unmet=0,
+        unmet_needs=0,
         level=map_task.level,
         minus_path_s=map_task.minus_path_s,
         project=map_task.project,
@@ -110,7 +110,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     if row.state is TaskState.CANCELLING:
         tick.transition(row, Transition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    before = ReadItemsSpec.model_validate_json(row.section)
+    before = ReadItemsSpec.model_validate_json(row.spec)
     try:
         after, items = _advance_request(before, output)
     except ValueError as error:
@@ -166,7 +166,7 @@ def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
     Raises:
         TaskFailedError: If the reader did not read the whole file.
     """
-    request = ReadItemsSpec.model_validate_json(reader.section)
+    request = ReadItemsSpec.model_validate_json(reader.spec)
     if not request.is_complete:
         raise TaskFailedError(
             FailureCause.ERROR, f"its items cannot be read: {reader.message or f'{reader.name} was stopped'}"

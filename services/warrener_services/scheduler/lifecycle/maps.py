@@ -238,7 +238,7 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 
 def discard_items(tick: Tick, row: TaskRow) -> None:
     """Discard the previous items of a task that was rerun and finished without items, or that is no longer a map."""
-    if row.templated and '"for_each"' in row.section and (old := get_map_row(tick, row.ref)) is not None:
+    if row.templated and '"for_each"' in row.spec and (old := get_map_row(tick, row.ref)) is not None:
         tick.save_map(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
 
@@ -249,7 +249,7 @@ def reopen_map(tick: Tick, row: MapRow, retried: int, failed: int) -> None:
     """
     if not row.size:
         return  # The map has no list yet, and computes one when it starts.
-    row.ended, row.failed, row.is_open = row.made - retried, failed, True
+    row.ended, row.failed, row.is_open = row.created - retried, failed, True
     tick.save_map(row)
     tick.state.maps.add(ActiveMap(row))
 
@@ -287,7 +287,7 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     if template is None or (task is not None and (task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING)):
         return  # A map that is being rerun may finish before it starts again.
     if active_map.is_cancelling:
-        if active_map.row.ended == active_map.row.made:
+        if active_map.row.ended == active_map.row.created:
             _finish_map(tick, active_map, template)
         return
     if run.state != RunState.RUNNING and not is_teardown(template.policy):
@@ -298,7 +298,7 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     follows = "of" in template.unresolved_spec["for_each"]
     have_all = follows and _start_following_items(tick, active_map, template, run)
     if have_all or is_exhausted(active_map.row, active_map.policy):
-        if active_map.row.ended == active_map.row.made:
+        if active_map.row.ended == active_map.row.created:
             _finish_map(tick, active_map, template)
         elif active_map.policy.fail_fast and not is_tolerated(active_map.row, active_map.policy):
             _cancel_items(tick, active_map)
@@ -312,9 +312,9 @@ def _advance_file_reader(tick: Tick, row: MapRow, template: MapItemTemplate, run
     task = tick.get_current(stored[row.ref])
     tick.save_map(row, is_new=True)  # Write the whole row, because its first task number changes.
     try:
-        if not row.made:
+        if not row.created:
             start_reader(tick, template, n := _get_next_task_number(tick, run.id))
-            row.first, row.made = n, 1
+            row.first, row.created = n, 1
             _add_to_run_counts(tick, run, row, 1)
         elif row.ended and tick.get_changed(row.reader) is not None:
             tick.postponed_maps.add(row.ref)  # Wait until the last page is committed.
@@ -344,7 +344,7 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
         if tick.is_full or tick.is_over_budget or (started and not tick.cpu.allows(run)):
             tick.postponed_maps.add(row.ref)
             break
-        _start_item(tick, active_map, template, active_map.items[row.made - active_map.items_offset])
+        _start_item(tick, active_map, template, active_map.items[row.created - active_map.items_offset])
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
@@ -369,7 +369,7 @@ def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemT
     followed = get_map_row(tick, TaskRef(run.id, fields["of"]))
     if followed is None:
         return True  # The followed map is being rerun on its own, and currently has no list.
-    indexes = range(row.made, min(followed.made, row.made + MAX_ITEMS_PER_TICK))
+    indexes = range(row.created, min(followed.created, row.created + MAX_ITEMS_PER_TICK))
     refs = [TaskRef(run.id, followed.first + index) for index in indexes]
     stored = tick.tx.tasks.load([ref for ref in refs if tick.get_changed(ref) is None])
     started = 0
@@ -380,16 +380,16 @@ def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemT
             break
         upstream = tick.get_changed(ref) or tick.get_current(stored[ref])
         _start_following_item(
-            tick, active_map, template, active_map.items[row.made - active_map.items_offset], upstream
+            tick, active_map, template, active_map.items[row.created - active_map.items_offset], upstream
         )
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
     if started < len(refs):
         tick.postponed_maps.add(row.ref)
-    elif row.made < followed.made:
+    elif row.created < followed.created:
         tick.state.maps.mark_pending(row.ref)
-    return not followed.is_open and row.made >= followed.made
+    return not followed.is_open and row.created >= followed.created
 
 
 def _start_following_item(
@@ -398,8 +398,8 @@ def _start_following_item(
     """Create the task for an item that depends on the corresponding item of the followed map."""
     row = _build_item_row(active_map, template, f"{template.task.name}[{upstream.name.partition('[')[2]}")
     _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_item=upstream.n))
-    row.unmet = 1
-    active_map.row.made += 1
+    row.unmet_needs = 1
+    active_map.row.created += 1
     tick.insert(row)
     tick.changes.needs.append((row.run, upstream.n, row.n, None))
     if upstream.state in FINAL_TASK_STATES:
@@ -408,7 +408,7 @@ def _start_following_item(
     tick.following_items[upstream.ref].append(row)
     if not upstream.fanout:  # The upstream item started before a revision added this map.
         upstream.fanout = 1
-        tick.replace_spec(upstream, upstream.section, templated=upstream.templated)
+        tick.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
 def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str) -> TaskRow:
@@ -416,21 +416,21 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
     map_task = template.task
     active_map.last_item = TaskRow(
         run=map_task.run,
-        n=active_map.row.first + active_map.row.made,
+        n=active_map.row.first + active_map.row.created,
         shard=map_task.shard,
         name=name,
         kind=map_task.kind,
-        lane=map_task.ready_queue,
+        task_queue=map_task.ready_queue,
         workflow=map_task.workflow,
-        section=EMPTY_SPEC,
+        spec=EMPTY_SPEC,
         templated=False,
         policy=template.policy,
         priority=map_task.priority,
-        weight=map_task.weight,
+        slots=map_task.slots,
         deadline_at=map_task.deadline_at,
         fanout=template.followers,
         state=TaskState.WAITING,
-        unmet=0,
+        unmet_needs=0,
         level=map_task.level,
         minus_path_s=map_task.minus_path_s,
         project=map_task.project,
@@ -446,7 +446,7 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
     task = next(map(tick.get_current, filter_valid_tasks(tick.state, list(stored), tick.now)), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
-    unresolved_spec = json.loads(task.section)
+    unresolved_spec = json.loads(task.spec)
     active_map.policy, active_map.is_cancelling = (
         parse_map_policy(unresolved_spec["for_each"]),
         task.cause == FailureCause.CANCELLED,
@@ -472,26 +472,26 @@ def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None =
     `source_map` is the number of the map that owns the list, if that is a different map.
     """
     row = active_map.row
-    if row.made >= row.size:
+    if row.created >= row.size:
         return False
-    if not active_map.items_offset <= row.made < active_map.items_offset + len(active_map.items):
+    if not active_map.items_offset <= row.created < active_map.items_offset + len(active_map.items):
         ref = row.ref if source_map is None else TaskRef(row.run, source_map)
         # The database may still hold the previous list.
         is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.new_items)
-        if is_new or (chunk := tick.tx.maps.get_item_chunk(ref, row.made)) is None:
+        if is_new or (chunk := tick.tx.maps.get_item_chunk(ref, row.created)) is None:
             tick.postponed_maps.add(row.ref)
             return False
         active_map.items_offset, active_map.items = chunk.first, parse_item_chunk(chunk.items)
-    return row.made < active_map.items_offset + len(active_map.items)
+    return row.created < active_map.items_offset + len(active_map.items)
 
 
 def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json) -> None:
     """Create the task for a map's next item, and make it ready, skip it, or fail it on a template error."""
-    map_task, unresolved_spec, index = template.task, template.unresolved_spec, active_map.row.made
+    map_task, unresolved_spec, index = template.task, template.unresolved_spec, active_map.row.created
     fields = unresolved_spec["for_each"]
     named = {fields["as"]: item}
     row = _build_item_row(active_map, template, f"{map_task.name}[{index}]")
-    active_map.row.made += 1
+    active_map.row.created += 1
     tick.insert(row)
     try:
         context = build_context(unresolved_spec, template.upstream_results)
@@ -507,7 +507,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
             tick.unstarted_items.append(row)
             return
-        row.section = serialize_spec(
+        row.spec = serialize_spec(
             row,
             resolve_spec(unresolved_spec, template.upstream_results, named, eval_budget=tick.new_evaluation_budget()),
         )
@@ -517,7 +517,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             start_child_run(tick, row)
             return
     except (TaskFailedError, TemplateError) as error:
-        row.section, row.templated = EMPTY_SPEC, False
+        row.spec, row.templated = EMPTY_SPEC, False
         tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return
     tick.make_ready(row, Transition.NEEDS_MET)
@@ -525,8 +525,8 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
     """Give a new item a spec with unrendered templates, and charge for its size, since parameters can be large."""
-    row.section, row.templated = dump_json(spec), True
-    tick.evaluation_cost += _COST_PER_BYTE * len(row.section)
+    row.spec, row.templated = dump_json(spec), True
+    tick.evaluation_cost += _COST_PER_BYTE * len(row.spec)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:

@@ -58,7 +58,7 @@ def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], N
 
 
 def _is_held(row: TaskRow) -> bool:
-    return row.state is TaskState.WAITING and not row.unmet and row.due_at is None
+    return row.state is TaskState.WAITING and not row.unmet_needs and row.due_at is None
 
 
 def release_task(tick: Tick, row: TaskRow) -> None:

@@ -82,4 +82,4 @@ def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -
     )
     if row.state is TaskState.READY:
         tick.update_task(row, profile=format_initial_key(tick.state, row))
-    tick.replace_spec(row, row.section, templated=row.templated)
+    tick.replace_spec(row, row.spec, templated=row.templated)

@@ -45,7 +45,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
     )
     row.requeues = count
     # The time since the dispatch counts towards the delay.
-    due_at = min(row.ordered_at or tick.now, tick.now) + get_requeue_delay(count)
+    due_at = min(row.dispatched_at or tick.now, tick.now) + get_requeue_delay(count)
     if due_at <= tick.now or not counts:
         tick.make_ready(row, Transition.REQUEUE)
     else:
@@ -74,7 +74,7 @@ def _get_give_up_message(tick: Tick, row: TaskRow, count: int, reason: str | Non
     if count < MAX_LOST_ATTEMPTS or row.started_at is None:
         return None
     earlier = takewhile(
-        lambda attempt: attempt.ended == Transition.REQUEUE, reversed(tick.tx.tasks.list_attempts(row.ref))
+        lambda attempt: attempt.transition == Transition.REQUEUE, reversed(tick.tx.tasks.list_attempts(row.ref))
     )
     if min(count, 1 + sum(attempt.started_at is not None for attempt in earlier)) < MAX_LOST_ATTEMPTS:
         return None

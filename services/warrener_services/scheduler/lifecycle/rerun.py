@@ -478,7 +478,7 @@ def _reactivate_run(tick: Tick, run: RunRow) -> None:
     tick.state.affinity_anchors.pop(run.id, None)
     if run.state in FINAL_RUN_STATES:
         # The count may still include a corrupt task that could not be recognised as a `finally` task.
-        run.closing = None
+        run.final_task_count = None
         reopen_run(tick, run)
     if run.on_failure is not None:
         run.on_failure = run.on_failure.removeprefix(HALTED_PREFIX)
@@ -492,14 +492,14 @@ def _block_final_tasks(run: RunRow, graph: RunGraph, rerun: set[int]) -> set[int
     """
     final_tasks = graph.final_tasks
     unfinished = (n for n, row in graph.rows.items() if row.state not in FINAL_TASK_STATES)
-    if run.closing is None and graph.are_all_final_tasks((*rerun, *unfinished)):
+    if run.final_task_count is None and graph.are_all_final_tasks((*rerun, *unfinished)):
         return set()
     unstarted = {
         n
         for n in final_tasks
-        if n in rerun or (run.closing is not None and graph.rows[n].state not in FINAL_TASK_STATES)
+        if n in rerun or (run.final_task_count is not None and graph.rows[n].state not in FINAL_TASK_STATES)
     }
-    run.closing = len(unstarted) or None
+    run.final_task_count = len(unstarted) or None
     return unstarted & rerun
 
 
@@ -566,7 +566,7 @@ def _reopen_maps(
 
 def is_map(row: TaskRow) -> bool:
     """Return whether a task is a map, that is, whether it has `for_each`."""
-    return row.templated and "for_each" in json.loads(row.section)
+    return row.templated and "for_each" in json.loads(row.spec)
 
 
 def _find_downstream(graph: RunGraph, start: set[int], follows: Callable[[int, str | None], bool]) -> set[int]:
@@ -592,7 +592,7 @@ def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], 
     for row in started:
         task = tasks.get(row.name)
         # A task that had already started when its run was revised keeps its spec.
-        if task is not None and task.is_unresolved and task.kind == row.kind and "for_each" not in task.section:
+        if task is not None and task.is_unresolved and task.kind == row.kind and "for_each" not in task.spec:
             tick.replace_spec(row, task.spec_json, templated=True)
 
 
@@ -600,7 +600,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     """Reset a task to its initial state, and save its last attempt in the history."""
     if (resolution := build_reopen_alert(row)) is not None:
         tick.alert(resolution)
-    if row.attempt and row.ordered_at is not None:
+    if row.attempt and row.dispatched_at is not None:
         tick.record_attempt(
             row, _END_TRANSITIONS.get(row.state, Transition.FAIL), row.cause, row.message or "", row.exit_code
         )
@@ -614,7 +614,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     tick.mark_dirty(row)
     for name, value in _INITIAL_FIELDS.items():
         setattr(row, name, value)
-    row.unmet = unmet
+    row.unmet_needs = unmet
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
     if has_flag(row.policy, "repeats") and not is_reader(row):

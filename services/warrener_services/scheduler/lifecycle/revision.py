@@ -156,7 +156,7 @@ def revise_run(
     if (torn_down := new_graph.torn_down - opened) and torn_down & (needed := new_graph.add_cleaned_up_tasks(opened)):
         opened = needed  # A new or changed task uses a resource that was already cleaned up.
     keeps_outcome = rerun is None
-    if new_graph.final_tasks and (run.closing is None or run.finished_at) and opened - new_graph.final_tasks:
+    if new_graph.final_tasks and (run.final_task_count is None or run.finished_at) and opened - new_graph.final_tasks:
         opened |= new_graph.final_tasks  # The run has more work to do, so its `finally` tasks must run again.
         keeps_outcome = keeps_outcome and not graph.final_tasks
     if run.state in FINAL_RUN_STATES and not opened:
@@ -214,13 +214,13 @@ def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None
     _reject_stale_revision(tick, run, detail)
     revised = _apply_revision_fields(run, detail)
     is_other_work = (revised.digest, json.loads(revised.params)) != (run.digest, json.loads(run.params))
-    if is_other_work and any(entry.what == "rescue" for entry in tick.tx.commands.list_by_run(run.id)):
+    if is_other_work and any(entry.action == "rescue" for entry in tick.tx.commands.list_by_run(run.id)):
         raise InvalidStateError(
             "it reuses the results of an earlier run, so only its priority can be changed before it starts"
         )
     definition, _ = _plan_run(tick, revised)
     run.digest, run.params, run.priority, run.revised = revised.digest, revised.params, revised.priority, True
-    run.closing, run.on_failure = definition.finally_count, definition.on_failure
+    run.final_task_count, run.on_failure = definition.finally_count, definition.on_failure
     if definition.groups or run.groups:  # Write `{}` instead of None, which would leave the old groups in the database.
         run.groups = dump_json(definition.groups or {})
     run.queue_priority = get_queue_priority(tick, run)
@@ -322,7 +322,7 @@ def apply_latest_specs(
         return {*fresh}
     revision = _plan_revision(tick, run, graph, {})
     maps = {ref.n for ref in tick.tx.maps.load([graph.rows[n].ref for n in rerun])}
-    maps |= {task.n for task in revision.after.values() if task.is_unresolved and "for_each" in task.section}
+    maps |= {task.n for task in revision.after.values() if task.is_unresolved and "for_each" in task.spec}
     relisted, respecified = find_maps_to_relist(graph, rerun, fresh), {*fresh}
     for row in (graph.rows[n] for n in rerun if n != skipped and graph.rows[n].name in revision.after):
         if row.n not in maps:
@@ -336,7 +336,7 @@ def apply_latest_specs(
 
 
 def _is_revision_entry(entry: AuditEntry) -> bool:
-    return entry.what == "change" or (entry.what == "rerun" and '"digest"' in (entry.detail or ""))
+    return entry.action == "change" or (entry.action == "rerun" and '"digest"' in (entry.detail or ""))
 
 
 def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str, Any]) -> RunRevision:
@@ -402,7 +402,7 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     task = revision.after.get(row.name) if row.parent is None else None
     if task is None:
         return
-    if not (task.is_unresolved and "for_each" in task.section):  # The task may have been a map before.
+    if not (task.is_unresolved and "for_each" in task.spec):  # The task may have been a map before.
         close_map(tick, row.ref)
         discard_items(tick, row)
     source = revision.build_task_row(row.name)
@@ -412,14 +412,12 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     if row.state is TaskState.READY:
         # Its position in the ready queue depends on the fields that change.
         tick.transition(row, Transition.HOLD, due_at=None)
-    row.kind, row.lane, row.limits, row.site, row.policy, row.priority, row.weight = (
-        source.kind, source.lane, source.limits, source.site, source.policy, source.priority, source.weight,
+    row.kind, row.task_queue, row.limits, row.site, row.policy, row.priority, row.slots = (
+        source.kind, source.task_queue, source.limits, source.site, source.policy, source.priority, source.slots,
     )  # fmt: skip
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
     text = (
-        dump_json(carry_over_wait(row, task.section))
-        if task.policy.uses_events and task.is_unresolved
-        else task.spec_json
+        dump_json(carry_over_wait(row, task.spec)) if task.policy.uses_events and task.is_unresolved else task.spec_json
     )
     tick.replace_spec(row, text, templated=task.is_unresolved)
 
@@ -448,7 +446,7 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
             tick.set_flag(row, "has_cleanup")
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
-            tick.replace_spec(row, row.section, templated=row.templated)
+            tick.replace_spec(row, row.spec, templated=row.templated)
 
 
 def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
@@ -458,8 +456,8 @@ def _skip_removed_task(tick: Tick, run: RunRow, row: TaskRow) -> None:
     elif is_idle(row):
         tick.transition(row, Transition.UNDEFER)
     if row.state is TaskState.WAITING:
-        if run.closing is not None and has_flag(row.policy, "is_finally"):
-            run.closing = run.closing - 1 or None
+        if run.final_task_count is not None and has_flag(row.policy, "is_finally"):
+            run.final_task_count = run.final_task_count - 1 or None
         tick.transition(row, Transition.SKIP, cause=SkipReason.REQUESTED, message=TAKEN_OUT)
 
 

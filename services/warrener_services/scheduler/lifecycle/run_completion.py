@@ -32,13 +32,13 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def reads_run_outcome(row: TaskRow) -> bool:
     """Return whether a task is a `finally` task that reads its run's outcome or the results of other tasks."""
-    return row.templated and has_flag(row.policy, "is_finally") and "so_far" in json.loads(row.section)
+    return row.templated and has_flag(row.policy, "is_finally") and "so_far" in json.loads(row.spec)
 
 
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
     """Write the run's outcome so far into the spec of a `finally` task, if the task reads it."""
     if reads_run_outcome(row):
-        tick.replace_spec(row, dump_json({**json.loads(row.section), "so_far": outcome._asdict()}), templated=True)
+        tick.replace_spec(row, dump_json({**json.loads(row.spec), "so_far": outcome._asdict()}), templated=True)
 
 
 def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:
@@ -134,30 +134,32 @@ def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
 
 def _start_final_tasks(tick: Tick, run: RunRow) -> None:
     """Release a run's `finally` tasks, and start those that do not depend on another `finally` task."""
-    assert run.closing is not None
-    limit = run.closing + len(tick.finished)  # Tasks that finished in this tick are still unfinished in the database.
+    assert run.final_task_count is not None
+    limit = run.final_task_count + len(
+        tick.finished
+    )  # Tasks that finished in this tick are still unfinished in the database.
     rows = [
         row
         for row in tick.list_cancellable_tasks(run, tick.tx.tasks.list_open(run.id, limit), limit)
         if _is_waiting_final_task(row)
     ]
-    if len(rows) < run.closing:  # A command has reopened the `finally` tasks in this tick.
+    if len(rows) < run.final_task_count:  # A command has reopened the `finally` tasks in this tick.
         rows = [row for row in tick.list_run_tasks(run.id) if _is_waiting_final_task(row)]
     # A corrupt `finally` task finished early without being recognised as one, so the count is too high.
     if len(rows) < run.unfinished:
-        run.closing = len(rows) or None
+        run.final_task_count = len(rows) or None
         tick.runs.mark_dirty(run)
         return
     outcome = compute_interim_result(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
     for row in rows:
         tick.mark_dirty(row)
-        row.unmet -= 1
+        row.unmet_needs -= 1
         if fail_if_corrupt(tick, row):
             continue
         store_run_outcome(tick, row, outcome)
-        if not row.unmet:
+        if not row.unmet_needs:
             start_task(tick, row)
-    run.closing = None
+    run.final_task_count = None
     tick.runs.mark_dirty(run)
 
 

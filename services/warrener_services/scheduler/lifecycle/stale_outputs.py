@@ -48,7 +48,7 @@ def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
 
 def mark_ended_task(tick: Tick, row: TaskRow) -> None:
     """Update a run's stale outputs after one of its tasks has finished."""
-    if row.parent is None and row.templated and '"for_each"' in row.section:
+    if row.parent is None and row.templated and '"for_each"' in row.spec:
         run = tick.runs.get_for_update(row.run)
         if run is not None and run.stale_outputs is not None:
             _store_ranges(
@@ -76,8 +76,8 @@ def list_stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
 
 def _has_outputs(row: TaskRow) -> bool:
     if row.kind == TaskKind.STAGE:
-        return '"items"' in row.section  # A map's reader task has no items to stage.
-    return row.kind == TaskKind.JOB and '"outputs"' in row.section
+        return '"items"' in row.spec  # A map's reader task has no items to stage.
+    return row.kind == TaskKind.JOB and '"outputs"' in row.spec
 
 
 def _parse_ranges(run: RunRow) -> list[_StaleRange]:

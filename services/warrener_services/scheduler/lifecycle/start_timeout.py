@@ -54,7 +54,7 @@ def _has_started(tick: Tick, row: TaskRow) -> bool:
         return False
     attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts)
     return any(
-        attempt.started_at or attempt.ended == Transition.SUCCEED
+        attempt.started_at or attempt.transition == Transition.SUCCEED
         for attempt in attempts
         if (attempt.run, attempt.n) == row.ref
     )

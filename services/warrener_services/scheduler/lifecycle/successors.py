@@ -163,7 +163,7 @@ def can_handle_failure(row: TaskRow, condition: str | None) -> bool:
 
 def is_joining(row: TaskRow) -> bool:
     """Return whether a task is still waiting for its dependencies, as opposed to a retry delay, for example."""
-    return row.state is TaskState.WAITING and row.unmet > 0
+    return row.state is TaskState.WAITING and row.unmet_needs > 0
 
 
 def is_awaiting_approval(row: TaskRow) -> bool:
@@ -184,13 +184,15 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: str | None, row:
         has_started = condition != ON_STARTED or need.has_worked
         verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
     tick.mark_dirty(row)
-    row.unmet -= 1
-    decision, seen = evaluate_join(parse_policy(row.policy).join, EdgeVerdict(row.joined or 0), verdict, row.unmet)
-    row.joined = int(seen) or None
+    row.unmet_needs -= 1
+    decision, seen = evaluate_join(
+        parse_policy(row.policy).join, EdgeVerdict(row.join_verdicts or 0), verdict, row.unmet_needs
+    )
+    row.join_verdicts = int(seen) or None
     if verdict in (EdgeVerdict.VOID, EdgeVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
     if decision is JoinDecision.RUN:
-        row.unmet, row.cause, row.message = 0, None, None
+        row.unmet_needs, row.cause, row.message = 0, None, None
         start_task(tick, row)
         if row.ref in tick.overdue:
             tick.overdue[row.ref] = row, need.name
@@ -294,7 +296,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    unresolved_spec = json.loads(row.section)
+    unresolved_spec = json.loads(row.spec)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     if not evaluate_when(unresolved_spec, results, eval_budget=tick.new_evaluation_budget()):
         tick.transition(

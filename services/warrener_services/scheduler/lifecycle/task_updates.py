@@ -43,7 +43,7 @@ def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
     if old_state is TaskState.READY:
         tick.transition(row, Transition.HOLD, due_at=None)  # Its position in the ready queue depends on both values.
     row.priority, row.deadline_at = source.priority, source.deadline_at
-    tick.replace_spec(row, row.section, templated=row.templated)
+    tick.replace_spec(row, row.spec, templated=row.templated)
     if old_state is TaskState.READY:
         tick.make_ready(row, Transition.NEEDS_MET)
     elif old_state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW:
@@ -63,7 +63,7 @@ def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
     """Return whether a task is a map that can take the spec of `source` and keep its current items."""
     if not (row.templated and source.templated and row.kind == source.kind):
         return False
-    old, new = json.loads(row.section), json.loads(source.section)
+    old, new = json.loads(row.spec), json.loads(source.spec)
     return (
         "for_each" in old
         and get_item_source(old) == get_item_source(new)
@@ -83,7 +83,9 @@ def update_queued_items(tick: Tick, map_task: TaskRow, items: Iterable[TaskRow])
     """Give a map's unstarted items its new spec, and give its other items its priority and deadline."""
     queued = []
     for row in items:
-        if is_blocked(row) or (row.state in (TaskState.WAITING, TaskState.READY) and (not row.attempt or row.unmet)):
+        if is_blocked(row) or (
+            row.state in (TaskState.WAITING, TaskState.READY) and (not row.attempt or row.unmet_needs)
+        ):
             queued.append(row)
         else:
             copy_urgency(tick, row, map_task)
@@ -95,7 +97,7 @@ def update_queued_items(tick: Tick, map_task: TaskRow, items: Iterable[TaskRow])
             tick.transition(row, Transition.UNDEFER, cause=None, message=None)
     update_item_specs(tick, map_task, queued)
     for row in queued:
-        if not row.unmet:
+        if not row.unmet_needs:
             start_task(tick, row)
 
 
@@ -109,10 +111,10 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
             row.policy = policy
             for name in _SCHEDULING_FIELDS:
                 setattr(row, name, getattr(map_task, name))
-            tick.replace_spec(row, row.section, templated=row.templated)
+            tick.replace_spec(row, row.spec, templated=row.templated)
     is_outdated = has_flag(map_task.policy, "outdated")
-    if stale_items := [row for row in items if is_outdated or row.section == EMPTY_SPEC]:
-        for row, spec in _iter_item_specs(tick, map_task, json.loads(map_task.section), stale_items):
+    if stale_items := [row for row in items if is_outdated or row.spec == EMPTY_SPEC]:
+        for row, spec in _iter_item_specs(tick, map_task, json.loads(map_task.spec), stale_items):
             tick.replace_spec(row, dump_json(carry_over_wait(row, spec)), templated=True)
             tick.reset_resume_point(row)
 
@@ -127,7 +129,7 @@ def _iter_item_specs(
         if stored_map is None or row.n < stored_map.first:
             continue
         if "of" in fields:  # The item's templates were never rendered, so its spec still holds the item's value.
-            item_spec = json.loads(row.section)
+            item_spec = json.loads(row.spec)
             yield (
                 row,
                 build_item_spec(

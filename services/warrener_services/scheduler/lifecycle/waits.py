@@ -55,7 +55,7 @@ def is_unstarted(row: TaskRow) -> bool:
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Any]:
     """Return the unresolved spec of a task that awaits, produces, defers or is cached, and an empty one otherwise."""
-    unresolved_spec = json.loads(row.section) if row.templated and has_flag(row.policy, "uses_events") else {}
+    unresolved_spec = json.loads(row.spec) if row.templated and has_flag(row.policy, "uses_events") else {}
     return {"data": {}, "passed": {}, **unresolved_spec}
 
 
@@ -161,7 +161,7 @@ def _get_run_zone(tick: Tick, run: RunRow) -> Json:
 
 def assign_defer_token(tick: Tick, row: TaskRow) -> None:
     """Give each try of a `defer` task its own token. An attempt that replaces a lost one reuses the token."""
-    unresolved_spec = parse_unresolved_spec(row) if '"defer"' in row.section else None
+    unresolved_spec = parse_unresolved_spec(row) if '"defer"' in row.spec else None
     if (
         unresolved_spec is not None
         and "defer" in unresolved_spec["data"]
@@ -225,7 +225,15 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
         return format_task_key(row.ref)
     run, policy = list_run_ancestry(tick, row.run)[0], parse_policy(row.policy)
     placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
-    constraints = [row.lane, row.limits, row.site, row.weight, body.get("resources"), body.get("options"), placement]
+    constraints = [
+        row.task_queue,
+        row.limits,
+        row.site,
+        row.slots,
+        body.get("resources"),
+        body.get("options"),
+        placement,
+    ]
     return compute_short_digest(dump_json([*constraints, row.workflow, run.owner, run.site]))
 
 
@@ -262,7 +270,7 @@ def _get_item_value(tick: Tick, row: TaskRow) -> Json:
 
     An item's position cannot identify it, because the next run may have a different list.
     """
-    unresolved_spec = json.loads(row.section) if row.templated else {}
+    unresolved_spec = json.loads(row.spec) if row.templated else {}
     if "repeat" in unresolved_spec:
         return unresolved_spec["item"]["iteration"]
     if "item" in unresolved_spec:

@@ -87,7 +87,7 @@ class EventProcessorLoop:
             self._has_wakeups.clear()
             shards = sorted(self._processor.shards_to_wake)
             self._processor.shards_to_wake.clear()
-            body, name = encode(WakeupMessage(shards=shards, dispatch=True)), new_token(self._config.rng)
+            body, name = encode(WakeupMessage(shards=shards, event_processor=True)), new_token(self._config.rng)
             with suppress(BrokerUnavailableError):
                 await self._broker.publish(
                     Message(CONTROL_EXCHANGE, "wake", WakeupMessage.KIND, body, name, durable=False, mandatory=False)
@@ -121,7 +121,9 @@ class EventProcessorLoop:
     async def _request_checks(self, worker: WorkerRecord, wanted: Mapping[str, SensorRequest]) -> None:
         config = self._config
         request = SensorCheckRequest(
-            boot=worker.instance_id, token=new_token(config.rng), looks=[entry.check for entry in wanted.values()]
+            instance_id=worker.instance_id,
+            token=new_token(config.rng),
+            checks=[entry.check for entry in wanted.values()],
         )
         try:
             response = await request_reply(
@@ -134,7 +136,7 @@ class EventProcessorLoop:
                 signer=config.keys.signer,
                 direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
             )
-            results = zip(wanted.items(), response.sightings, strict=False)
+            results = zip(wanted.items(), response.results, strict=False)
             self._results |= {name: (entry, result) for (name, entry), result in results if _is_valid_result(result)}
         except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
             pass  # The waits request these checks again.

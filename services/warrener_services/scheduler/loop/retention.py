@@ -224,7 +224,7 @@ async def _answer_run_end_request(
     except StoreUnavailableError as error:
         log.debug("cannot answer run completion request", reason=str(error))
         return
-    body = encode(RunCompletionResponse(kid=config.keys.signer.kid, token=request.token, ends=ends))
+    body = encode(RunCompletionResponse(kid=config.keys.signer.kid, token=request.token, completions=ends))
     await broker.publish(
         Message(
             CONTROL_EXCHANGE,

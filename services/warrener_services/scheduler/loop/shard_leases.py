@@ -45,7 +45,7 @@ class _ShardSnapshot:
     wanted: frozenset[int]
 
     def is_free(self, row: ShardRow) -> bool:
-        return row.shard in self.wanted and (row.owner is None or row.shard in self.silent)
+        return row.shard in self.wanted and (row.leader is None or row.shard in self.silent)
 
 
 class ShardLeaseManager:
@@ -79,7 +79,7 @@ class ShardLeaseManager:
         """
         self.epochs = {}
         snapshot = await self._poll()
-        ours = [row for row in snapshot.rows if row.owner == self._name]
+        ours = [row for row in snapshot.rows if row.leader == self._name]
         spare = {row.shard: row.epoch for row in ours if row.shard not in snapshot.wanted}
         free = [row for row in snapshot.rows if snapshot.is_free(row) or (row in ours and row.shard not in spare)]
         if spare or free:
@@ -116,7 +116,11 @@ class ShardLeaseManager:
         def leave(tx: Transaction) -> None:
             tx.shards.release(epochs)
             tx.schedulers.delete_stale(
-                [row for row in tx.schedulers.list_all() if (row.name, row.life) == (self._name, self._instance_id)]
+                [
+                    row
+                    for row in tx.schedulers.list_all()
+                    if (row.name, row.instance_id) == (self._name, self._instance_id)
+                ]
             )
 
         await self._store.transact(leave)
@@ -127,9 +131,9 @@ class ShardLeaseManager:
         rows, schedulers = await self._store.transact(self._send_heartbeat)
         read_s = loop.time()
         silent = self._shard_heartbeats.find_expired(
-            {row.shard: (row.epoch, row.beat) for row in rows}, requested_s, read_s
+            {row.shard: (row.epoch, row.heartbeat) for row in rows}, requested_s, read_s
         )
-        heartbeats = {row.name: (row.life, row.beat) for row in schedulers if row.name != self._name}
+        heartbeats = {row.name: (row.instance_id, row.heartbeat) for row in schedulers if row.name != self._name}
         expired = self._scheduler_heartbeats.find_expired(heartbeats, requested_s, read_s)
         if expired:
             dead = [row for row in schedulers if row.name in expired]
@@ -148,7 +152,7 @@ class ShardLeaseManager:
 
     def _check_unique_name(self, schedulers: Sequence[SchedulerRow]) -> None:
         for row in schedulers:
-            if row.name == self._name and row.life != self._instance_id:
+            if row.name == self._name and row.instance_id != self._instance_id:
                 raise FencedError(
                     f"another scheduler is also named {self._name}; give each scheduler a unique WARRENER_WORKER"
                 )

@@ -18,9 +18,9 @@ _MAX_VERSIONS = 100
 def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
     """Start a backfill's next runs or finish the backfill, and return when to check it again."""
     now, slots = batch.tick.now, batch.slots
-    if backfill.wish == "cancelled":
+    if backfill.desired_state == "cancelled":
         backfill.finished_at = now
-    if backfill.wish != "running":
+    if backfill.desired_state != "running":
         return None
     if not slots.has_capacity(row.name, backfill.id, backfill.parallel):
         return now + RECHECK_INTERVAL
@@ -49,7 +49,7 @@ def advance_backfill(batch: OccurrenceBatch, row: ScheduleRow, backfill: Backfil
             backfill.refused += 1
         else:
             backfill.started += 1
-            row.filled_to = max(logical_time, row.filled_to or logical_time)
+            row.backfilled_until = max(logical_time, row.backfilled_until or logical_time)
         backfill.cursor = logical_time
     if len(times) == MAX_PER_SCHEDULE or slots.get_holders(row.name, backfill.id):
         return now if len(times) == MAX_PER_SCHEDULE else now + RECHECK_INTERVAL
@@ -93,4 +93,4 @@ def _get_schedule_at(batch: OccurrenceBatch, row: ScheduleRow, schedule: Schedul
 def _find_excluded_times(batch: OccurrenceBatch, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:
     if backfill.only_failed:
         return {*times} - batch.filter_failed(backfill.deployed.schedule, times)
-    return set() if backfill.again else batch.filter_with_runs(backfill.deployed.schedule, times)
+    return set() if backfill.force else batch.filter_with_runs(backfill.deployed.schedule, times)

@@ -141,7 +141,7 @@ class ScheduleEvaluator:
 
     def _cancel_active_runs(self, reason: str) -> None:
         tick = self._tick
-        cancelled = {command.run for command in tick.changes.forwarded_commands if command.what == "cancel"}
+        cancelled = {command.run for command in tick.changes.forwarded_commands if command.action == "cancel"}
         for name, run in sorted(tick.runs.read_many({*self._active_runs} - cancelled).items()):
             if run.state != RunState.CANCELLING:  # A second cancellation would also stop the run's `finally` tasks.
                 tick.changes.forwarded_commands.append(NewRunCommand(name, "cancel", self._now, reason))
@@ -178,23 +178,23 @@ class ScheduleEvaluator:
     def _start(self, occurrence: OccurrenceRow) -> None:
         row, logical_time = self._row, occurrence.logical_time
         if (
-            row.filled_to is not None
-            and logical_time <= row.filled_to
+            row.backfilled_until is not None
+            and logical_time <= row.backfilled_until
             and self._batch.filter_with_runs(row.name, [logical_time])
         ):
             self._batch.skip(occurrence, OccurrenceReason.EXISTS, "a backfill has already run it")
         elif (decided := self._batch.start(occurrence, row.deployed, self._schedule)).run is None:
             self._alert_lagging(f"is skipping occurrences: {decided.detail or ''}")
-        elif row.is_troubled and self._is_keeping_up():
-            row.is_troubled = False
+        elif row.is_lagging and self._is_keeping_up():
+            row.is_lagging = False
             self._tick.alert(_build_alert(row.deployed, "has caught up", resolved=True))
 
     def _build_occurrence(self, logical_time: datetime) -> OccurrenceRow:
         return new_occurrence(self._row.deployed, logical_time, SCHEDULE_ORIGIN, self._schedule.zone, self._now)
 
     def _alert_lagging(self, message: str) -> None:
-        if not self._row.is_troubled:
-            self._row.is_troubled = True
+        if not self._row.is_lagging:
+            self._row.is_lagging = True
             self._tick.alert(_build_alert(self._row.deployed, message))
 
 
@@ -205,9 +205,9 @@ def close_removed_schedule(batch: OccurrenceBatch, row: ScheduleRow) -> None:
     if _find_superseded_time(row):
         previous = _load_previous_schedule(batch, row)
         _skip_superseded_times(batch, row, previous.zone if previous else get_timezone("UTC"))
-    if row.is_troubled:
+    if row.is_lagging:
         batch.tick.alert(_build_alert(row.deployed, "was removed", resolved=True))
-    row.waiting, row.next_at, row.is_troubled = 0, None, False
+    row.waiting, row.next_at, row.is_lagging = 0, None, False
 
 
 def _find_superseded_time(row: ScheduleRow) -> datetime | None:

@@ -158,7 +158,7 @@ class OccurrenceBatch:
         if backfill is not None:
             run.origin_max, run.when_full = backfill.parallel, None
             run.retry_class = None if backfill.task_class else ""
-        run.counts_from = (
+        run.deadline_base_at = (
             occurrence.logical_time if occurrence.origin == SCHEDULE_ORIGIN and occurrence.reason is None else None
         )
         return run

@@ -37,11 +37,11 @@ class FairShareUsage:
     def charge_start(self, ready_queues: ReadyQueues, row: TaskRow, key: str, expected_s: float) -> None:
         """Charge the expected run time of an attempt when it starts, up to one half-life."""
         share_clock, seconds = (
-            ready_queues.groups[row.lane].share_clock,
+            ready_queues.groups[row.task_queue].share_clock,
             max(min(expected_s, self.half_life_s), MIN_RUN_TIME_S),
         )
-        share_clock.start(key, seconds * row.weight, self.weights)
-        self.unsaved[row.lane, key] += seconds * row.weight
+        share_clock.start(key, seconds * row.slots, self.weights)
+        self.unsaved[row.task_queue, key] += seconds * row.slots
         self.in_flight[row.ref] = key, seconds
 
     def charge_end(self, ready_queues: ReadyQueues, row: TaskRow, duration: timedelta) -> None:
@@ -49,12 +49,12 @@ class FairShareUsage:
         key, charged_s = self.in_flight.pop(row.ref, ("", 0.0))
         if not key:
             return
-        ready_queues.groups[row.lane].share_clock.end(key, charged_s * row.weight)
-        if slot_s := (max(duration.total_seconds(), MIN_RUN_TIME_S) - charged_s) * row.weight:
+        ready_queues.groups[row.task_queue].share_clock.end(key, charged_s * row.slots)
+        if slot_s := (max(duration.total_seconds(), MIN_RUN_TIME_S) - charged_s) * row.slots:
             # Refund no more than what is left of the charge after decay.
             slot_s *= compute_decay(duration.total_seconds(), self.half_life_s) if slot_s < 0 else 1
-            self.unsaved[row.lane, key] += slot_s
-            self._charge(ready_queues, row.lane, key, slot_s)
+            self.unsaved[row.task_queue, key] += slot_s
+            self._charge(ready_queues, row.task_queue, key, slot_s)
 
     def take_unsaved(self, scheduler: str, now: datetime) -> list[ShareUsageRow]:
         """Return this scheduler's usage rows that have changed, and mark them as saved."""
@@ -76,7 +76,7 @@ class FairShareUsage:
         """Add the usage that other schedulers have recorded since their rows were last read."""
         for row in rows:
             if slot_s := row.slot_s - self._get_decayed_s(row[:3], row.at):
-                self._charge(ready_queues, row.lane, row.key, slot_s)
+                self._charge(ready_queues, row.task_queue, row.key, slot_s)
             self.known[row[:3]] = row
 
     def apply_decay(self, ready_queues: ReadyQueues, now: datetime) -> None:

@@ -92,11 +92,11 @@ class LostQueueTracker:
 
         A dispatch time in the future also counts, because it means that a clock was set back.
         """
-        if row.state is not TaskState.DISPATCHED or row.ordered_at is None:
+        if row.state is not TaskState.DISPATCHED or row.dispatched_at is None:
             return False
-        task_queue = row.lane if row.worker is None else task_queues.get_worker_queue(row.worker)
+        task_queue = row.task_queue if row.worker is None else task_queues.get_worker_queue(row.worker)
         lost_at = (
             self._queues.get(get_dispatch_queue(task_queue).name),
             self._queues.get(get_report_queue(row.shard).name),
         )
-        return any(at is not None and (row.ordered_at < at or row.ordered_at > now) for at in lost_at)
+        return any(at is not None and (row.dispatched_at < at or row.dispatched_at > now) for at in lost_at)

@@ -109,7 +109,7 @@ class PeerSchedulers:
         """
         own = self._published.get(task_queue, _NO_DEMAND)
         queue_demands = {
-            name: demand.lanes.get(task_queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)
+            name: demand.task_queues.get(task_queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)
         } | {self.name: own}
         assigned = self._compute_shares(task_queue, slots, own.total, now, own.weight)
         return {
@@ -123,12 +123,13 @@ class PeerSchedulers:
         self, task_queue: TaskQueue, slots: int, own: int, now: datetime, weight: float
     ) -> dict[str, int]:
         demands = {
-            name: demand.lanes.get(task_queue, _NO_DEMAND).total for name, demand in self._iter_live_demands(now)
+            name: demand.task_queues.get(task_queue, _NO_DEMAND).total for name, demand in self._iter_live_demands(now)
         }
         demands[self.name] = own
         if weight:
             weights = {
-                name: demand.lanes.get(task_queue, _NO_DEMAND).weight for name, demand in self._iter_live_demands(now)
+                name: demand.task_queues.get(task_queue, _NO_DEMAND).weight
+                for name, demand in self._iter_live_demands(now)
             }
             demands = weight_demands(slots, demands, {**weights, self.name: weight})
         return divide_slots(slots, demands)
@@ -146,7 +147,7 @@ class PeerSchedulers:
         return self._used
 
     def get_peer_demand(self, task_queue: TaskQueue, now: datetime) -> int:
-        return sum(demand.lanes.get(task_queue, _NO_DEMAND).total for _, demand in self._iter_live_demands(now))
+        return sum(demand.task_queues.get(task_queue, _NO_DEMAND).total for _, demand in self._iter_live_demands(now))
 
     def list_toggled_queues(self, task_queues: Mapping[TaskQueue, QueueDemand]) -> list[TaskQueue]:
         """Return the task queues that got their first task or lost their last since the last published demand."""

@@ -284,7 +284,7 @@ class SchedulerState:
                 self.ready.pop(spilled.ref, None)
         elif row.state in IN_FLIGHT_STATES:
             self.in_flight[row.ref] = row
-            self._count_slots(row, row.weight)
+            self._count_slots(row, row.slots)
             if row.limits:
                 self.limits.count(row.limits, 1)
 
@@ -294,26 +294,26 @@ class SchedulerState:
             if self.ready.pop(row.ref, None) is not None:
                 self.ready_queues.edit_window(row.ready_queue).discard(row.ref)
         elif self.in_flight.pop(row.ref, None) is not None:
-            self._count_slots(row, -row.weight)
+            self._count_slots(row, -row.slots)
             if row.limits:
                 self.limits.count(row.limits, -1)
 
     def _count_slots(self, row: TaskRow, slots: int) -> None:
         """Update the slot counters. Unreachable attempts do not count until their worker is reachable again."""
-        if row.profile:
+        if row.scheduling_key:
             self._count_by_scheduling_key(row, slots)
         if row.state is TaskState.UNREACHABLE:
             return
-        self.queue_loads[row.lane].in_flight += slots
+        self.queue_loads[row.task_queue].in_flight += slots
         if row.worker is not None:
             self.used_slots[row.worker] += slots
             if not self.used_slots[row.worker]:
                 del self.used_slots[row.worker]
 
     def _count_by_scheduling_key(self, row: TaskRow, slots: int) -> None:
-        scheduling_key = parse_scheduling_key(row.profile)
+        scheduling_key = parse_scheduling_key(row.scheduling_key)
         if scheduling_key.task_class and row.state is not TaskState.UNREACHABLE:
-            self.queue_loads[row.lane].classes[scheduling_key.task_class] += slots
+            self.queue_loads[row.task_queue].classes[scheduling_key.task_class] += slots
         if row.worker is not None and any(scheduling_key.need[1:]):
             taken = self.resources.pop(row.worker, NO_RESOURCES).minus(
                 scheduling_key.need._replace(slots=0), -1 if slots > 0 else 1

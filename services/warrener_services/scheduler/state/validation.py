@@ -61,12 +61,12 @@ def find_row_fault(row: TaskRow) -> str | None:
     try:
         parse_policy(row.policy)
         TaskKind(row.kind)
-        if not isinstance(from_json(row.section), dict):
+        if not isinstance(from_json(row.spec), dict):
             return "its task spec is not a JSON object"
-        if max(map(len, (row.name, row.workflow, row.lane))) > MAX_SHORT_STRING_LENGTH:
+        if max(map(len, (row.name, row.workflow, row.task_queue))) > MAX_SHORT_STRING_LENGTH:
             return "it has a name that is too long for a message"
         parse_limit_uses(row.limits)
-        if row.state in LEASED_STATES and (row.worker is None or row.boot is None):
+        if row.state in LEASED_STATES and (row.worker is None or row.instance_id is None):
             return "it is running but has no worker"
     except ValidationError as error:
         return f"its policy is invalid: {error.errors()[0]['msg']}"
@@ -80,11 +80,11 @@ def has_valid_numbers(row: TaskRow) -> bool:
 
     The types need checking because SQLite also accepts text and floats in integer columns.
     """
-    kinds = type(row.priority), type(row.weight), type(row.attempt), type(row.tries), type(row.unmet)
+    kinds = type(row.priority), type(row.slots), type(row.attempt), type(row.tries), type(row.unmet_needs)
     return (
         kinds == _INTEGER_TYPES and type(row.minus_path_s) in (int, float)
-        and 0 <= row.priority <= MAX_PRIORITY and 1 <= row.weight <= MAX_INT32 and 0 <= row.attempt < MAX_INT32
-        and type(row.requeues) is int and row.tries >= 0 and row.unmet >= 0 and math.isfinite(row.minus_path_s)
+        and 0 <= row.priority <= MAX_PRIORITY and 1 <= row.slots <= MAX_INT32 and 0 <= row.attempt < MAX_INT32
+        and type(row.requeues) is int and row.tries >= 0 and row.unmet_needs >= 0 and math.isfinite(row.minus_path_s)
         and ((row.ready_at is not None and row.queued_at is not None) or row.state is not TaskState.READY)
     )  # fmt: skip
 

@@ -111,9 +111,9 @@ class TickOutbox:
 
     def stop(self, row: TaskRow, reason: str) -> None:
         """Tell the worker that holds a task's attempt, if any, to stop it."""
-        if row.worker is not None and row.boot is not None:
+        if row.worker is not None and row.instance_id is not None:
             stop = StopCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
-            self.get_replies(row.worker, row.boot).stops.append(stop)
+            self.get_replies(row.worker, row.instance_id).stops.append(stop)
 
     def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptModel]) -> None:
         self.get_replies(worker, instance_id).extensions.append(LeaseExtension(seq=seq, attempts=attempts))
@@ -234,15 +234,15 @@ class TickOutbox:
         if number <= MAX_REPLY_ITEMS:
             body = SchedulerReply(
                 to=worker,
-                boot=instance_id,
+                instance_id=instance_id,
                 grants=replies.grants,
-                refusals=replies.refusals,
+                rejections=replies.refusals,
                 receipts=replies.receipts,
                 stops=replies.stops,
                 extensions=replies.extensions,
                 limit=replies.limit,
-                heard=self._get_heartbeat_seq(worker),
-                proof=replies.proof,
+                last_heartbeat_seq=self._get_heartbeat_seq(worker),
+                instance_token=replies.proof,
             )
             message = self._encode_message(REPORTS_EXCHANGE, f"answers.{worker}", body, priority=9, expires=_REPLY_TTL)
             if len(message.body) <= MAX_BODY_BYTES or number <= 1:

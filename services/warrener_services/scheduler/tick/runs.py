@@ -123,7 +123,7 @@ class TickRuns:
                 if (outer := self.read_many({run.parent}).get(run.parent)) is None:
                     break
                 run = outer  # A child run uses the logical time of its top-level run.
-            begins_at = run.counts_from or run.accepted_at
+            begins_at = run.deadline_base_at or run.accepted_at
             begins_at = max(begins_at, run.accepted_at) if policy.start_timeout_from == "run" else begins_at
         return begins_at + timedelta(seconds=policy.start_timeout_s)
 
@@ -173,7 +173,7 @@ class TickRuns:
         run.finished_at = self._now if run.state in FINAL_RUN_STATES else None
         self.mark_dirty(run)
         if transition in _RESTART_TRANSITIONS:
-            run.counts_from = self._now
+            run.deadline_base_at = self._now
         if run.state in FINAL_RUN_STATES:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
             self._state.paused.discard(run.id)
@@ -245,7 +245,7 @@ class TickRuns:
                 )
         active = [run for run in counted.values() if run.unfinished]
         return (
-            [run for run in active if run.unfinished <= (run.closing or 0)],
+            [run for run in active if run.unfinished <= (run.final_task_count or 0)],
             [
                 run
                 for run in active

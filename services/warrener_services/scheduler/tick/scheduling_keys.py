@@ -21,15 +21,15 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None = None) -> SchedulingKey:
     """Return a task's scheduling key. Pass `spec` if the next attempt's spec differs from the one in the row."""
-    key = _build_key_from_policy(row.policy, row.priority, row.weight, row.deadline_at != NEVER)
+    key = _build_key_from_policy(row.policy, row.priority, row.slots, row.deadline_at != NEVER)
     pauses = state.fleet.restrictions.pauses
     if row.kind == TaskKind.CALL and not (
         key.run or state.queue_partition_keys or pauses or state.worker_crashes or state.limits.retained
     ):
         return key
     need, flags = key.need, key.flags
-    if row.kind == TaskKind.JOB and '"resources"' in (text := spec or row.section):
-        need = get_required_resources(row.weight, json.loads(text))
+    if row.kind == TaskKind.JOB and '"resources"' in (text := spec or row.spec):
+        need = get_required_resources(row.slots, json.loads(text))
     if row.ref in state.worker_crashes:
         flags += "d" * min(len(state.worker_crashes[row.ref]), SUSPECT_CRASH_COUNT)
     if row.limits and state.limits.retained:
@@ -39,7 +39,7 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     owner = row.owner
     return SchedulingKey(
         key.priority, key.task_class, need, key.requirements_digest,
-        state.sites.get(row.run, "") if row.lane in SITE_BOUND_QUEUES or key.flags else "",
+        state.sites.get(row.run, "") if row.task_queue in SITE_BOUND_QUEUES or key.flags else "",
         key.run and row.run,
         owner if "owner" in state.queue_partition_keys or ("owner", owner) in pauses else "",
         next((name for name in list_enclosing_workflows(row) if ("workflow", name) in pauses), "") if pauses else "",
@@ -62,7 +62,7 @@ def format_initial_key(state: SchedulerState, row: TaskRow) -> str:
 def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:
     """Return whether the ready queue for tasks like this one is short enough that workers might soon run out."""
     ready_queue = state.ready_queues.get(
-        build_ready_queue_name(row.lane, row.limits, row.site, format_initial_key(state, row))
+        build_ready_queue_name(row.task_queue, row.limits, row.site, format_initial_key(state, row))
     )
     return ready_queue is None or ready_queue.window.is_short
 

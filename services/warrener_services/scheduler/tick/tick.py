@@ -189,8 +189,8 @@ class Tick:
             self.state.share_usage.charge_end(
                 self.state.ready_queues, row, self.now - (fields.get("started_at") or row.started_at or self.now)
             )
-        if fields.get("profile", row.profile) != row.profile and row.ref in self._changed:
-            self._changed[row.ref].relined = True
+        if fields.get("profile", row.scheduling_key) != row.scheduling_key and row.ref in self._changed:
+            self._changed[row.ref].ready_queue_changed = True
         row.state = new_state
         for name, value in fields.items():
             setattr(row, name, value)
@@ -238,14 +238,14 @@ class Tick:
         )  # fmt: skip
         if is_requeued and row.ref in self._changed:
             # After a state reload, the scheduling key may differ from the stored one.
-            self._changed[row.ref].relined = True
+            self._changed[row.ref].ready_queue_changed = True
         if row.run in self.state.paused:
             self.transition(row, Transition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.overdue[row.ref] = row, None
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
-        arrivals = self.state.queue_loads[row.lane].arrivals
+        arrivals = self.state.queue_loads[row.task_queue].arrivals
         # Avoid parsing here. A corrupt policy is detected when the task reaches the front of its queue.
         if '"queue_order":"lifo"' in row.policy:
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)
@@ -258,7 +258,7 @@ class Tick:
         for name, value in fields.items():
             setattr(row, name, value)
         if row.ref in self._changed:
-            self._changed[row.ref].relined = True
+            self._changed[row.ref].ready_queue_changed = True
         self.state.track(row)
 
     def get_throttle_capacity(self, row: TaskRow) -> float:
@@ -341,10 +341,19 @@ class Tick:
             row.requeues = 0
         self.changes.attempts.append(
             AttemptRow(
-                row.run, row.n, row.attempt, transition, worker or row.worker, row.ordered_at, row.started_at, self.now,
-                cause, message, exit_code,
+                row.run,
+                row.n,
+                row.attempt,
+                transition,
+                worker or row.worker,
+                row.dispatched_at,
+                row.started_at,
+                self.now,
+                cause,
+                message,
+                exit_code,
             )
-        )  # fmt: skip
+        )
 
     @property
     def has_changes(self) -> bool:
@@ -353,16 +362,16 @@ class Tick:
 
     def replace_spec(self, row: TaskRow, spec: str, *, templated: bool) -> None:
         """Replace a task's spec. `templated` says whether the new spec still has unrendered templates."""
-        row.section, row.templated = spec, templated
+        row.spec, row.templated = spec, templated
         self.mark_dirty(row)
         if (change := self._changed.get(row.ref)) is not None:
-            change.rewritten = True
+            change.spec_changed = True
 
     # the value of the flag
     def set_flag(self, row: TaskRow, flag: str, value: bool = True) -> None:  # noqa: FBT001, FBT002
         """Set or clear a flag in the task's policy."""
         row.policy = parse_policy(row.policy).model_copy(update={flag: value}).model_dump_json(exclude_defaults=True)
-        self.replace_spec(row, row.section, templated=row.templated)
+        self.replace_spec(row, row.spec, templated=row.templated)
 
     def merge_changes(self, changes: ChangeSet) -> None:
         """Add a chunk of changes, which background planning computed for a finished run, to this tick."""
@@ -419,10 +428,10 @@ class Tick:
         self.changes.needs.extend(needs)
         for row in tasks:
             self._new_tasks[row.ref] = row
-            if not row.unmet and (row.templated or parse_policy(row.policy).has_start_gate):
+            if not row.unmet_needs and (row.templated or parse_policy(row.policy).has_start_gate):
                 row.due_at = self.now
                 self.state.schedule_poll(self.now)
-            elif not row.unmet:
+            elif not row.unmet_needs:
                 row.level = get_initial_level(row.priority)
                 self.make_ready(row, Transition.NEEDS_MET)
 
@@ -467,7 +476,7 @@ class Tick:
 
     def iter_reserved_numbers(self, run: RunId) -> Iterator[int]:
         """Yield a run's uncommitted task numbers: those of its new tasks, and the last one reserved by each new map."""
-        yield from (row.first + (row.size or row.made) - 1 for row in self._new_maps.values() if row.run == run)
+        yield from (row.first + (row.size or row.created) - 1 for row in self._new_maps.values() if row.run == run)
         if run in self.revised_edges or run in self.expanded:
             yield from (ref.n for ref in self._new_tasks if ref.run == run)
 

@@ -22,7 +22,7 @@ class ScriptedClient:
         now = datetime(2026, 1, 1, tzinfo=UTC)
         state = cast("Any", self.states.pop(0))
         fields: dict[str, Any] = {"name": "job-1", "kind": "job", "site": "s", "host": "h", "slots": 2, "free": 0}
-        return [WorkerView(**fields, state=state, heard_at=now, attempts=1)]
+        return [WorkerView(**fields, state=state, last_heartbeat_at=now, attempts=1)]
 
 
 def test_worker_without_heartbeats_does_not_count_as_drained(

@@ -160,7 +160,7 @@ def test_gateway_finding_reports_workers_database_broker_and_version() -> None:
     assert judged().status is CheckStatus.OK
     assert "no worker" in judged(0).message
     assert "cannot reach its database" in judged(store=False).message
-    assert "disk alarm" in judged(broker=False, broker_trouble="disk alarm").message
+    assert "disk alarm" in judged(broker=False, broker_error="disk alarm").message
     assert "version 2.0" in judged(version="2.0").message
 
 

@@ -19,7 +19,7 @@ class LossyLogGateway:
         self.remaining_polls -= 1
         piece = LogChunkView(start=0, at=9 if stream == "stdout" else 0, text=f"{stream}\n")
         pieces = [piece] if stream == "stdout" and start == 0 else []
-        return LogPage(attempt=attempt or 1, stream=stream, pieces=pieces, next=7, open=self.remaining_polls > 0)
+        return LogPage(attempt=attempt or 1, stream=stream, chunks=pieces, next=7, open=self.remaining_polls > 0)
 
 
 def test_output_after_lost_chunk_is_printed_while_task_is_running(

@@ -14,7 +14,7 @@ from warrener_services.cli.formatting.runs import format_map_progress, print_gra
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(
-    n=0, name="plot", kind="job", lane="job.here", state=TaskState.FAILED, priority=5, attempt=1, worker="job-a",
+    n=0, name="plot", kind="job", task_queue="job.here", state=TaskState.FAILED, priority=5, attempt=1, worker="job-a",
     message="exit code 3",
 )  # fmt: skip
 RUN = RunDetailView(
@@ -67,8 +67,8 @@ def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytes
 def test_audit_entries_are_printed(
     what: str, detail: dict[str, Any], description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    done = AuditEntryView(what=what, at=NOW, who="ada", detail=detail)
-    print_run(RUN.model_copy(update={"interventions": [done]}))
+    done = AuditEntryView(action=what, at=NOW, actor="ada", detail=detail)
+    print_run(RUN.model_copy(update={"audit_log": [done]}))
     assert description in capsys.readouterr().out
 
 
@@ -85,7 +85,7 @@ def test_graph_describes_dependency_conditions(capsys: pytest.CaptureFixture[str
 
 
 def test_older_audit_entries_are_shown_as_count(capsys: pytest.CaptureFixture[str]) -> None:
-    print_run(RUN.model_copy(update={"interventions": [AuditEntryView(what="pause", at=NOW)] * 7}))
+    print_run(RUN.model_copy(update={"audit_log": [AuditEntryView(action="pause", at=NOW)] * 7}))
     assert "2 earlier" in capsys.readouterr().out
 
 

@@ -61,7 +61,7 @@ async def test_explanation_names_what_blocks_task(
     harness.advance(seconds=1)
     harness.advance(seconds=1)
     reported = await explain_task(run, "b", gateway)
-    assert description in reported.why
+    assert description in reported.explanation
     assert reported in (await explain_run(run, gateway)).tasks
 
 
@@ -73,7 +73,7 @@ async def test_repeating_task_explanation_names_next_iteration(
     finish_call(harness, call_worker, "a")
     assert (
         await explain_task(run, "a", gateway)
-    ).why == "It is waiting until 12:01:01 UTC to start iteration 2 of at most 3."
+    ).explanation == "It is waiting until 12:01:01 UTC to start iteration 2 of at most 3."
 
 
 async def test_explanation_names_generated_tasks_that_task_waits_for(
@@ -83,7 +83,7 @@ async def test_explanation_names_generated_tasks_that_task_waits_for(
         harness, {"a": call(generates_tasks=True), "b": call(needs=[{"task": "a", "with_generated": True}])}
     )
     finish_call(harness, call_worker, "a", output={"tasks": {"more": call()}})
-    assert "more (" in (await explain_task(run, "b", gateway)).why
+    assert "more (" in (await explain_task(run, "b", gateway)).explanation
 
 
 async def test_map_item_not_yet_created_is_explained_by_its_map(
@@ -92,13 +92,13 @@ async def test_map_item_not_yet_created_is_explained_by_its_map(
     run = submit_run(harness, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
     harness.advance(seconds=1)
     reported = await explain_task(run, "m[2]", gateway)
-    assert reported.why.startswith("m has not created this item yet. It is waiting for its items: 1 of 3 created")
+    assert reported.explanation.startswith("m has not created this item yet. It is waiting for its items: 1 of 3 created")
     for name in ("a[0]", "whole[3]", "other[0]"):
         with pytest.raises(NotFoundError):
             await explain_task(run, name, gateway)
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "pause", harness.now)])))
     harness.advance(seconds=1)
-    assert "Its run has been paused since" in (await explain_task(run, "m[2]", gateway)).why
+    assert "Its run has been paused since" in (await explain_task(run, "m[2]", gateway)).explanation
 
 
 async def test_finished_run_explanation_mentions_pending_retry_command(
@@ -107,7 +107,7 @@ async def test_finished_run_explanation_mentions_pending_retry_command(
     run = submit_run(harness, {"a": call()})
     finish_call(harness, call_worker, "a", code=1)
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
-    assert (await explain_run(run, gateway)).why.startswith("It will resume when a scheduler")
+    assert (await explain_run(run, gateway)).explanation.startswith("It will resume when a scheduler")
 
 
 async def test_map_over_file_refers_to_its_reader_task(
@@ -116,12 +116,12 @@ async def test_map_over_file_refers_to_its_reader_task(
     run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
-    assert f"warrener why '{run}/m[]'" in (await explain_task(run, "m", gateway)).why
-    assert "stag" in (await explain_task(run, "m[]", gateway)).why
+    assert f"warrener why '{run}/m[]'" in (await explain_task(run, "m", gateway)).explanation
+    assert "stag" in (await explain_task(run, "m[]", gateway)).explanation
 
 
 def test_reader_task_of_map_is_not_counted_as_omitted(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
-    assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 200)).left_out == 0
+    assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 200)).omitted == 0

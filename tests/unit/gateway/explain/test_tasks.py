@@ -65,13 +65,13 @@ def test_waiting_task_lists_unfinished_dependencies_with_states() -> None:
         task("build", state=TaskState.READY),
     ]
     assert (
-        get_explanation(task(unmet=2), needs=needs) == "It is waiting for fetch (running) and build (ready) to finish."
+        get_explanation(task(unmet_needs=2), needs=needs) == "It is waiting for fetch (running) and build (ready) to finish."
     )
 
 
 def test_long_dependency_list_is_truncated() -> None:
     needs = [task(f"t{n}") for n in range(9)]
-    assert "t4 (waiting) and 4 more to finish" in get_explanation(task(unmet=9), needs=needs)
+    assert "t4 (waiting) and 4 more to finish" in get_explanation(task(unmet_needs=9), needs=needs)
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_worker_without_heartbeats_is_named_in_explanation() -> None:
 
 
 def test_call_waits_for_worker_of_its_own_app() -> None:
-    row = task(state=TaskState.READY, kind="call", lane="call.images")
+    row = task(state=TaskState.READY, kind="call", task_queue="call.images")
     other = worker("call-b", kind="call", apps=["sounds"])
     assert "no worker for app images is running" in get_explanation(row, workers=[other])
     assert "are in use" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
@@ -154,7 +154,7 @@ def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> 
     ],
 )
 def test_explanation_compares_required_slots_with_largest_worker(weight: int, free: int, sentence: str) -> None:
-    assert sentence in get_explanation(task(state=TaskState.READY, weight=weight), workers=[worker(free=free)])
+    assert sentence in get_explanation(task(state=TaskState.READY, slots=weight), workers=[worker(free=free)])
 
 
 def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
@@ -181,7 +181,10 @@ def test_task_at_unavailable_site_explains_what_happens_next() -> None:
 
 
 def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
-    needs = [task("fetch", kind="stage", lane="stage", state=TaskState.SUCCEEDED), task("ask", lane="call.a")]
+    needs = [
+        task("fetch", kind="stage", task_queue="stage", state=TaskState.SUCCEEDED),
+        task("ask", task_queue="call.a"),
+    ]
     sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
     assert "The files of fetch are at that site; if they are lost, " in sentence
     assert sentence.endswith(f"recreate them with `warrener rerun {RUN_ID} --from fetch`.")
@@ -195,16 +198,16 @@ def test_explanation_shows_when_start_timeout_expires() -> None:
 
 def test_in_flight_task_shows_worker_and_start_time() -> None:
     dispatched = task(
-        state=TaskState.DISPATCHED, ordered_at=NOW - timedelta(seconds=5), due_at=NOW + timedelta(seconds=55)
+        state=TaskState.DISPATCHED, dispatched_at=NOW - timedelta(seconds=5), due_at=NOW + timedelta(seconds=55)
     )
     assert "at 11:59:55 UTC (5 s ago)" in get_explanation(dispatched)
     assert "by 12:00:55 UTC, it will be dispatched again" in get_explanation(dispatched)
     row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW - timedelta(minutes=5))
     assert get_explanation(row) == "It has been running on job-a since 11:55:00 UTC (5 min ago)."
-    assert get_explanation(row, description=ProgressSnapshot(words="meshing", at=NOW)).endswith(
+    assert get_explanation(row, description=ProgressSnapshot(message="meshing", at=NOW)).endswith(
         "(5 min ago). Progress: meshing."
     )
-    waiting = get_explanation(row, description=ProgressSnapshot(words="job 7 is held there", at=NOW, waits=True))
+    waiting = get_explanation(row, description=ProgressSnapshot(message="job 7 is held there", at=NOW, is_waiting=True))
     assert ("running" in waiting, waiting.endswith("Status: job 7 is held there.")) == (False, True)
 
 
@@ -218,14 +221,14 @@ def test_unreachable_task_explains_what_happens_if_worker_does_not_return(on_los
 
 def test_unmonitored_remote_job_shows_last_heartbeat_time() -> None:
     row = task(state=TaskState.UNREACHABLE, worker=WorkerName("hpc"), policy='{"survives_worker":true}')
-    silent = worker("hpc", state="silent", heard_at=NOW - timedelta(hours=2))
+    silent = worker("hpc", state="silent", last_heartbeat_at=NOW - timedelta(hours=2))
     assert "no worker has monitored it since 10:00:00 UTC (2 h ago)" in get_explanation(row, workers=[silent])
     assert "no worker has monitored it. Start its worker hpc on the same or another host" in get_explanation(row)
 
 
 @pytest.mark.parametrize("state", list(TaskState))
 def test_every_task_state_has_explanation(state: TaskState) -> None:
-    get_explanation(task(state=state, worker=WorkerName("job-a"), started_at=NOW, ordered_at=NOW, finished_at=NOW))
+    get_explanation(task(state=state, worker=WorkerName("job-a"), started_at=NOW, dispatched_at=NOW, finished_at=NOW))
 
 
 def test_failure_is_explained_in_one_line_with_retry_command() -> None:
@@ -255,7 +258,7 @@ def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> Non
 
 
 def test_task_with_paused_target_suggests_resume_command() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW, lane="job.hpc")
+    row = task(state=TaskState.READY, ready_at=NOW, task_queue="job.hpc")
     paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
     description = "its target was paused by ada: new disks; resume it with `warrener admin targets resume hpc`"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."

@@ -20,9 +20,9 @@ def test_truncated_task_list_prefers_failed_and_active_tasks(harness: SchedulerH
     whole = harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))
     some = harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 3))
     none = harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 0))
-    assert (len(whole.tasks), whole.left_out) == (20, 0)
+    assert (len(whole.tasks), whole.omitted) == (20, 0)
     assert [task.state for task in some.tasks] == [TaskState.FAILED, TaskState.DISPATCHED, TaskState.DISPATCHED]
-    assert (some.left_out, none.left_out) == (17, 20)
+    assert (some.omitted, none.omitted) == (17, 20)
     assert whole.counts == some.counts == none.counts
 
 

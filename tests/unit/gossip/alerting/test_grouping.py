@@ -42,14 +42,14 @@ class GroupingState:
         self.ways = [AlertDestination(f"mail:{n}", WINDOW) for n in range(destinations)]
 
     def sort(self, rows: list[AlertRow], now: datetime) -> None:
-        latest = {one.episode: one for one in sorted(self.episodes.values(), key=lambda one: one.id)}
+        latest = {one.incident: one for one in sorted(self.episodes.values(), key=lambda one: one.id)}
         done, updates = classify_alerts(rows, latest)
-        assert sorted(done.kept + done.dropped) == [one.id for one in rows]
+        assert sorted(done.opened + done.dropped) == [one.id for one in rows]
         by_id = {one.id: one for one in rows}
-        self.episodes.update({number: by_id[number] for number in done.kept})
-        for number, at, text in done.over:
-            self.episodes[number].over_at, self.episodes[number].over_text = at, text
-        last = {(one.destination, one.fold): one for one in self.notifications}
+        self.episodes.update({number: by_id[number] for number in done.opened})
+        for number, at, text in done.resolved:
+            self.episodes[number].resolved_at, self.episodes[number].resolution = at, text
+        last = {(one.destination, one.group): one for one in self.notifications}
         for notification in group_into_notifications(
             updates, lambda _: self.ways, last, now, lambda: str(next(self.numbers))
         ):
@@ -57,7 +57,7 @@ class GroupingState:
 
     def send(self, now: datetime) -> None:
         for notification in self.notifications:
-            if notification.try_at <= now:
+            if notification.next_try_at <= now:
                 notification.sealed, notification.ended_at = True, notification.ended_at or now
 
     def count_notified(self, destination: str) -> dict[str, list[int]]:
@@ -91,7 +91,7 @@ def test_each_destination_is_notified_once_of_each_incident_and_resolution(event
     for episode in books.episodes.values():
         sums = expected.setdefault(episode.alert.kind, [0, 0])
         sums[0] += 1
-        sums[1] += episode.over_at is not None
+        sums[1] += episode.resolved_at is not None
     for n in range(destinations):
         assert books.count_notified(f"mail:{n}") == expected
 
@@ -104,7 +104,7 @@ def test_at_most_one_incident_per_key_is_open(events: list) -> None:
     ]
     books.sort(rows, NOW)
 
-    running = [one.episode for one in books.episodes.values() if one.over_at is None]
+    running = [one.incident for one in books.episodes.values() if one.resolved_at is None]
     assert len(running) == len(set(running))
 
 
@@ -141,7 +141,7 @@ def test_alerts_after_sent_notification_are_batched_for_one_window() -> None:
 
     first, second = books.notifications
     assert (first.due_at, second.due_at) == (due_at, due_at + WINDOW)
-    assert second.span_s == 600
+    assert second.window_s == 600
     content = NotificationContent.from_json(second.content)
     assert (content.raised, content.over) == ([2, 3], [3])
 
@@ -220,5 +220,5 @@ def test_alert_of_kind_test_is_not_grouped_and_resolves_immediately() -> None:
     done, updates = classify_alerts([one], {})
 
     assert get_group_key(one.alert, AlertDestination("mail:a", WINDOW)) == "test:x"
-    assert [(number, at) for number, at, _ in done.over] == [(1, one.at)]
+    assert [(number, at) for number, at, _ in done.resolved] == [(1, one.at)]
     assert [(each.row.id, each.resolved) for each in updates] == [(1, False)]

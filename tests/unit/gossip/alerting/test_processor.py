@@ -359,9 +359,9 @@ def test_long_outage_buffers_each_incident_and_its_resolution_once(monkeypatch: 
             await asyncio.sleep(60)
             rows = {row.alert.subject: row for row in await testbed.alerts()}
             assert rows["host-1"].at == begun_at
-            assert rows["host-1"].over_text == "host-1 is back"
-            assert rows["run/1"].over_at is None
-            assert rows["database"].over_at is not None
+            assert rows["host-1"].resolution == "host-1 is back"
+            assert rows["run/1"].resolved_at is None
+            assert rows["database"].resolved_at is not None
 
     run_in_virtual_time(main)
 
@@ -379,7 +379,7 @@ def test_incident_that_flaps_during_outage_keeps_its_last_state() -> None:
                 await asyncio.sleep(1)
             store.sick = {}
             await asyncio.sleep(60)
-            assert [row.over_at for row in await testbed.alerts() if row.alert.subject == "host-1"][:1] == [None]
+            assert [row.resolved_at for row in await testbed.alerts() if row.alert.subject == "host-1"][:1] == [None]
 
     run_in_virtual_time(main)
 

@@ -223,7 +223,7 @@ def test_tasks_of_any_size_all_start_and_leave_strict_reserve_free(seed: int) ->
         cluster.add_worker(name, 8)
 
     def have_all_started() -> bool:
-        assert sum(one.dispatch.weight for one in cluster.running) <= 8 * workers - 3
+        assert sum(one.dispatch.slots for one in cluster.running) <= 8 * workers - 3
         return len(cluster.starts) == 18
 
     for _ in range(6):

@@ -71,20 +71,22 @@ class SharedLimitModel:
                 one.pending_request = None
                 one.limits.demands.clear()
                 if one.epochs:
-                    row = make_task_row(RUN, lane="tape@job")
+                    row = make_task_row(RUN, task_queue="tape@job")
                     one.limits.record_demand(row, row.ready_queue, 3, ("limit", "tape"), NOW)
                 self._trade(one)
         return sum(one.limits.caps.get("tape", 0) for one in self._schedulers if one.epochs)
 
     def in_flight(self) -> int:
         standing = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
-        return sum(use.weight * one.tasks for one in standing for use in parse_limit_uses(parse_queue_limits(one.line)))
+        return sum(
+            use.weight * one.tasks for one in standing for use in parse_limit_uses(parse_queue_limits(one.ready_queue))
+        )
 
     def _take(self, one: Scheduler, *, everything: bool = False) -> None:
         """Take over shards as if their leader had stopped responding, and usually load their tasks."""
 
         def take(tx: Transaction) -> None:
-            rows = [row for row in tx.shards.list_all() if row.owner != one.name]
+            rows = [row for row in tx.shards.list_all() if row.leader != one.name]
             rows = rows if everything else [row for row in rows if self._chance.random() < 0.5]
             inherit_allocations(tx, one.name, tx.shards.acquire(rows, one.name) if rows else {})
 
@@ -99,7 +101,7 @@ class SharedLimitModel:
 
     def _load(self, one: Scheduler) -> None:
         def load(tx: Transaction) -> None:
-            epochs = {row.shard: row.epoch for row in tx.shards.list_all() if row.owner == one.name}
+            epochs = {row.shard: row.epoch for row in tx.shards.list_all() if row.leader == one.name}
             tx.shards.fence(epochs)
             one.limits, one.epochs = LimitAllocations(), epochs
             one.rows = list(tx.tasks.list_in_flight(epochs)) if epochs else []
@@ -113,7 +115,7 @@ class SharedLimitModel:
         token = self._chance.choice(("tape", "tape*2"))
         run = RunId(f"{next(self._numbers):016}")
         shard = self._chance.choice(list(one.epochs) or [0])
-        row = make_task_row(run, 0, shard=shard, lane=TaskQueue(f"{token}@job"), state=TaskState.RUNNING)
+        row = make_task_row(run, 0, shard=shard, task_queue=TaskQueue(f"{token}@job"), state=TaskState.RUNNING)
         if not one.epochs or one.limits.find_blocking_condition(row, row.ready_queue, NOW):
             one.limits.record_demand(row, row.ready_queue, 1, ("limit", "tape"), NOW)
             return

@@ -198,7 +198,9 @@ def test_schedulers_each_holding_one_of_two_limits_do_not_swap_them_forever(harn
     had_both = set()
     for who in [*caps] * 12:
         request = {name: (LimitAllocation(wanted=1, max_weight=1), cap) for name, cap in caps[who].items()}
-        epochs = {row.shard: row.epoch for row in harness.transact(lambda tx: tx.shards.list_all()) if row.owner == who}
+        epochs = {
+            row.shard: row.epoch for row in harness.transact(lambda tx: tx.shards.list_all()) if row.leader == who
+        }
         found = harness.transact(partial(rebalance_allocations, scheduler=who, epochs=epochs, requests=request))
         caps[who] = {name: cap for name, (cap, _) in found.items()}
         assert all(sum(own[name] for own in caps.values()) <= 1 for name in request)

@@ -43,7 +43,7 @@ def test_job_runs_at_its_specified_site_and_receives_site_of_run_files(harness: 
     done(harness, east, "a")
     harness.deliver(east.claim(harness.last_dispatch("b")))
     assert east.refusals
-    assert done(harness, west, "b").run_site == RunSite(name="east", folder="east")
+    assert done(harness, west, "b").run_site == RunSite(name="east", site_dir_id="east")
     assert harness.get_task(run, 2).worker == east.name
     assert done(harness, east, "c").run_site is None
 
@@ -88,7 +88,7 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
     )
     run = submit_run(harness, {"a": {"job": FILES | {"target": "hpc"}}, **more}, **top)
     grant = harness.grant(hpc, harness.last_dispatch("a"))
-    assert grant.run_site == (None if site == "west" else RunSite(name=site, folder=site))
+    assert grant.run_site == (None if site == "west" else RunSite(name=site, site_dir_id=site))
     assert harness.get_run(run).site == f"{site}~{site}"
 
 

@@ -88,7 +88,7 @@ def test_no_task_is_overtaken_by_newer_task_of_another_run(seed: int) -> None:
     rows = [cluster.first_scheduler.get_task(one.dispatch.run, one.dispatch.n) for one in cluster.starts]
     for old, young in permutations(rows, 2):
         if old.run != young.run and young.ready_at - old.ready_at >= ARRIVAL_WINDOW:
-            assert old.ordered_at <= young.ordered_at
+            assert old.dispatched_at <= young.dispatched_at
     cluster.first_scheduler.check_invariants()
 
 

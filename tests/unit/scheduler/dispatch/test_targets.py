@@ -41,7 +41,7 @@ def test_job_waits_for_worker_of_its_target(harness: SchedulerHarness, worker: F
     harness.advance(seconds=30)
     harness.deliver(worker.heartbeat())
     assert harness.get_task(run).state in (TaskState.READY, TaskState.DISPATCHED)
-    assert harness.get_task(run).lane == "job.hpc"
+    assert harness.get_task(run).task_queue == "job.hpc"
 
 
 @pytest.mark.parametrize("name", ["HPC", "a b", "{{ params.where }}", "", "a.b", "../x"])

@@ -108,5 +108,5 @@ def test_worker_without_heartbeat_must_return_dispatch_to_queue(harness: Schedul
     harness.deliver(stranger.claim(harness.last_dispatch()))
     harness.advance(seconds=3)
     (answer,) = [one for one in harness.effects.best_effort_messages if one.routing_key == "answers.job-z"]
-    assert [refusal.back for refusal in decode(answer.kind, answer.body, SchedulerReply).refusals] == [True]
+    assert [refusal.requeue for refusal in decode(answer.kind, answer.body, SchedulerReply).rejections] == [True]
     assert harness.get_task(run).state is TaskState.DISPATCHED

@@ -109,7 +109,7 @@ def come_back(harness: SchedulerHarness, name: str, instance_id: str, ended: str
     worker = harness.workers[name] = make_job_worker(name, instance_id=instance_id, slots=8)
     worker.host = "meadow"
     harness.now += timedelta(seconds=0.05)
-    instance = EndedInstance(boot=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+    instance = EndedInstance(instance_id=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
     harness.deliver(worker.heartbeat(ended=[instance]))
 
 
@@ -167,7 +167,7 @@ def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness
         old.host = new.host = "meadow"
         harness.add_workers(old)
         _, held = harness.start_job(old)
-        instance = EndedInstance(boot=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+        instance = EndedInstance(instance_id=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
         before.append(old.heartbeat(held))
         after.append(new.heartbeat(ended=[instance]))
     harness.now += timedelta(seconds=8)

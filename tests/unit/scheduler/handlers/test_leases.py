@@ -149,9 +149,9 @@ def test_false_and_flapping_membership_never_ends_live_attempt(
     lies = ("failed", "left", "failed", "alive", "failed", "leaving", "failed", "failed")
     for round_ in range(60):  # Ten minutes, which is twenty lease periods.
         reported = [MemberInfo(name="job-a", status=lies[round_ % len(lies)])]
-        harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else reported, full=full))
+        harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else reported, is_snapshot=full))
         harness.advance(seconds=9)
-        harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")], full=full))
+        harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-a", status="failed")], is_snapshot=full))
         assert harness.get_task(run).state in (TaskState.RUNNING, TaskState.UNREACHABLE)
         harness.advance(seconds=1)
         harness.deliver(worker.heartbeat(grant))

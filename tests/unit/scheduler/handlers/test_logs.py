@@ -12,7 +12,7 @@ def test_log_chunks_are_stored_only_with_valid_claim_token(harness: SchedulerHar
 
     def chunk(token: str, text: str, offset: int = 0) -> LogBatch:
         part = LogChunk(run=run, n=0, attempt=1, token=token, stream="stdout", offset=offset, text=text)
-        return LogBatch(worker="job-a", boot="b1", chunks=[part])
+        return LogBatch(worker="job-a", instance_id="b1", chunks=[part])
 
     harness.deliver(chunk(grant.token, "a\0b"), chunk(grant.token, "a\0b"), chunk("0" * 32, "forged", 9))
     harness.deliver(chunk(grant.token, "a"), chunk("0" * 32, "forged"))
@@ -27,7 +27,7 @@ def test_longer_log_chunk_replaces_stored_chunk_at_same_offset(harness: Schedule
 
     def chunk(text: str) -> LogBatch:
         part = LogChunk(run=run, n=0, attempt=1, token=grant.token, stream="stdout", offset=0, at=0, text=text)
-        return LogBatch(worker="job-a", boot="b1", chunks=[part])
+        return LogBatch(worker="job-a", instance_id="b1", chunks=[part])
 
     for texts in (["one"], ["one, two", "one"], ["one, two"]):
         harness.deliver(*map(chunk, texts))
@@ -43,7 +43,7 @@ def test_log_chunks_of_direct_call_are_stored_with_dispatch_token(
 
     def chunk(token: str, offset: int) -> LogBatch:
         part = LogChunk(run=run, n=0, attempt=1, token=token, stream="stderr", offset=offset, text="words")
-        return LogBatch(worker="call-a", boot="b1", chunks=[part])
+        return LogBatch(worker="call-a", instance_id="b1", chunks=[part])
 
     assert dispatch.token is not None
     harness.deliver(chunk(dispatch.token, 0), chunk("0" * 32, 5))

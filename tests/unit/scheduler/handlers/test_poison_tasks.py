@@ -80,7 +80,7 @@ def start_instance_with(harness: SchedulerHarness, task: str, number: int) -> tu
     harness.add_workers(worker)
     grant = harness.grant(worker, harness.last_dispatch(task))
     return worker, EndedInstance(
-        run=grant.run, n=grant.n, attempt=grant.attempt, boot=worker.instance_id, token=grant.token
+        run=grant.run, n=grant.n, attempt=grant.attempt, instance_id=worker.instance_id, token=grant.token
     )
 
 
@@ -100,13 +100,15 @@ def test_direct_call_that_crashed_worker_is_retried_unbatched_with_claim(harness
     harness.crash()
     harness.lose_queues()
     harness.routes.clear()
-    instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, boot="b1", token=dispatch.token)
+    instance = EndedInstance(
+        run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b1", token=dispatch.token
+    )
     again = FakeWorker("one", instance_id="b2")
     harness.deliver(again.heartbeat(ended=[instance]))
     harness.deliver(again.heartbeat(ended=[instance]))
     harness.advance(seconds=1)
     assert sorted(harness.routes) == [("call.demo", ["near"], False), ("worker.one", ["die"], True)]
-    assert [death.boot for death in harness.engine.state.worker_crashes[TaskRef(run, dispatch.n)]] == ["b1"]
+    assert [death.instance_id for death in harness.engine.state.worker_crashes[TaskRef(run, dispatch.n)]] == ["b1"]
 
 
 def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
@@ -116,7 +118,7 @@ def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
     harness.deliver(worker.heartbeat(**more))
     grant = harness.grant(worker, harness.last_dispatch("a"))
     instance = EndedInstance(
-        run=grant.run, n=grant.n, attempt=grant.attempt, boot=worker.instance_id, token=grant.token
+        run=grant.run, n=grant.n, attempt=grant.attempt, instance_id=worker.instance_id, token=grant.token
     )
     harness.deliver(FakeWorker("one", instance_id=f"b{number + 1}").heartbeat(ended=[instance], **more))
 
@@ -236,7 +238,7 @@ def test_crash_report_requires_token_of_dispatch(harness: SchedulerHarness) -> N
     worker = FakeWorker("one")
     harness.add_workers(worker)
     [dispatch] = harness.dispatches
-    instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, boot="b0", token="0" * 32)
+    instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b0", token="0" * 32)
     harness.deliver(worker.heartbeat(ended=[instance]))
     assert not harness.engine.state.worker_crashes
 
@@ -371,7 +373,12 @@ def test_attempt_ended_by_graceful_shutdown_is_not_a_crash(harness: SchedulerHar
         grant = harness.grant(worker, harness.last_dispatch("a"))
         harness.deliver(worker.heartbeat(grant, state="leaving"))
         instance = EndedInstance(
-            run=grant.run, n=grant.n, attempt=grant.attempt, boot=worker.instance_id, token=grant.token, planned=True
+            run=grant.run,
+            n=grant.n,
+            attempt=grant.attempt,
+            instance_id=worker.instance_id,
+            token=grant.token,
+            graceful=True,
         )
         harness.deliver(make_job_worker("one", instance_id=f"b{number}x").heartbeat(ended=[instance]))
     assert harness.get_states(run) != {"a": TaskState.FAILED}

@@ -28,7 +28,7 @@ def test_failed_attempt_is_retried_after_delay(harness: SchedulerHarness, call_w
     harness.deliver(call_worker.report(second, AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_task(run).state is TaskState.FAILED
     (ended,) = harness.transact(lambda tx: tx.tasks.list_attempts(TaskRef(run, 0)))
-    assert (ended.attempt, ended.ended, ended.message) == (1, "retry", "once")
+    assert (ended.attempt, ended.transition, ended.message) == (1, "retry", "once")
 
 
 def test_non_retryable_cause_fails_task_immediately(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

@@ -29,7 +29,7 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     for _ in range(3):  # One tick for each chunk of a large run, and a last one that finds nothing left to do.
         harness.advance(seconds=2)
     found = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
-    assert (found[-1].what, found[-1].who, found[-1].reason) == (what, "token (ana)", "because")
+    assert (found[-1].action, found[-1].actor, found[-1].reason) == (what, "token (ana)", "because")
     return found[-1].problem
 
 
@@ -59,7 +59,7 @@ def test_rerun_includes_all_downstream_tasks(harness: SchedulerHarness, call_wor
     end(harness, call_worker, "b", "c")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     first = harness.get_task(run).ref
-    assert [one.ended for one in harness.transact(lambda tx: tx.tasks.list_attempts(first))] == ["succeed"]
+    assert [one.transition for one in harness.transact(lambda tx: tx.tasks.list_attempts(first))] == ["succeed"]
     harness.check_invariants()
 
 

@@ -21,8 +21,10 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 def first_beat(worker: FakeWorker, *held: ClaimGrant, proof: ClaimGrant, instance_id: str) -> Heartbeat:
-    instance = EndedInstance(run=proof.run, n=proof.n, attempt=proof.attempt, boot=instance_id, token=proof.token)
-    return worker.heartbeat(*held).model_copy(update={"seq": 1, "ended": [instance]})
+    instance = EndedInstance(
+        run=proof.run, n=proof.n, attempt=proof.attempt, instance_id=instance_id, token=proof.token
+    )
+    return worker.heartbeat(*held).model_copy(update={"seq": 1, "ended_instances": [instance]})
 
 
 def test_attempts_not_resumed_by_new_worker_instance_are_requeued_immediately(
@@ -115,7 +117,7 @@ def test_repeated_grant_restarts_lease(harness: SchedulerHarness) -> None:
 
 
 def lost_beat(worker: FakeWorker, task_queue: str, ago_s: float = 0.0) -> Heartbeat:
-    return worker.heartbeat().model_copy(update={"lost": [LostQueue(lane=task_queue, ago_s=ago_s)]})
+    return worker.heartbeat().model_copy(update={"lost_queues": [LostQueue(task_queue=task_queue, ago_s=ago_s)]})
 
 
 def test_lost_queue_report_requeues_only_dispatches_in_that_queue(
@@ -125,7 +127,7 @@ def test_lost_queue_report_requeues_only_dispatches_in_that_queue(
     harness.add_workers(caller, jobber)
     lost, other = harness.submit({"t": call()}), harness.submit({"t": job()})
     harness.advance(seconds=1)
-    harness.deliver(lost_beat(caller, harness.get_task(lost).lane))
+    harness.deliver(lost_beat(caller, harness.get_task(lost).task_queue))
     assert (harness.get_task(lost).state, harness.get_task(lost).attempt, harness.get_task(lost).tries) == (
         TaskState.DISPATCHED,
         2,
@@ -139,9 +141,9 @@ def test_repeated_lost_queue_report_does_not_requeue_newer_dispatches(harness: S
     harness.add_workers(caller)
     run = harness.submit({"t": call()})
     harness.advance(seconds=1)
-    harness.deliver(lost_beat(caller, harness.get_task(run).lane))
+    harness.deliver(lost_beat(caller, harness.get_task(run).task_queue))
     harness.advance(seconds=5)
-    harness.deliver(lost_beat(caller, harness.get_task(run).lane, ago_s=5.0))
+    harness.deliver(lost_beat(caller, harness.get_task(run).task_queue, ago_s=5.0))
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
 
 
@@ -193,7 +195,7 @@ def test_uncommitted_requeue_of_lost_dispatches_is_repeated(harness: SchedulerHa
     harness.add_workers(FakeWorker("call-a"))
     run = harness.submit({"t": call()})
     harness.advance(seconds=1)
-    harness.engine.record_lost_queue(f"orders.{harness.get_task(run).lane}", harness.now)
+    harness.engine.record_lost_queue(f"orders.{harness.get_task(run).task_queue}", harness.now)
     harness.engine.state.lost_queues.take(
         harness.engine.state.in_flight.values(), harness.now, 10
     )  # Simulate a tick that was not committed.
@@ -208,7 +210,7 @@ def test_attempt_is_requeued_if_instance_died_before_receiving_first_grant(harne
     harness.deliver(old.heartbeat(outlives=True, unproved=True))
     run, _ = harness.start_job(old)
     assert old.proof is not None
-    over = EndedInstance(**NO_ATTEMPT._asdict(), boot=old.instance_id, token=old.proof)
+    over = EndedInstance(**NO_ATTEMPT._asdict(), instance_id=old.instance_id, token=old.proof)
     harness.deliver(new.heartbeat(outlives=True, ended=[over.model_copy(update={"token": "0" * 32})]))
     assert harness.get_task(run).attempt == 1
     harness.deliver(new.heartbeat(outlives=True, ended=[over]))
@@ -224,5 +226,5 @@ def test_worker_crashes_do_not_make_batch_system_job_poison(harness: SchedulerHa
         harness.add_workers(instance)
         harness.deliver(instance.heartbeat(outlives=True, unproved=True, ended=ended))
         harness.grant(instance, harness.last_dispatch("a"))
-        ended = [EndedInstance(**NO_ATTEMPT._asdict(), boot=instance.instance_id, token=instance.proof)]
+        ended = [EndedInstance(**NO_ATTEMPT._asdict(), instance_id=instance.instance_id, token=instance.proof)]
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 5)

@@ -93,7 +93,9 @@ def test_no_alert_for_worker_that_left_is_drained_or_whose_host_failed(
     harness.transact(lambda tx: tx.host_restrictions.set_drain(DrainRow("worker", "job-c", "ada", "", harness.now)))
     live(harness, 3, dies, instances, drained, cut_off)
     harness.deliver(dies.heartbeat(state="leaving"))
-    harness.deliver(MembershipUpdate(members=[MemberInfo(name="job-d", status="failed", address="")], full=False))
+    harness.deliver(
+        MembershipUpdate(members=[MemberInfo(name="job-d", status="failed", address="")], is_snapshot=False)
+    )
     live(harness, 40, instances)
     assert list_lost_alerts(harness) == []
 
@@ -125,7 +127,7 @@ def test_broker_outage_does_not_mark_workers_as_lost(
 
 
 def gossip(harness: SchedulerHarness, member: str, status: str) -> None:
-    harness.deliver(MembershipUpdate(members=[MemberInfo(name=member, status=status, address="")], full=False))
+    harness.deliver(MembershipUpdate(members=[MemberInfo(name=member, status=status, address="")], is_snapshot=False))
 
 
 @pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (40, [("job-a", False), ("job-a", True)])])

@@ -21,8 +21,8 @@ from warrener_services.gateway.queries.runs import (
     find_task_with_upstream,
 )
 
-USED = ResourceUsage(memory_bytes=2**30, cpu_s=3.5, read_bytes=0, written_bytes=7, asked=RequestedResources(cpus=2))
-HALF = ProgressReport(share=0.5, words="epoch 5", left_s=60)
+USED = ResourceUsage(memory_bytes=2**30, cpu_s=3.5, read_bytes=0, written_bytes=7, requested=RequestedResources(cpus=2))
+HALF = ProgressReport(fraction=0.5, message="epoch 5", remaining_s=60)
 
 
 def with_progress(worker: FakeWorker, grant: ClaimGrant, progress: ProgressReport):
@@ -48,7 +48,7 @@ def test_resource_usage_is_stored_with_each_attempt(harness: SchedulerHarness, w
     )
     task = get_task_view(harness, run)
     assert (task.state, task.attempts[0].used, task.used.cpu_s) == (TaskState.SUCCEEDED, USED, 9.0)
-    assert [event.used.cpu_s for event in harness.events if event.used] == [3.5, 9.0]
+    assert [event.usage.cpu_s for event in harness.events if event.usage] == [3.5, 9.0]
 
 
 def test_running_attempt_shows_progress_and_expected_end(harness: SchedulerHarness, worker: FakeWorker) -> None:
@@ -57,7 +57,7 @@ def test_running_attempt_shows_progress_and_expected_end(harness: SchedulerHarne
     harness.deliver(with_progress(worker, grant, HALF))
     (task,) = harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run))).tasks
     assert task.progress is not None
-    assert (task.progress.share, task.progress.words) == (0.5, "epoch 5")
+    assert (task.progress.fraction, task.progress.message) == (0.5, "epoch 5")
     assert task.progress.ends_at == task.progress.at + timedelta(seconds=60)
 
 
@@ -65,7 +65,7 @@ def test_unchanged_progress_is_not_written_again(harness: SchedulerHarness, work
     harness.submit({"a": job()})
     grant = harness.grant(worker, harness.last_dispatch())
     for left_s in (60, 50, 40):
-        harness.deliver(with_progress(worker, grant, HALF.model_copy(update={"left_s": left_s})))
+        harness.deliver(with_progress(worker, grant, HALF.model_copy(update={"remaining_s": left_s})))
     assert len([event for event in harness.events if event.progress]) == 1
 
 
@@ -91,7 +91,10 @@ def test_next_attempt_receives_progress_of_previous_attempt(
         harness.add_workers(worker)
     harness.deliver(
         worker.report(
-            grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT, progress=ProgressReport(share=0.75, words="epoch 7")
+            grant,
+            AttemptOutcome.FAILED,
+            cause=FailureCause.EXIT,
+            progress=ProgressReport(fraction=0.75, message="epoch 7"),
         )
     )
     harness.advance(seconds=3)

@@ -68,7 +68,7 @@ def active(events_harness: EventsHarness) -> list[str]:
 
 
 def why(events_harness: EventsHarness, run: RunId) -> str:
-    return asyncio.run(runs.explain_run(run, events_harness.gateway)).why
+    return asyncio.run(runs.explain_run(run, events_harness.gateway)).explanation
 
 
 def failed_runs(events_harness: EventsHarness, count: int, top: dict[str, Any]) -> list[RunId]:
@@ -338,7 +338,7 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
     assert "position in the queue is 1." in why(events_harness, third)
     assert_one_at_a_time(events_harness, [first, third, second, retried])
     assert (events_harness.get_task(third).priority, events_harness.get_task(retried).priority) == (9, 1)
-    assert '"p":1' in events_harness.get_task(third).section
+    assert '"p":1' in events_harness.get_task(third).spec
 
 
 def test_rescue_waiting_for_concurrency_key_can_be_cancelled() -> None:

@@ -82,11 +82,29 @@ def go_on(harness: SchedulerHarness, run: RunId, crash_at: int | None = None) ->
 def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
     """Return the stored state of a run and its tasks, for comparison with another run."""
     rows = {
-        row.name: (row.state, row.unmet, row.joined, row.excused, row.attempt, row.output, row.cause, row.message)
+        row.name: (
+            row.state,
+            row.unmet_needs,
+            row.join_verdicts,
+            row.excused,
+            row.attempt,
+            row.output,
+            row.cause,
+            row.message,
+        )
         for row in harness.transact(lambda tx: tx.tasks.list_by_run(run))
     }
     row = harness.get_run(run)
-    counts = row.state, row.tasks, row.unfinished, row.failed, row.cancelled, row.closing, row.outcome, row.paused_at
+    counts = (
+        row.state,
+        row.tasks,
+        row.unfinished,
+        row.failed,
+        row.cancelled,
+        row.final_task_count,
+        row.outcome,
+        row.paused_at,
+    )
     return {**rows, "": counts}
 
 
@@ -136,7 +154,7 @@ def test_chunks_stay_close_to_byte_limit(
         part.changes.tasks for part in harness.engine.state.expansions[run].chunks if isinstance(part, ReopenChunk)
     ]
     assert sum(map(len, parts)) == 10
-    assert max(sum(len(change.row.section) for change in part) for part in parts) < 1_500
+    assert max(sum(len(change.row.spec) for change in part) for part in parts) < 1_500
 
 
 INNER = {"w": call(), "v": call(needs=["w"]), "x": call()}
@@ -265,7 +283,7 @@ def test_cancel_withdraws_command_whose_planning_failed(
         harness.advance(seconds=1)
         harness.advance(minutes=2)
     assert picture(harness, run) == before
-    reported = [(one.what, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))]
+    reported = [(one.action, one.problem) for one in harness.transact(lambda tx: tx.commands.list_audit_entries(run))]
     assert reported == [("rerun", "the run was cancelled before it could resume"), ("cancel", None)]
 
 

@@ -64,7 +64,7 @@ def rows_of(driver: RunDriver) -> dict[str, TaskRow]:
 
 def settings_of(row: TaskRow) -> tuple[Any, ...]:
     policy = parse_policy(row.policy).model_dump(exclude={"outer_workflows", "deadline_s", "deadline_at"})
-    return policy, row.limits, row.site, row.priority, row.weight, row.deadline_at
+    return policy, row.limits, row.site, row.priority, row.slots, row.deadline_at
 
 
 def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:

@@ -290,7 +290,7 @@ def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) 
     reading.send_command("retry")
     assert reading.send_command("change", priority=7) is None
     reader = reading.harness.get_task(reading.run, 3)
-    assert (reader.name, reader.state, reader.lane) == ("each[]", TaskState.READY, "stage")
+    assert (reader.name, reader.state, reader.task_queue) == ("each[]", TaskState.READY, "stage")
 
 
 def test_maps_that_start_together_each_have_own_reader(reading: MapReaderRun) -> None:

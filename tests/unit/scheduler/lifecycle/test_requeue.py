@@ -65,7 +65,7 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
     run, ordered_at = harness.submit({"a": job()}), []
     while harness.get_task(run).state is TaskState.DISPATCHED and len(ordered_at) < 20:
         assert harness.get_task(run).ready_at == START, "it keeps its age"
-        ordered_at.append(harness.get_task(run).ordered_at)
+        ordered_at.append(harness.get_task(run).dispatched_at)
         fault(harness, worker)
         sit_out_backoff(harness, worker, run)
     row = harness.get_task(run)

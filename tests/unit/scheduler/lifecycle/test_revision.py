@@ -46,7 +46,7 @@ def revise(
     harness.transact(lambda tx: tx.write(ChangeSet(definitions=rows, forwarded_commands=[command])))
     harness.advance(seconds=1)
     reported = harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1]
-    assert reported.what == what
+    assert reported.action == what
     return reported.problem or ""
 
 
@@ -368,7 +368,7 @@ def test_replaced_items_are_not_shown_counted_or_found(
     for displayed in harness.transact(
         lambda tx: [build_run_detail(tx, find_run(tx, run), maximum) for maximum in (None, 3)]
     ):
-        assert ([task.name for task in displayed.tasks], displayed.counts, displayed.left_out) == (names, counts, 0)
+        assert ([task.name for task in displayed.tasks], displayed.counts, displayed.omitted) == (names, counts, 0)
     assert harness.transact(lambda tx: tx.tasks.get_numbers_by_name(run, ["m[1]", "m[2]"])) == (
         {"m[1]": 5} if mended else {}
     )

@@ -47,7 +47,7 @@ class Schedulers:
         return {name: set(one.epochs) for name, one in self.up.items()}
 
     async def assert_even(self) -> None:
-        owners = Counter(row.owner for row in await self._store.read(lambda tx: tx.shards.list_all()))
+        owners = Counter(row.leader for row in await self._store.read(lambda tx: tx.shards.list_all()))
         assert {name: len(shards) for name, shards in self.owned().items()} == dict(owners)
         assert max(owners.values()) - min(owners.values()) <= 1
         assert sum(owners.values()) == SHARDS

@@ -41,7 +41,7 @@ def test_backfill_creates_exactly_one_run_per_time_in_range(
     schedules_harness.advance_to("2025-03-19T00:00Z")
     assert [one.reason for one in schedules_harness.list_occurrences() if one.origin == second.id] == ["exists"] * 3
     assert (schedules_harness.format_history("%m-%d")[-1], len(schedules_harness.list_runs())) == ("03-19 started", 4)
-    schedules_harness.backfill("2025-01-01", "2025-01-03T00:00Z", again=True, parallel=5)
+    schedules_harness.backfill("2025-01-01", "2025-01-03T00:00Z", force=True, parallel=5)
     schedules_harness.finish_calls()
     assert len(schedules_harness.list_active_runs()) == 2
 
@@ -69,7 +69,7 @@ def test_failed_only_backfill_repeats_each_failure_once() -> None:
     }
     assert events_harness.backfill(*days, failed=True, dry_run=True).times == []
     with pytest.raises(InvalidWorkflowError, match="cannot be combined"):
-        events_harness.backfill(*days, failed=True, again=True)
+        events_harness.backfill(*days, failed=True, force=True)
 
 
 def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: SchedulesHarness) -> None:
@@ -104,7 +104,7 @@ def test_backfill_is_cancelled_when_workflow_is_undeployed(schedules_harness: Sc
 
 def test_repeated_request_creates_one_backfill(schedules_harness: SchedulesHarness) -> None:
     for _ in range(2):
-        schedules_harness.backfill("2025-01-01", "2025-01-01", id="same", again=True)
+        schedules_harness.backfill("2025-01-01", "2025-01-01", id="same", force=True)
     with pytest.raises(ConflictError, match="another backfill"):
         schedules_harness.backfill("2025-01-02", "2025-01-03", id="same")
     schedules_harness.finish_calls()

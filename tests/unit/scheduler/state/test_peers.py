@@ -30,7 +30,7 @@ def demand(
     ready: int, *, in_flight: int = 0, scheduler: str = "there", used: dict[str, int] | None = None
 ) -> SchedulerDemand:
     task_queues = {TASK_QUEUE: QueueDemand(in_flight=in_flight, ready=ready)}
-    return SchedulerDemand(scheduler=scheduler, lanes=task_queues if ready or in_flight else {}, used=used or {})
+    return SchedulerDemand(scheduler=scheduler, task_queues=task_queues if ready or in_flight else {}, used=used or {})
 
 
 def deliver_demands(harness: SchedulerHarness, *demands: SchedulerDemand) -> None:
@@ -178,7 +178,7 @@ def test_demand_is_published_periodically(harness: SchedulerHarness) -> None:
     harness.advance(seconds=1)
     text = QueueDemand(in_flight=2, ready=3, queued=3, oldest_s=1)
     assert list_published_demands(harness) == [
-        SchedulerDemand(scheduler="here", lanes={TASK_QUEUE: text}, slots={TASK_QUEUE: 2})
+        SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: text}, slots={TASK_QUEUE: 2})
     ]
     harness.advance(seconds=1)
     assert len(list_published_demands(harness)) == 2
@@ -191,10 +191,10 @@ def test_demand_change_is_published_immediately_when_slots_are_scarce(harness: S
     harness.hints.clear()
     harness.advance(milliseconds=250)
     harness.submit({"a": call()})
-    assert [one.lanes[TASK_QUEUE].total for one in list_published_demands(harness)] == [1]
+    assert [one.task_queues[TASK_QUEUE].total for one in list_published_demands(harness)] == [1]
     harness.now += DEMAND_TTL / 10
     harness.deliver(harness.workers["call-a"].report(harness.last_dispatch()))
-    assert [one.lanes for one in list_published_demands(harness)][1:] == [{}]
+    assert [one.task_queues for one in list_published_demands(harness)][1:] == [{}]
 
 
 def test_demand_change_is_not_published_immediately_when_slots_are_free(harness: SchedulerHarness) -> None:
@@ -214,7 +214,7 @@ def test_empty_demand_is_published_once(harness: SchedulerHarness) -> None:
     harness.deliver(harness.workers["call-a"].report(harness.last_dispatch()))
     for _ in range(5):
         harness.advance(seconds=1)
-    assert [bool(one.lanes) for one in list_published_demands(harness)][-2:] == [True, False]
+    assert [bool(one.task_queues) for one in list_published_demands(harness)][-2:] == [True, False]
 
 
 # ── Publishing demand as the only scheduler ───────────────────────────────────────────────────────────────────────
@@ -234,7 +234,8 @@ def test_single_scheduler_publishes_changes_once_per_second(alone: SchedulerHarn
     assert list_published_demands(alone) == []
     alone.advance(milliseconds=200)
     assert [
-        (one.lanes[TASK_QUEUE].in_flight, one.lanes[TASK_QUEUE].queued) for one in list_published_demands(alone)
+        (one.task_queues[TASK_QUEUE].in_flight, one.task_queues[TASK_QUEUE].queued)
+        for one in list_published_demands(alone)
     ] == [(2, 3)]
 
 
@@ -256,8 +257,10 @@ def test_demand_includes_largest_task_oldest_age_and_mean_run_time(alone: Schedu
     alone.hints.clear()
     alone.submit({f"t{n}": {**call(), "slots": 2} for n in range(3)})
     alone.advance(seconds=7)
-    text = list_published_demands(alone)[-1].lanes[TASK_QUEUE]
-    assert (text.in_flight, text.ready, text.queued, text.heaviest) == (4, 4, 6, 4), "ready: the slots they can fill"
+    text = list_published_demands(alone)[-1].task_queues[TASK_QUEUE]
+    assert (text.in_flight, text.ready, text.queued, text.max_task_slots) == (4, 4, 6, 4), (
+        "ready: the slots they can fill"
+    )
     assert (text.oldest_s, text.mean_s) == (7.0, 3.0)
 
 
@@ -268,7 +271,7 @@ def test_demand_includes_site_that_run_is_pinned_to(alone: SchedulerHarness) -> 
     alone.grant(worker, alone.last_dispatch())
     alone.hints.clear()
     alone.advance(seconds=2)
-    assert list_published_demands(alone)[-1].lanes["job"].sites == {"east": 2}
+    assert list_published_demands(alone)[-1].task_queues["job"].sites == {"east": 2}
 
 
 def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHarness) -> None:
@@ -280,13 +283,15 @@ def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHar
     alone.hints.clear()
     alone.advance(seconds=2)
     text = list_published_demands(alone)[-1]
-    assert (text.lanes["job"].queued, text.lanes["job"].sites) == (2, {})
+    assert (text.task_queues["job"].queued, text.task_queues["job"].sites) == (2, {})
     assert decode(text.KIND, encode(text), SchedulerDemand) == text
 
 
 def test_demand_with_more_in_reserve_than_in_flight_frees_no_slots(harness: SchedulerHarness) -> None:
     deliver_demands(
         harness,
-        SchedulerDemand(scheduler="there", lanes={TASK_QUEUE: QueueDemand(in_flight=1, ready=0, in_reserve=1000)}),
+        SchedulerDemand(
+            scheduler="there", task_queues={TASK_QUEUE: QueueDemand(in_flight=1, ready=0, in_reserve=1000)}
+        ),
     )
     assert harness.engine.state.peers.get_reserve_allocations(TASK_QUEUE, 10, harness.now)["there"].taken == 0

@@ -21,10 +21,26 @@ CAPACITY = 4
 
 def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
     return TaskRow(
-        run=RunId("0" * 16), n=n, shard=0, name="t", kind="job", lane="job", workflow="w", section="{}",
-        templated=False, policy="{}", priority=4, weight=1, deadline_at=NEVER, fanout=0, state=TaskState.READY, unmet=0,
-        level=level, ready_at=NOW - timedelta(seconds=age), queued_at=NOW,
-    )  # fmt: skip
+        run=RunId("0" * 16),
+        n=n,
+        shard=0,
+        name="t",
+        kind="job",
+        task_queue="job",
+        workflow="w",
+        spec="{}",
+        templated=False,
+        policy="{}",
+        priority=4,
+        slots=1,
+        deadline_at=NEVER,
+        fanout=0,
+        state=TaskState.READY,
+        unmet_needs=0,
+        level=level,
+        ready_at=NOW - timedelta(seconds=age),
+        queued_at=NOW,
+    )
 
 
 def drained(window: ReadyWindow) -> list[int]:

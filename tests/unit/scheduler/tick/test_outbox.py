@@ -20,7 +20,7 @@ def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness:
     answers = [decode(message.kind, message.body, SchedulerReply) for message in out.best_effort]
     assert [stop.n for one in answers for stop in one.stops] == list(range(12_000))
     assert [extension.seq for one in answers for extension in one.extensions] == list(range(8))
-    assert {one.heard for one in answers} == {7}
+    assert {one.last_heartbeat_seq for one in answers} == {7}
 
 
 def test_demand_can_be_decoded_for_any_number_of_workers() -> None:

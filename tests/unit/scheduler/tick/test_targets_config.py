@@ -32,7 +32,7 @@ def apply(harness: SchedulerHarness, version: int, **file: Any) -> None:
 
 
 def memory(harness: SchedulerHarness, run: RunId, n: int = 0) -> Json:
-    return json.loads(harness.get_task(run, n).section)["resources"]["memory"]
+    return json.loads(harness.get_task(run, n).spec)["resources"]["memory"]
 
 
 def end(harness: SchedulerHarness, worker: FakeWorker, name: str, output: Any = None) -> None:
@@ -78,7 +78,7 @@ def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: S
     run = insert_run(harness, {f"t{n}": request for n in range(tasks)})
     harness.advance(seconds=1)
     harness.advance(seconds=1)
-    assert json.loads(harness.get_task(run).section)["argv"] == ["/opt/sim"]
+    assert json.loads(harness.get_task(run).spec)["argv"] == ["/opt/sim"]
     assert memory(harness, run) == GIB
 
 
@@ -99,7 +99,7 @@ def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
     more = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks | {"c": job(needs=["b"])}})
     harness.transact(lambda tx: tx.write(ChangeSet(definitions=[build_definition_row(more, harness.now)])))
     assert send_command(harness, run, "change", digest=more.digest) is None
-    assert harness.get_task(run, 1).section == harness.get_task(run, 0).section
+    assert harness.get_task(run, 1).spec == harness.get_task(run, 0).spec
     assert memory(harness, run, 2) == GIB
 
 

@@ -39,7 +39,7 @@ async def test_new_instance_reports_previous_instance_as_ended(spool):
     first = await start_instance(spool, "b1")
     await first.save_token(REF, "a" * 32)
     second = await start_instance(spool, "b2")
-    assert [(instance.boot, instance.token, instance.ref) for instance in second.list_ended(leaving=False)] == [
+    assert [(instance.instance_id, instance.token, instance.ref) for instance in second.list_ended(leaving=False)] == [
         ("b1", "a" * 32, REF)
     ]
 
@@ -48,7 +48,7 @@ async def test_leaving_instance_reports_itself_as_ended(spool):
     instance = await start_instance(spool, "b1")
     await instance.save_token(REF, "a" * 32)
     assert instance.list_ended(leaving=False) == []
-    assert [ended.boot for ended in instance.list_ended(leaving=True)] == ["b1"]
+    assert [ended.instance_id for ended in instance.list_ended(leaving=True)] == ["b1"]
 
 
 async def test_deleted_instances_are_not_reported_again(spool):

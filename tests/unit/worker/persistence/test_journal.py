@@ -51,7 +51,7 @@ def test_unfinished_attempts_are_listed_as_interrupted() -> None:
         notes.add(one)
     notes.remove(works[1])
     left = open_over(memory).interrupted
-    assert sorted((one.instance.n, one.task_name, one.instance.boot) for one in left) == [
+    assert sorted((one.instance.n, one.task_name, one.instance.instance_id) for one in left) == [
         (0, "task 0", "b1"),
         (2, "task 2", "b1"),
     ]
@@ -81,7 +81,7 @@ def test_interrupted_attempts_are_reported_over_several_heartbeats() -> None:
             WorkerHarness(owner, ScriptedExecutor(TaskKind.CALL), SiteLayout("s", Path("/nowhere")), spool=spool),
         ):
             while len(reported) < 250:
-                reported |= {instance.n for instance in (await owner.next_heartbeat()).ended}
+                reported |= {instance.n for instance in (await owner.next_heartbeat()).ended_instances}
         assert reported == set(range(250))
 
     run_in_virtual_time(main)

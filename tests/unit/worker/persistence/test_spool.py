@@ -45,7 +45,7 @@ async def test_draft_file_left_by_crash_is_removed(tmp_path: Path) -> None:
 
 async def test_special_files_in_spool_do_not_block_it(tmp_path: Path) -> None:
     """A job could leave a FIFO that nobody reads or writes, or a directory in place of a file."""
-    instance = EndedInstance(run=make_spooled_report(0).report.run, n=0, attempt=1, boot="b", token="0" * 32)  # type: ignore[arg-type]
+    instance = EndedInstance(run=make_spooled_report(0).report.run, n=0, attempt=1, instance_id="b", token="0" * 32)  # type: ignore[arg-type]
     spool = DirectorySpool(tmp_path)
     await spool.put([make_spooled_report(0), make_spooled_report(1)])
     for directory in ("limit", "lives"):

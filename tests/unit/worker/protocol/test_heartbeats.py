@@ -35,13 +35,22 @@ BEFORE, TOKEN = InstanceId("b" * 16), "a" * 32
 
 
 @pytest.mark.parametrize(
-    "progress", [None, ProgressReport(share=1 / 3, words="\x01" * MAX_MESSAGE_LENGTH, left_s=1 / 3, waits=True)]
+    "progress",
+    [None, ProgressReport(fraction=1 / 3, message="\x01" * MAX_MESSAGE_LENGTH, remaining_s=1 / 3, is_waiting=True)],
 )
 def test_full_heartbeat_stays_within_size_limit(progress: ProgressReport | None) -> None:
-    held = HeldAttempt(run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, boot=BEFORE, progress=progress)
+    held = HeldAttempt(run="0" * 16, n=MAX_INT32, attempt=MAX_INT32, token=TOKEN, instance_id=BEFORE, progress=progress)
     some = next(heartbeats._split_into_batches([held] * 10_000))
     beat = Heartbeat(
-        worker="w", boot=BEFORE, seq=1, task_kind=TaskKind.JOB, site="s", host="h", slots=1, free=0, attempts=some
+        worker="w",
+        instance_id=BEFORE,
+        seq=1,
+        task_kind=TaskKind.JOB,
+        site="s",
+        host="h",
+        slots=1,
+        free=0,
+        attempts=some,
     )
     # The remaining space is for host attributes and ended instances.
     assert len(encode(beat)) < Heartbeat.MAX_BYTES - 100_000
@@ -67,10 +76,10 @@ def test_ended_instance_is_reported_only_with_all_its_recovered_attempts(
 
     async def main() -> None:
         owner, spool = await start_fake_scheduler(), MemorySpool()
-        await spool.save_instance(EndedInstance(run=owner.run, n=0, attempt=1, boot=BEFORE, token=TOKEN))
+        await spool.save_instance(EndedInstance(run=owner.run, n=0, attempt=1, instance_id=BEFORE, token=TOKEN))
         async with WorkerHarness(owner, adopting(owner, number), SITE, spool=spool):
             beats = [await owner.next_heartbeat() for _ in range(20)]
-        assert {len(beat.attempts) for beat in beats if beat.ended} == ({number} if is_told else set())
+        assert {len(beat.attempts) for beat in beats if beat.ended_instances} == ({number} if is_told else set())
         assert {beat.attempt_count for beat in beats} == {number}
         assert {held.n for beat in beats for held in beat.attempts if held.progress} == set(range(number))
 

@@ -88,12 +88,12 @@ def test_condition_true_at_submission_is_resolved_immediately() -> None:
     assert not plan({"a": first}, items=[7]).tasks[0].is_unresolved
     packed = plan({"a": first}, items=[]).tasks[0]  # The template that the condition guards is not rendered.
     assert packed.is_unresolved
-    assert not evaluate_when(packed.section, {}, eval_budget=EvaluationBudget())
+    assert not evaluate_when(packed.spec, {}, eval_budget=EvaluationBudget())
 
 
 def test_condition_that_cannot_be_evaluated_fails_task_instead_of_skipping() -> None:
     task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
-    packed = plan({"a": CALL, "b": task}).tasks[1].section
+    packed = plan({"a": CALL, "b": task}).tasks[1].spec
     assert evaluate_when(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, eval_budget=EvaluationBudget())
     for end in ({"state": "succeeded", "output": {}}, {"state": "skipped"}):
         with pytest.raises(TaskFailedError, match="task 'b', when: "):
@@ -103,7 +103,7 @@ def test_condition_that_cannot_be_evaluated_fails_task_instead_of_skipping() -> 
 @pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
 def test_switch_selects_case_by_value(n: Any, case: str) -> None:
     switch = {"switch": {**SWITCH["switch"], "on": "params.items[0]"}}
-    assert evaluate_switch(plan({"s": switch}, items=[n]).tasks[0].section, {}, eval_budget=EvaluationBudget()) == case
+    assert evaluate_switch(plan({"s": switch}, items=[n]).tasks[0].spec, {}, eval_budget=EvaluationBudget()) == case
 
 
 def test_switch_without_value_selects_first_true_case() -> None:
@@ -111,13 +111,13 @@ def test_switch_without_value_selects_first_true_case() -> None:
     for n, case in [(11, "large"), (6, "middle")]:
         assert (
             evaluate_switch(
-                plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].section, {}, eval_budget=EvaluationBudget()
+                plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].spec, {}, eval_budget=EvaluationBudget()
             )
             == case
         )
     with pytest.raises(TaskFailedError, match="task 's': no case matches, and the switch has no default"):
         evaluate_switch(
-            plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {}, eval_budget=EvaluationBudget()
+            plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].spec, {}, eval_budget=EvaluationBudget()
         )
 
 

@@ -112,9 +112,9 @@ def test_example_workflow_is_planned():
     assert [task.is_unresolved for task in planned.tasks] == [False, False, True, False, True]
     assert [task.priority for task in planned.tasks] == [5, 5, 6, 5, 5]
     assert (plot.slots, python.slots) == (2, 1)
-    assert python.section == {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}
-    assert table.section["items"][1] == {"from": "out/plot.png", "to": "file:results/2012.png"}
-    assert shell.section == {
+    assert python.spec == {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}
+    assert table.spec["items"][1] == {"from": "out/plot.png", "to": "file:results/2012.png"}
+    assert shell.spec == {
         "argv": ["bash", "-e", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
         "env": {"RUN": "0123456789abcdef 2026-11-21T00:00:00+00:00"},
     }
@@ -128,26 +128,26 @@ def test_example_workflow_is_planned():
 
 def test_planned_specs_validate_against_worker_models():
     python, table, plot, shell, thumb = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
-    assert EnvSpec.model_validate(python.section).python == "3.11"
-    first, second = StageSpec.model_validate(table.section).items
+    assert EnvSpec.model_validate(python.spec).python == "3.11"
+    first, second = StageSpec.model_validate(table.spec).items
     assert (first.source, first.is_incoming, second.is_incoming) == ("https://host/x.csv", True, False)
-    assert JobSpec.model_validate(shell.section).argv[0] == "bash"
-    job = JobSpec.model_validate(with_outputs(plot.section, {"python": BUILT}))
+    assert JobSpec.model_validate(shell.spec).argv[0] == "bash"
+    job = JobSpec.model_validate(with_outputs(plot.spec, {"python": BUILT}))
     assert job.argv == ("python", "plot.py", "--year", "2012")
     assert job.env == {"KEY": "Rain", "N": "3", "DEBUG": "true"}
     assert job.secrets == {"TOKEN": "secret://name"}
     assert job.files == {"plot.py": "print(f'{{1}}')"}
     assert job.environment is not None
     assert job.environment.python == "/e/bin/python"
-    call = CallSpec.model_validate(with_outputs(thumb.section, {"plot": {"path": "p.png"}}))
+    call = CallSpec.model_validate(with_outputs(thumb.spec, {"plot": {"path": "p.png"}}))
     assert (call.app, call.args, call.once) == ("images", {"path": "p.png"}, True)
 
 
 def test_unresolved_spec_survives_json_round_trip():
     plot = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
-    assert plot.section["ends"] == {"python": 0}
-    stored = json.loads(json.dumps(plot.section))
-    assert with_outputs(stored, {"python": BUILT}) == with_outputs(plot.section, {"python": BUILT})
+    assert plot.spec["ends"] == {"python": 0}
+    stored = json.loads(json.dumps(plot.spec))
+    assert with_outputs(stored, {"python": BUILT}) == with_outputs(plot.spec, {"python": BUILT})
 
 
 def test_parameter_value_is_never_rendered_as_template():
@@ -158,13 +158,13 @@ def test_parameter_value_is_never_rendered_as_template():
     }
     text = "{{ run.owner }} {% for %} {{ tasks.a.output }}"
     planned = plan(tasks, {"text": text}, params={"text": ""})
-    assert with_outputs(planned.tasks[1].section, {"a": "{{ 1 }}"})["argv"] == [
+    assert with_outputs(planned.tasks[1].spec, {"a": "{{ 1 }}"})["argv"] == [
         "echo",
         text,
         "{{ 1 }}",
         text + "!",
     ]
-    assert planned.tasks[2].section["argv"] == ["echo", text]
+    assert planned.tasks[2].spec["argv"] == ["echo", text]
 
 
 def test_run_priority_overrides_task_priorities():
@@ -346,7 +346,7 @@ def test_invalid_top_level_field_has_clear_error_message(top, description):
     ],
 )  # fmt: skip
 def test_pep_508_requirements_are_accepted(requirement):
-    assert plan({"t": {"env": {"requirements": [requirement]}}}).tasks[0].section["requirements"] == [requirement]
+    assert plan({"t": {"env": {"requirements": [requirement]}}}).tasks[0].spec["requirements"] == [requirement]
 
 
 CALL = {"call": {"function": "a.b"}}
@@ -504,7 +504,7 @@ def test_parameter_that_makes_spec_invalid_is_rejected_at_submission():
     ],
 )
 def test_missing_or_mismatched_output_fails_task_with_reason(outputs, description):
-    spec = WorkflowDefinition.parse(WEATHER).plan({"title": ""}, run=RUN).tasks[4].section
+    spec = WorkflowDefinition.parse(WEATHER).plan({"title": ""}, run=RUN).tasks[4].spec
     with pytest.raises(TaskFailedError) as caught:
         with_outputs(spec, outputs)
     assert caught.value.cause is FailureCause.TEMPLATE
@@ -512,25 +512,25 @@ def test_missing_or_mismatched_output_fails_task_with_reason(outputs, descriptio
 
 
 def test_output_of_wrong_type_is_reported_with_field():
-    spec = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].section
+    spec = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].spec
     with pytest.raises(TaskFailedError, match=r"task 'b', job\.argv\[0\]: expected text, got a list"):
         with_outputs(spec, {"a": [1]})
 
 
 def test_output_cannot_point_outside_run_directory():
-    spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output }}", "to": "file:x"}]}}).tasks[1].section
+    spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output }}", "to": "file:x"}]}}).tasks[1].spec
     with pytest.raises(TaskFailedError, match=r"stage\[0\]: .* must be a path|stage\[0\]: exactly one"):
         with_outputs(spec, {"a": "../../etc/passwd"})
 
 
 def test_error_in_stage_item_uses_path_as_written():
-    spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output.x }}", "to": "file:x"}]}}).tasks[1].section
+    spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output.x }}", "to": "file:x"}]}}).tasks[1].spec
     with pytest.raises(TaskFailedError, match=r"task 'b', stage\[0\]\.from: tasks\.a\.output has no 'x'; it is empty"):
         with_outputs(spec, {"a": {}})
 
 
 def test_argv_can_be_single_template():
-    spec = plan({"a": JOB, "b": {"job": {"argv": "{{ tasks.a.output.argv }}"}}}).tasks[1].section
+    spec = plan({"a": JOB, "b": {"job": {"argv": "{{ tasks.a.output.argv }}"}}}).tasks[1].spec
     assert with_outputs(spec, {"a": {"argv": ["x", 1, 2.5, False]}})["argv"] == ["x", "1", "2.5", "false"]
 
 
@@ -663,7 +663,7 @@ def test_arbitrary_output_renders_or_fails_task(outputs):
             }
         },
     }
-    spec = plan(tasks).tasks[1].section
+    spec = plan(tasks).tasks[1].spec
     with suppress(TaskFailedError):
         assert with_outputs(spec, outputs)["args"]["whole"] == outputs["a"]
 
@@ -685,7 +685,7 @@ def test_tasks_with_identical_specs_keep_their_own_fields():
     assert [task.priority for task in planned] == [4, 4, 4, 1, 4, 4, 4]
     assert [task.policy.once for task in planned] == [False, False, False, False, True, False, False]
     assert [json.loads(task.spec_json)["args"]["x"] for task in planned[-2:]] == [1, True]
-    assert [planned[n].section["task"] for n in (1, 2)] == ["a", "b"]
+    assert [planned[n].spec["task"] for n in (1, 2)] == ["a", "b"]
 
 
 def test_identical_errors_are_reported_for_each_task():
@@ -725,7 +725,7 @@ def test_spec_that_uses_attempt_is_resolved_for_each_attempt():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
     (task,) = plan({"t": {"job": job}}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
     assert (task.is_unresolved, task.needs) == (True, ())
-    bodies = [resolve_spec(task.section, {}, attempt=attempt, eval_budget=EvaluationBudget()) for attempt in (1, 2)]
+    bodies = [resolve_spec(task.spec, {}, attempt=attempt, eval_budget=EvaluationBudget()) for attempt in (1, 2)]
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
 
 

@@ -123,7 +123,7 @@ def test_ambiguous_number_in_choices_is_rejected():
 def test_secret_parameter_is_allowed_only_as_whole_job_env_value():
     right = {"t": {"job": {"argv": ["a"], "env": {"KEY": "{{ params.x }}"}}}}
     (task,) = parse({"type": "secret"}, right).plan({"x": "secret://token"}, run=RUN).tasks
-    assert task.section["secrets"] == {"KEY": "secret://token"}
+    assert task.spec["secrets"] == {"KEY": "secret://token"}
     for wrong in (
         {"argv": ["a", "{{ params.x }}"]},
         {"argv": ["a"], "env": {"KEY": "Bearer {{ params.x }}"}},

@@ -52,7 +52,7 @@ def test_invalid_resource_error_suggests_fix(resources, description):
 
 def test_values_may_be_templates():
     request = planned({"params": {"n": 2}, **task({"cpus": "{{ params.n * 2 }}", "memory": "{{ params.n }}GiB"})})
-    assert request.section["resources"] == {"cpus": 4.0, "memory": 2 * 1024**3}
+    assert request.spec["resources"] == {"cpus": 4.0, "memory": 2 * 1024**3}
 
 
 def test_resources_time_sets_task_timeout():
@@ -71,5 +71,5 @@ def test_conflicting_time_and_timeout_are_rejected():
 
 
 def test_task_spec_has_resources_without_time():
-    assert planned(task({"memory": "1GiB", "time": "2h"})).section["resources"] == {"memory": 1024**3}
-    assert "resources" not in planned(task({"time": "2h"})).section
+    assert planned(task({"memory": "1GiB", "time": "2h"})).spec["resources"] == {"memory": 1024**3}
+    assert "resources" not in planned(task({"time": "2h"})).spec

@@ -26,7 +26,7 @@ def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
     child = WorkflowDefinition.parse(BASE | {"code": CODE, "workflows": inner}).children["b"]
     alone = WorkflowDefinition.parse(child.definition)
     assert alone.digest == child.digest
-    assert alone.children["c"].task_templates[0].section["code"] == CODE["digest"]
+    assert alone.children["c"].task_templates[0].spec["code"] == CODE["digest"]
 
 
 @pytest.mark.parametrize(

@@ -76,7 +76,7 @@ def evaluate_active_worker(name: str, lease: ActiveWorkerRecord) -> Finding:
     if not lease.token:
         return skipped(subject, f"no worker {name} has used this target yet")
     holder = ActiveWorkerState.parse(lease.payload)
-    if lease.age_s < holder.lease_s and not holder.left:
+    if lease.age_s < holder.lease_s and not holder.released:
         return ok(subject, f"worker {name} on {holder.host} is monitoring the jobs")
     silent = f"no worker has monitored the jobs of {name} for {format_duration(lease.age_s)}; they keep running"
     return warning(subject, silent, f"start a worker {name}, on {holder.host} or another host")

@@ -49,9 +49,9 @@ class HostRestrictions:
 
     def load_drains(self, drains: Sequence[DrainRow], now: datetime) -> None:
         """Update the drains and pauses from their database rows."""
-        active = {(str(entry.what), entry.name): entry for entry in drains if entry.is_active(now)}
-        self.drains = {name: entry for name, entry in active.items() if entry.what in WORKER_DRAIN_SCOPES}
-        self.planned = {(entry.what, entry.name): entry.begins_at or now for entry in drains if entry.is_planned(now)}
+        active = {(str(entry.scope), entry.name): entry for entry in drains if entry.is_active(now)}
+        self.drains = {name: entry for name, entry in active.items() if entry.scope in WORKER_DRAIN_SCOPES}
+        self.planned = {(entry.scope, entry.name): entry.begins_at or now for entry in drains if entry.is_planned(now)}
         before, self.pauses = self.pauses, frozenset(active.keys() - self.drains.keys())
         self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
@@ -76,7 +76,7 @@ class HostRestrictions:
         """Return a worker's slot limit. `is_only_host` returns whether no other host can run the worker's tasks."""
         drain = self.find_drain(worker)
         if drain is not None:
-            action = "its target was paused" if drain.what == "target" else "drained"
+            action = "its target was paused" if drain.scope == "target" else "drained"
             return SlotLimit(slots=0, reason=f"{action} by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
         quarantine = self.quarantines.get(worker.host)
         if quarantine is None:

@@ -78,7 +78,7 @@ class WorkerRecord:
             previous.reported_attributes if previous is not None and previous.digest == heartbeat.digest else None
         )
         self.digest, self.dedicated, self.cached = heartbeat.digest, frozenset(heartbeat.dedicated), heartbeat.cached
-        self.load, self.speed = (0.0, 1.0) if heartbeat.outlives else (heartbeat.load, speed)
+        self.load, self.speed = (0.0, 1.0) if heartbeat.detached_jobs else (heartbeat.load, speed)
         self.attributes = get_worker_attributes(heartbeat, self.reported_attributes, self.speed)
 
     def get_last_heartbeat(self, instance_id: str) -> datetime:
@@ -119,8 +119,8 @@ class DuplicateWorkerName:
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> None:
         """Record a heartbeat from a different instance than the previous heartbeat."""
-        self.changed_at, self.hosts[heartbeat.boot] = now, heartbeat.host
-        before = self._sequences.get(heartbeat.boot)
+        self.changed_at, self.hosts[heartbeat.instance_id] = now, heartbeat.host
+        before = self._sequences.get(heartbeat.instance_id)
         if (
             before is not None
             and heartbeat.seq > before

@@ -89,13 +89,17 @@ class WorkerRegistry:
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> bool:
         """Add, update or remove a worker according to its heartbeat, and return whether it is now registered."""
         known = self._workers.get(heartbeat.worker)
-        if known is not None and known.instance_id != heartbeat.boot and now - known.last_heartbeat_at < HEARTBEAT_TTL:
+        if (
+            known is not None
+            and known.instance_id != heartbeat.instance_id
+            and now - known.last_heartbeat_at < HEARTBEAT_TTL
+        ):
             duplicate = self.duplicates.record_instance_change(known, heartbeat, now)
-            if duplicate.outranks(known.instance_id, heartbeat.boot):
+            if duplicate.outranks(known.instance_id, heartbeat.instance_id):
                 return True  # An instance without work must not replace one that holds work.
         if heartbeat.state == "leaving":
             self.duplicates.record_shutdown(heartbeat.worker)
-            if known is not None and known.instance_id == heartbeat.boot:
+            if known is not None and known.instance_id == heartbeat.instance_id:
                 self._remove(heartbeat.worker)
                 self._left_at[heartbeat.worker] = now
                 while len(self._left_at) > self.max_workers:
@@ -104,15 +108,15 @@ class WorkerRegistry:
         if known is None and not self._has_capacity(now):
             self.rejected_count += 1
             return False
-        if self.site_directories.record(heartbeat.site, heartbeat.folder, heartbeat.host, now):
+        if self.site_directories.record(heartbeat.site, heartbeat.site_dir_id, heartbeat.host, now):
             self._update_locations(heartbeat.site)
         worker = WorkerRecord(
             heartbeat.worker,
-            heartbeat.boot,
+            heartbeat.instance_id,
             heartbeat.seq,
             heartbeat.task_kind,
             get_kind_queues(heartbeat.task_kind, heartbeat.apps),
-            self.site_directories.get_location(heartbeat.site, heartbeat.folder),
+            self.site_directories.get_location(heartbeat.site, heartbeat.site_dir_id),
             heartbeat.host,
             heartbeat.member,
             0,
@@ -122,9 +126,9 @@ class WorkerRegistry:
             heartbeat.withheld,
             heartbeat.limit,
             free=heartbeat.free,
-            isolates=heartbeat.isolates,
-            jobs_outlive_worker=heartbeat.outlives,
-            directory_id=heartbeat.folder,
+            isolates=heartbeat.supports_isolation,
+            jobs_outlive_worker=heartbeat.detached_jobs,
+            directory_id=heartbeat.site_dir_id,
         )
         worker.update_attributes(heartbeat, known, self.speeds.get_speed(worker.kind, worker.host))
         self._put(worker, known)
@@ -233,7 +237,7 @@ class WorkerRegistry:
         """Apply a membership update from gossip, and return whether it reports a newly failed member."""
         named = {member.name for member in message.members}
         before = dict(self._failed_at)
-        if message.full:
+        if message.is_snapshot:
             self._failed_at = {name: at for name, at in self._failed_at.items() if name in named}
         has_new_failure = False
         for member in message.members:

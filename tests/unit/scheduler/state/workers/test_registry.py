@@ -22,7 +22,7 @@ def beat(name: str = "w", kind: TaskKind = TaskKind.JOB, **more: Any) -> Heartbe
 
 
 def seen(status: Any, *, full: bool = False, name: str = "m") -> MembershipUpdate:
-    return MembershipUpdate(members=[MemberInfo(name=name, status=status)], full=full)
+    return MembershipUpdate(members=[MemberInfo(name=name, status=status)], is_snapshot=full)
 
 
 def names(fleet: WorkerRegistry, task_queue: str = "job", now: datetime = NOW) -> list[str]:
@@ -64,7 +64,7 @@ def test_worker_on_failed_host_is_unavailable_until_next_heartbeat(fleet: Worker
     assert (names(fleet, now=LATER), fleet.list_lost()) == (["w"], set())
 
 
-@pytest.mark.parametrize("updates", [seen("alive"), seen("left"), MembershipUpdate(members=[], full=True)])
+@pytest.mark.parametrize("updates", [seen("alive"), seen("left"), MembershipUpdate(members=[], is_snapshot=True)])
 def test_worker_is_not_lost_once_its_host_is_no_longer_failed(fleet: WorkerRegistry, updates: MembershipUpdate) -> None:
     fleet.record_members(seen("failed"), NOW)
     fleet.record_members(updates, NOW)

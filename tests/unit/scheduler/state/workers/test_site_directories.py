@@ -71,7 +71,7 @@ def test_demand_uses_plain_site_name_when_site_has_several_directories(harness: 
     harness.advance(seconds=6)
     demand = harness.hints[-1]
     assert isinstance(demand, SchedulerDemand)
-    assert demand.lanes["job"].sites == {"local": 2}
+    assert demand.task_queues["job"].sites == {"local": 2}
 
 
 def test_run_continues_when_its_directory_is_only_one_left(harness: SchedulerHarness) -> None:
