@@ -46,7 +46,7 @@ x-scheduler: &scheduler
   <<: *service
   command: [serve, scheduler]
   networks: [services, storage]
-  secrets: [broker, store, submit.key, claims.key, orders.key, orders.pub]
+  secrets: [broker, store, submit.key, claims.key, dispatch.key, dispatch.pub]
   depends_on: &servers
     mail: {condition: service_started}
     broker: {condition: service_healthy}
@@ -55,7 +55,7 @@ x-scheduler: &scheduler
 x-worker: &worker
   <<: *service
   networks: [services]
-  secrets: [broker, orders.pub, gossip.key]
+  secrets: [broker, dispatch.pub, gossip.key]
   depends_on:
     mail: {condition: service_started}
     broker: {condition: service_healthy}
@@ -187,7 +187,7 @@ services:
     hostname: gossip
     command: [serve, gossip]
     networks: {services: {aliases: [gossip.services]}, storage: {}}
-    secrets: [broker, store, gossip.key, mail.crt, orders.key, orders.pub]
+    secrets: [broker, store, gossip.key, mail.crt, dispatch.key, dispatch.pub]
     environment:
       <<: [*settings, *agent]
       WARRENER_AGENT_ADVERTISE: gossip.services # The other agents can reach only this network.
@@ -291,8 +291,8 @@ secrets:
   token: {file: ./.warrener/stack/token}
   submit.key: {file: ./.warrener/stack/submit.key}
   claims.key: {file: ./.warrener/stack/claims.key}
-  orders.key: {file: ./.warrener/stack/orders.key}
-  orders.pub: {file: ./.warrener/stack/orders.pub}
+  dispatch.key: {file: ./.warrener/stack/dispatch.key}
+  dispatch.pub: {file: ./.warrener/stack/dispatch.pub}
   gossip.key: {file: ./.warrener/stack/gossip.key}
   mail.crt: {file: ./.warrener/stack/mail.crt}
   mail.pem: {file: ./.warrener/stack/mail.pem}

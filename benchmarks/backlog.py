@@ -24,7 +24,7 @@ _BATCH_SIZE = 1_000
 
 _RESET_COLUMNS = {
     "run": "r.id", "shard": "r.shard", "level": "9 - t.priority", "attempt": "0", "tries": "0", "worker": "NULL",
-    "boot": "NULL", "ordered_at": "NULL", "started_at": "NULL", "finished_at": "NULL", "cause": "NULL",
+    "instance_id": "NULL", "dispatched_at": "NULL", "started_at": "NULL", "finished_at": "NULL", "cause": "NULL",
     "message": "NULL", "exit_code": "NULL", "output": "NULL",
 }  # fmt: skip
 _COLUMNS = [column.name for column in tasks.c]
@@ -67,13 +67,13 @@ def _make_run_insert(runs: Sequence[RunRow]) -> Callable[[Transaction], None]:
 
 def _get_ready_columns(now: datetime) -> dict[str, str]:
     moment = str(to_microseconds(now))
-    return {"state": "'ready'", "unmet": "0", "ready_at": moment, "queued_at": moment, "due_at": "NULL"}
+    return {"state": "'ready'", "unmet_needs": "0", "ready_at": moment, "queued_at": moment, "due_at": "NULL"}
 
 
 def _get_waiting_columns(now: datetime) -> dict[str, str]:
     tomorrow = to_microseconds(now + timedelta(days=1))
     return {
-        "state": "'waiting'", "unmet": "CASE WHEN t.n = 0 THEN 0 ELSE 1 END", "ready_at": "NULL",
+        "state": "'waiting'", "unmet_needs": "CASE WHEN t.n = 0 THEN 0 ELSE 1 END", "ready_at": "NULL",
         "fanout": f"CASE WHEN t.n = 0 THEN {TASKS_PER_RUN - 1} ELSE 0 END",
         "due_at": f"CASE WHEN t.n = 0 THEN {tomorrow} END",
     }  # fmt: skip

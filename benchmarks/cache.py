@@ -26,7 +26,7 @@ from warrener.messages.submissions import RunSubmission
 
 VICTIMS = {"schedulers": ("scheduler", "scheduler@2"), "workers": ("bench", "bench@2", "job_submission")}
 _KEYS, _BATCH_SIZE, _WORK_S = 5, 64, 2
-_COUNTS = ("asked", "returned", "waited", "executed", "failed", "lost")
+_COUNTS = ("lookups", "hits", "waited", "executed", "failed", "lost")
 _SHELL = f'exec 9>>"$0"; flock -n 9 || echo overlaps >&9; echo starts >&9; sleep {_WORK_S}; echo $$ >"$WARRENER_OUTPUT"'
 _WORK = (
     {"call": {"function": "bench.alone", "args": {"file": "{{ params.file }}", "seconds": _WORK_S}}},
@@ -62,8 +62,8 @@ def _find_violations(counts: Counter[str], queries: int) -> list[str]:
         "a key does not have exactly one result": counts["results"] == counts["executed"] == min(_KEYS, queries),
         "two attempts for one key ran at the same time": not counts["overlaps"],
         "the cache statistics do not add up": queries
-        == counts["asked"]
-        == counts["returned"] + counts["waited"] + counts["executed"],
+        == counts["lookups"]
+        == counts["hits"] + counts["waited"] + counts["executed"],
         # An attempt can be lost between its grant and its start.
         "a started attempt is counted as neither executed nor lost": 0
         <= counts["starts"] - counts["executed"]

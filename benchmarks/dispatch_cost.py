@@ -54,7 +54,7 @@ def _time_dispatch_us(fields: Callable[[int], dict[str, Any]], tx: Transaction) 
     handle_submit(Tick(state, config, tx, now - timedelta(seconds=9)), message)
     for n in range(_WORKERS):
         attributes = HostAttributes(cores=8, memory_mib=2 ** (13 + n % 5), labels={"rack": f"r{n % 4}"})
-        beat = {"worker": f"w{n}", "boot": "b", "seq": 1, "task_kind": "call", "apps": ["bench"], "site": "here"}
+        beat = {"worker": f"w{n}", "instance_id": "b", "seq": 1, "task_kind": "call", "apps": ["bench"], "site": "here"}
         state.fleet.record_heartbeat(
             Heartbeat.model_validate({**beat, "host": f"h{n}", "slots": 16, "free": 16, "attributes": attributes}), now
         )

@@ -33,7 +33,7 @@ async def ingest(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
             )
         await _wait_for_store(installation, lambda tx: tx.events.get_last_offset() >= 2 * tasks)
         seconds, (source,) = time.perf_counter() - begun, await client.list_consumers("source")
-        _expect(source.counts == {"taken": tasks}, f"the source has the unexpected counts {source.counts}")
+        _expect(source.counts == {"accepted": tasks}, f"the source has the unexpected counts {source.counts}")
         return {
             "events": tasks,
             "events_per_s": round(tasks / seconds),
@@ -57,7 +57,7 @@ async def announcements(installation: BenchmarkInstallation, tasks: int) -> dict
             sizes_mib.append(installation.get_rss_mib())
         await _wait_for_store(installation, lambda tx: "consumers" not in tx.events.get_next_due_times())
         seconds, number = time.perf_counter() - begun, rounds * _BATCH_SIZE
-        taken = sum(one.counts.get("taken", 0) for one in await client.list_consumers("trigger"))
+        taken = sum(one.counts.get("accepted", 0) for one in await client.list_consumers("trigger"))
         _expect(taken == number, f"the triggers consumed {taken} of {number} announcements")
     memory = {"early_rss_mib": round(sizes_mib[rounds // 5]), "rss_mib": round(installation.get_rss_mib())}
     return {"announcements": number, "per_s": round(number / seconds), **memory}

@@ -85,7 +85,7 @@ async def _write_dailies(
     def write(some: list[str], tx: Any) -> None:
         tx.write(ChangeSet(definitions=[build_definition_row(definition, now)]))
         versions = [DeploymentRow(one, 1, definition.digest, rule, now, "clock", "", now)._asdict() for one in some]
-        same = {"version": 1, "paused_for": "", "cursor": now, "next_at": logical, "waiting": 0, "is_troubled": False}
+        same = {"version": 1, "pause_reason": "", "cursor": now, "next_at": logical, "waiting": 0, "is_lagging": False}
         rows = [
             same | {"name": one, "shard": get_schedule_shard(one, installation.settings.shards), "due_at": due_at[one]}
             for one in some

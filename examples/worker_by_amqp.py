@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 FUNCTIONS = {"words.count": lambda text: len(text.split())}
 APP, NAME, SITE, SLOTS = "words", "words-1", "words", 4
-ME = {"worker": NAME, "boot": uuid.uuid4().hex}
+ME = {"worker": NAME, "instance_id": uuid.uuid4().hex}
 
 
 def shard_of(run: str) -> int:
@@ -63,8 +63,8 @@ class Worker:
 
     async def hear(self, message) -> None:
         """Resolve the pending requests. Ignore grants and refusals for a previous instance of this worker."""
-        reply = {"grants": [], "refusals": [], "receipts": []} | json.loads(message.body)  # Empty lists are omitted.
-        ours = [*reply["grants"], *reply["refusals"]] if reply["boot"] == ME["boot"] else []
+        reply = {"grants": [], "rejections": [], "receipts": []} | json.loads(message.body)  # Empty lists are omitted.
+        ours = [*reply["grants"], *reply["rejections"]] if reply["instance_id"] == ME["instance_id"] else []
         for kind, answers in (("claims/1", ours), ("reports/1", reply["receipts"])):
             for one in answers:
                 if waits := self.asked.pop((kind, *ref(one).values()), None):
@@ -78,7 +78,7 @@ class Worker:
         except (KeyError, ValueError, InvalidSignature):
             await self.park(message, "the signature does not fit")
             return
-        dispatches = json.loads(message.body)["orders"]
+        dispatches = json.loads(message.body)["dispatches"]
         granted = await asyncio.gather(*map(self.claim, dispatches))
         await message.ack()
         await asyncio.gather(
@@ -106,7 +106,7 @@ class Worker:
     async def park(self, message, reason: str) -> None:
         origin = {"origin_exchange": message.exchange, "origin_routing_key": message.routing_key}
         headers = {**message.headers, **origin, "origin_kind": message.type, "reason": reason}
-        dead_letters = await self.channel.get_exchange("warrener.parked", ensure=False)
+        dead_letters = await self.channel.get_exchange("warrener.dead-letters", ensure=False)
         await dead_letters.publish(
             aio_pika.Message(message.body, type=message.type, headers=headers, delivery_mode=2), ""
         )
@@ -122,16 +122,16 @@ async def main(key: Ed25519PublicKey) -> None:
         async def call_the_roll(_) -> None:
             called.set()
 
-        roll = await channel.declare_queue(f"control.{NAME}.{ME['boot']}", exclusive=True)
-        await roll.bind("warrener.control", "rollcall")
+        roll = await channel.declare_queue(f"control.{NAME}.{ME['instance_id']}", exclusive=True)
+        await roll.bind("warrener.control", "heartbeat-request")
         await roll.consume(call_the_roll, no_ack=True)
         own = {"x-max-priority": 10, "x-expires": 86_400_000}
         for exchange, task_queue, arguments, consumer in (
-            ("reports", f"answers.{NAME}", own, worker.hear),
-            ("orders", f"worker.{NAME}", own, worker.take),
-            ("orders", f"call.{APP}", {"x-max-priority": 10}, worker.take),
+            ("reports", f"worker-replies.{NAME}", own, worker.hear),
+            ("dispatches", f"worker.{NAME}", own, worker.take),
+            ("dispatches", f"call.{APP}", {"x-max-priority": 10}, worker.take),
         ):
-            name = task_queue if exchange == "reports" else f"orders.{task_queue}"
+            name = task_queue if exchange == "reports" else f"dispatches.{task_queue}"
             queue = await channel.declare_queue(name, durable=True, arguments=arguments)
             await queue.bind(f"warrener.{exchange}", task_queue)
             await queue.consume(consumer)
@@ -141,5 +141,5 @@ async def main(key: Ed25519PublicKey) -> None:
             await asyncio.wait([asyncio.create_task(called.wait())], timeout=10)
 
 
-public = Path(os.environ["WARRENER_KEYS"], "orders.pub").read_text().strip()
+public = Path(os.environ["WARRENER_KEYS"], "dispatch.pub").read_text().strip()
 asyncio.run(main(Ed25519PublicKey.from_public_bytes(bytes.fromhex(public))))

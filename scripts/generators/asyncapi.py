@@ -62,13 +62,13 @@ _ROUTES = (
         "Runs asked for, or wanted gone; signed with submit.key.",
     ),
     _Route(
-        "orders",
+        "dispatches",
         messages_topology.DISPATCH_EXCHANGE,
-        "{lane}",
-        messages_topology.get_dispatch_queue("{lane}"),
+        "{task_queue}",
+        messages_topology.get_dispatch_queue("{task_queue}"),
         "scheduler",
         (DispatchBatch,),
-        "Work to do, signed with orders.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.",
+        "Work to do, signed with dispatch.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.",
     ),
     _Route(
         "reports",
@@ -80,9 +80,9 @@ _ROUTES = (
         "What workers say to the owner of a shard.",
     ),
     _Route(
-        "answers",
+        "worker-replies",
         messages_topology.REPORTS_EXCHANGE,
-        "answers.{worker}",
+        "worker-replies.{worker}",
         messages_topology.get_reply_queue("{worker}"),
         "scheduler",
         (SchedulerReply,),
@@ -107,10 +107,10 @@ _ROUTES = (
         "Who is alive, with what room, holding which attempts.",
     ),
     _Route(
-        "rollcalls",
+        "heartbeat-requests",
         messages_topology.CONTROL_EXCHANGE,
-        "rollcall",
-        messages_topology.get_control_queue("{who}", "rollcall"),
+        "heartbeat-request",
+        messages_topology.get_control_queue("{who}", "heartbeat-request"),
         "scheduler",
         (HeartbeatRequest, DuplicateWorkerNotice),
         "A scheduler asks workers for a heartbeat now, or ends one whose name is taken.",
@@ -127,8 +127,8 @@ _ROUTES = (
     _Route(
         "whole logs",
         messages_topology.CONTROL_EXCHANGE,
-        "whole",
-        messages_topology.get_control_queue("{who}", "whole"),
+        "full-log",
+        messages_topology.get_control_queue("{who}", "full-log"),
         "gateway",
         (FullLogRequest,),
         "A gateway asks a worker for everything that a job printed.",
@@ -145,32 +145,32 @@ _ROUTES = (
     _Route(
         "questions for ends",
         messages_topology.CONTROL_EXCHANGE,
-        "ends",
-        messages_topology.get_control_queue("{who}", "ends"),
+        "run-completions",
+        messages_topology.get_control_queue("{who}", "run-completions"),
         "worker",
         (RunCompletionRequest,),
         "A worker that cleans its site asks schedulers which runs are over.",
     ),
     _Route(
-        "ends",
+        "run-completions",
         messages_topology.CONTROL_EXCHANGE,
         "ends.{token}",
         messages_topology.get_control_queue("{who}", "ends.{token}"),
         "scheduler",
         (RunCompletionResponse,),
-        "Which of them are, for whoever asked; signed with orders.key.",
+        "Which of them are, for whoever asked; signed with dispatch.key.",
     ),
     _Route(
-        "looks",
+        "sensor-checks",
         "",
-        "control.{worker}.{boot}",
-        messages_topology.get_worker_control_queue("{worker}", "{boot}"),
+        "control.{worker}.{instance_id}",
+        messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
         "scheduler",
         (SensorCheckRequest,),
-        "The dispatcher asks one worker for files, URLs or jobs; signed with orders.key.",
+        "The dispatcher asks one worker for files, URLs or jobs; signed with dispatch.key.",
     ),
     _Route(
-        "sightings",
+        "sensor-results",
         messages_topology.CONTROL_EXCHANGE,
         "look.{worker}.{token}",
         messages_topology.get_control_queue("{who}", "look.{worker}.{token}"),
@@ -190,9 +190,9 @@ _ROUTES = (
     _Route(
         "pools",
         messages_topology.CONTROL_EXCHANGE,
-        "elastic",
-        messages_topology.get_control_queue("{who}", "elastic"),
-        "elastic",
+        "autoscaler",
+        messages_topology.get_control_queue("{who}", "autoscaler"),
+        "autoscaler",
         (AutoscalerStatus,),
         "What is done about one pool of workers, and why.",
     ),
@@ -277,11 +277,11 @@ def _build_channel(route: _Route) -> dict[str, Any]:
 
 
 _PARAMETERS = {
-    "lane": "`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`",
+    "task_queue": "`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`",
     "token": "1 to 32 of a-z and 0-9, new for each question",
     "shard": "a number from 0: the shard that the run's id carries",
     "worker": "the worker's name, 1 to 64 of a-z, 0-9 and -",
-    "boot": "the id of the worker's present life, as in its heartbeats",
+    "instance_id": "the id of the worker's present life, as in its heartbeats",
 }
 
 
@@ -321,7 +321,7 @@ def _build_messages() -> dict[str, Any]:
     signed: dict[type[MessageBody], str] = {
         SubmitMessage: "hex of HMAC-SHA256(submit.key, body)",
         CancelRunsMessage: "hex of HMAC-SHA256(submit.key, body)",
-        DispatchBatch: "hex of the Ed25519 signature of the body; check it with orders.pub",
+        DispatchBatch: "hex of the Ed25519 signature of the body; check it with dispatch.pub",
     }
     return {_get_message_name(body): _build_message(body, signed.get(body)) for body in MESSAGE_TYPES.values()}
 

@@ -36,15 +36,15 @@ SELECT 'task ' || run || '/' || name || ' is ' || state || ' but ' ||
   FROM tasks WHERE (state IN {_FINAL}) <> (finished_at IS NOT NULL)
 UNION ALL
 SELECT 'task ' || run || '/' || name || ' is ' || state || ' but no worker holds it'
-  FROM tasks WHERE state IN ('running', 'unreachable') AND (worker IS NULL OR boot IS NULL OR due_at IS NULL)
+  FROM tasks WHERE state IN ('running', 'unreachable') AND (worker IS NULL OR instance_id IS NULL OR due_at IS NULL)
 UNION ALL
 SELECT 'task ' || run || '/' || name || ' is waiting but has no unmet dependency and no timer'
-  FROM tasks WHERE state = 'waiting' AND unmet = 0 AND due_at IS NULL
+  FROM tasks WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL
 UNION ALL
-SELECT 'task ' || t.run || '/' || t.name || ' counts ' || t.unmet || ' unmet dependencies, but has ' || count(u.n)
+SELECT 'task ' || t.run || '/' || t.name || ' counts ' || t.unmet_needs || ' unmet dependencies, but has ' || count(u.n)
   FROM tasks t JOIN needs n ON n.run = t.run AND n.n = t.n
   JOIN tasks u ON u.run = n.run AND u.n = n.upstream AND u.state <> 'succeeded'
-  WHERE t.state = 'waiting' AND t.unmet > 0 GROUP BY t.run, t.n, t.name, t.unmet HAVING t.unmet <> count(u.n)
+  WHERE t.state = 'waiting' AND t.unmet_needs > 0 GROUP BY t.run, t.n, t.name, t.unmet_needs HAVING t.unmet_needs <> count(u.n)
 UNION ALL
 SELECT 'task ' || a.run || '/' || a.n || ' has succeeded ' || count(*) || ' times'
   FROM attempts a WHERE a.ended = 'succeed' GROUP BY a.run, a.n HAVING count(*) > 1
@@ -101,8 +101,10 @@ async def audit_installation(
         history.append("stored", **stored)
     for message in await inspector.find_inconsistencies():
         history.append("wrong", text=message, kind="unexpected")
-    history.append("strays", count=await inspector.count("SELECT count(*) FROM strays") or 0)
-    dead_letters = await inspector.fetch_rows("SELECT reason, count(*) AS times FROM parked GROUP BY reason") or []
+    history.append("strays", count=await inspector.count("SELECT count(*) FROM stale_reports") or 0)
+    dead_letters = (
+        await inspector.fetch_rows("SELECT reason, count(*) AS times FROM dead_letters GROUP BY reason") or []
+    )
     for row in dead_letters:
         history.append("parked", reason=row["reason"], times=row["times"])
     for process in await _find_leaked_processes(installation):
@@ -145,5 +147,5 @@ class SubmittingCampaign(TrialRecorder):
             self.record_violation("some runs are still unfinished after the campaign", "stuck")
         for row in await inspector.fetch_rows(build_stored_runs_query("TRUE")) or []:
             self.history.append("stored", **json.loads(row["line"]))
-        self.history.append("strays", count=await inspector.count("SELECT count(*) FROM strays") or 0)
+        self.history.append("strays", count=await inspector.count("SELECT count(*) FROM stale_reports") or 0)
         await inspector.close()

@@ -93,7 +93,7 @@ async def broker(connect: Connect) -> Broker:
 
 
 def order(text: str = "", key: str = "job", exchange: str = DISPATCH_EXCHANGE, **more: object) -> Message:
-    return Message(exchange, key, "orders/1", text.encode(), f"m{next(_numbers)}", **more)
+    return Message(exchange, key, "dispatches/1", text.encode(), f"m{next(_numbers)}", **more)
 
 
 async def publish(broker: Broker, *texts: str, **more: object) -> None:
@@ -136,7 +136,12 @@ async def test_published_message_is_delivered_unchanged(broker):
     sent = order("hello", priority=7, reply_to="me", correlation_id="c", headers={"shard": "3"})
     await broker.publish(sent)
     [got] = await take(subscription, 1)
-    assert (got.queue, got.exchange, got.routing_key, got.kind) == ("orders.job", DISPATCH_EXCHANGE, "job", "orders/1")
+    assert (got.queue, got.exchange, got.routing_key, got.kind) == (
+        "dispatches.job",
+        DISPATCH_EXCHANGE,
+        "job",
+        "dispatches/1",
+    )
     assert (got.body, got.message_id, got.priority) == (b"hello", sent.message_id, 7)
     assert (got.reply_to, got.correlation_id, got.headers) == ("me", "c", {"shard": "3"})
     assert got.redelivered is False
@@ -163,7 +168,7 @@ async def test_oversized_body_is_rejected(broker):
 
 
 async def test_mandatory_message_without_queue_raises_unroutable_error(broker):
-    with pytest.raises(UnroutableError, match=r"orders/1.*warrener.orders.*'nowhere'"):
+    with pytest.raises(UnroutableError, match=r"dispatches/1.*warrener.dispatches.*'nowhere'"):
         await broker.publish(order(key="nowhere"))
     with pytest.raises(UnroutableError, match="default exchange"):
         await broker.publish(order(exchange="", key="nowhere"))
@@ -224,10 +229,10 @@ async def test_subscriber_is_notified_of_missing_durable_queues(broker):
     lost: list[str] = []
     queues = [JOBS, get_dispatch_queue("env"), get_control_queue("me", "wake")]
     subscription = await broker.subscribe(queues, prefetch=10, on_queue_lost=lost.append)
-    assert lost == ["orders.job", "orders.env"]
+    assert lost == ["dispatches.job", "dispatches.env"]
     await subscription.close()
     await broker.subscribe(queues, prefetch=10, on_queue_lost=lost.append)
-    assert lost == ["orders.job", "orders.env"]
+    assert lost == ["dispatches.job", "dispatches.env"]
 
 
 async def test_message_expires_in_queue(broker):
@@ -541,7 +546,7 @@ async def test_conflicting_queue_arguments_raise_error_naming_difference(broker)
     await broker.declare([JOBS])
     other = QueueDeclaration(JOBS.name, JOBS.bindings, max_length=5)
     for call in (broker.declare([other]), broker.subscribe([other], prefetch=1)):
-        with pytest.raises(BrokerUnavailableError, match=r"orders.job exists with different arguments.*max.length"):
+        with pytest.raises(BrokerUnavailableError, match=r"dispatches.job exists with different arguments.*max.length"):
             await call
     await publish(broker, "a")  # The connection is still usable.
     assert texts(await take(await broker.subscribe([JOBS], prefetch=1), 1)) == ["a"]

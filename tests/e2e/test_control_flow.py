@@ -152,7 +152,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
     task = client.get_task(run.id, "solve")
-    assert (task.attempt, [one.ended for one in task.attempts]) == (3, ["repeat", "repeat"])
+    assert (task.attempt, [one.transition for one in task.attempts]) == (3, ["repeat", "repeat"])
 
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:

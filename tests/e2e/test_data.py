@@ -104,7 +104,7 @@ def test_signed_webhook_is_ingested_once_and_delivered_in_order(client: Client, 
     client.apply_sources({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
     with pytest.raises(InvalidRequestError, match="not public"):
         client.subscribe("out", webhook=address, secret="secret://s")
-    client.subscribe("out", about=["data"], datasets=["hooked"], webhook=f"http://{outside}/hook", secret="secret://s")
+    client.subscribe("out", topics=["data"], datasets=["hooked"], webhook=f"http://{outside}/hook", secret="secret://s")
     with httpx.Client(
         base_url=f"{address}/api/v1", headers={"Content-Type": "application/json"}, timeout=60
     ) as stranger:

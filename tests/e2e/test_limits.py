@@ -33,7 +33,7 @@ def test_limit_applies_across_runs_and_lists_its_holders(tmp_path: Path) -> None
         runs = [terminal.submit("work.yaml").split()[0] for _ in range(2)]
         wait_until_sync(lambda: log.exists() and log.read_text().count("+") == 2)
         (limit,) = json.loads(terminal.check_output("admin", "limits", "--json"))
-        assert (limit["most"], limit["used"], limit["waiting"]) == (2, 2, 6)
+        assert (limit["maximum"], limit["used"], limit["waiting"]) == (2, 2, 6)
         assert "its limit licence has 2 of 2 units in use" in terminal.check_output("why", runs[1])
         assert f"{runs[0]}/each" in terminal.check_output("admin", "limits", "show", "licence")
         go.touch()

@@ -49,7 +49,7 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         terminal.check_output("workflows", "undeploy", "beat")
         assert "triggered by" in terminal.check_output("workflows", "schedules", "history", "beat")
         fires = json.loads(terminal.check_output("workflows", "schedules", "history", "beat", "-n", "1000", "--json"))[
-            "fires"
+            "occurrences"
         ]
     noted = log.read_text().split()
     assert len(noted) == len({*noted}) == sum(one["run"] is not None for one in fires)

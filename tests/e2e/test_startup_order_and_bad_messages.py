@@ -74,11 +74,11 @@ async def test_malformed_messages_are_dead_lettered_without_side_effects(
     async with await aio_pika.connect(fleet.rabbitmq.url) as connection:
         channel = await connection.channel()
         reports = await channel.get_exchange("warrener.reports", ensure=False)
-        dispatches = await channel.get_exchange("warrener.orders", ensure=False)
+        dispatches = await channel.get_exchange("warrener.dispatches", ensure=False)
         for kind, body in (("submit/1", b"{"), ("submit/2", b"{}"), ("n\0ul/1", b"{}"), (NO_UTF8, b"{}"), ("", b"")):
             await reports.publish(aio_pika.Message(body, type=kind, headers={"x": "\0"}), "submissions")
         await reports.publish(aio_pika.Message(b" " * 1_100_000, type="submit/1"), "submissions")
-        await dispatches.publish(aio_pika.Message(b"{}", type="orders/1", headers={"signature": "00"}), "job")
+        await dispatches.publish(aio_pika.Message(b"{}", type="dispatches/1", headers={"signature": "00"}), "job")
     fleet.wait_until("scheduler", lambda: len(json.loads(types(fleet, "admin", "dead-letters", "list", "--json"))) >= 7)
     listed = types(fleet, "admin", "dead-letters", "list")
     for reason in ("malformed", "this service supports submit/1", "n�ul/1", "???", "(none)", "at most", "signed"):

@@ -81,7 +81,7 @@ async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm() -> 
     names: dict[str, Any] = {}
     exec(program, names)
     one = {"run": new_run_id(datetime.now(UTC), 3, Random(1)), "n": 0, "attempt": 1}
-    granted = json.dumps({"boot": names["ME"]["boot"], "grants": [one | {"token": "t"}]})
+    granted = json.dumps({"instance_id": names["ME"]["instance_id"], "grants": [one | {"token": "t"}]})
     channel = AsyncMock()
     worker = names["Worker"](channel, None)
 

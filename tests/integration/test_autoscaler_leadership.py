@@ -91,7 +91,7 @@ class AutoscalerTestbed:
     async def wait_for_status(self, true: Callable[[AutoscalerStatus], bool]) -> AutoscalerStatus:
         """Wait until an autoscaler publishes a status that satisfies the condition, and return it."""
         subscription = await self.broker.subscribe(
-            [get_control_queue(f"test-{new_token(self.rng)}", "elastic")], prefetch=100
+            [get_control_queue(f"test-{new_token(self.rng)}", "autoscaler")], prefetch=100
         )
         try:
             async with asyncio.timeout(20):
@@ -188,7 +188,7 @@ async def test_driver_error_raises_alert_that_resolves_on_recovery(
     assert (text.error, text.running, text.desired) == ("the pond is frozen", 0, 3)
     alert = await next_alert()
     assert (alert.alert_kind, alert.subject, alert.text, alert.resolved) == (
-        "workers-trouble", "jobs on here", "the pond is frozen", False,
+        "worker-pool-error", "jobs on here", "the pond is frozen", False,
     )  # fmt: skip
     driver.fails = ""
     assert (await next_alert()).resolved

@@ -687,7 +687,7 @@ async def test_disk_that_fills_during_submission_causes_no_error(slurm, job, sma
 @pytest.mark.parametrize("files", [{}, {"own": "text"}])
 @pytest.mark.parametrize("by_slurm", [True, False])
 async def test_job_is_postponed_while_disk_is_full(slurm, small_disk, by_slurm, files) -> None:
-    plain = LocalTarget(small_disk / "attempts", lease_dir=FailoverLeaseDirectory(small_disk / "keepers/hpc"))
+    plain = LocalTarget(small_disk / "attempts", lease_dir=FailoverLeaseDirectory(small_disk / "failover/hpc"))
     target = make_batch_target(small_disk, slurm.env) if by_slurm else plain
     work = Job(argv=["true"], directory=small_disk / "run", env=ENV, files=files)
     fill(small_disk)

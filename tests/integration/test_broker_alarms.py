@@ -60,7 +60,7 @@ async def alarm(node: RabbitMQNode, what: tuple[str, str, str] = MEMORY) -> Asyn
 
 
 def order(text: str) -> Message:
-    return Message(DISPATCH_EXCHANGE, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
 async def take_until(subscription: Subscription, *wanted: str) -> list[str]:
@@ -83,7 +83,7 @@ async def test_alarm_blocks_publishers_with_reason_while_consumers_continue(
     await broker.publish(order("before"))
     await broker.publish(order("waits in its queue"))
     async with alarm(rabbitmq, what):
-        with pytest.raises(BrokerBlockedError, match=rf"orders/1.*is blocked: {name} \(low on"):
+        with pytest.raises(BrokerBlockedError, match=rf"dispatches/1.*is blocked: {name} \(low on"):
             await broker.publish(order("on its way when the alarm began"))
         assert not await broker.is_ready()
         assert f"is blocked: {name}" in broker.get_error()
@@ -155,7 +155,7 @@ async def test_installation_survives_alarm_without_losing_runs(tmp_path: Path) -
                 during = [await client.submit(WORKFLOW, {"code": number % 2}) for number in range(10)]
                 health = await wait_until(client.get_health, lambda health: not health.broker)
                 assert health.store
-                assert "is blocked: memory alarm (low on memory)" in health.broker_trouble
+                assert "is blocked: memory alarm (low on memory)" in health.broker_error
                 assert (await during[0].status()).state != "succeeded"
                 await wait_until(lambda: "the broker is blocked" in fleet.read_log("scheduler"))
             ends = [(await run.wait(30)).state for run in during]

@@ -120,7 +120,7 @@ def rabbitmq_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rabbi
 
 
 def order(text: str) -> Message:
-    return Message(DISPATCH_EXCHANGE, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
 @pytest.mark.slow

@@ -37,7 +37,7 @@ AGAIN_S = 30.0
 
 
 def order(text: str) -> Message:
-    return Message(DISPATCH_EXCHANGE, "job", "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
 async def take_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> None:
@@ -166,7 +166,7 @@ async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
             await channel.declare_queue(JOBS.name, durable=True, arguments={"x-max-priority": 3})
         with pytest.raises(
-            BrokerUnavailableError, match=r"orders\.job exists with different arguments.*x-max-priority"
+            BrokerUnavailableError, match=r"dispatches\.job exists with different arguments.*x-max-priority"
         ):
             await broker.subscribe([JOBS], prefetch=10)
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:

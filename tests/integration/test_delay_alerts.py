@@ -39,9 +39,9 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
     rows = [
         TaskRow(
             **{
-                "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "lane": "job", "workflow": "w",
-                "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NEVER,
-                "fanout": 0, "state": TaskState.READY, "unmet": 0, "level": 5, "ready_at": NOW, **task,
+                "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "task_queue": "job", "workflow": "w",
+                "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NEVER,
+                "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW, **task,
             }
         )
         for n in range(number)
@@ -140,7 +140,7 @@ async def test_backlog_alert_repeats_periodically_and_resolves_at_half_threshold
 async def test_predicted_deadline_miss_is_reported_once_and_resolves_with_run(store: SqlStore) -> None:
     run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expected_duration_s":600}')
     watch = watching(store)
-    assert await poll_and_store(watch, store) == [("deadline-foreseen", run, False)]
+    assert await poll_and_store(watch, store) == [("deadline-at-risk", run, False)]
     assert await poll_and_store(watch, store, minutes=1) == []
     await set_run_state(store, run, "succeeded")
-    assert await poll_and_store(watch, store, minutes=2) == [("deadline-foreseen", run, True)]
+    assert await poll_and_store(watch, store, minutes=2) == [("deadline-at-risk", run, True)]

@@ -78,7 +78,7 @@ def test_reply_is_size_limited_and_signed(tmp_path: Path) -> None:
     ):
         with pytest.raises(ForgedMessageError):
             decode_signed(forged, verifier, InstallationAddresses)
-    dispatch = b'{"kind":"orders/1"}'
+    dispatch = b'{"kind":"dispatches/1"}'
     with pytest.raises(InvalidMessageError):
         decode_signed(signer.sign(dispatch).encode() + b"\n" + dispatch, verifier, InstallationAddresses)
     with pytest.raises(InvalidSettingsError, match="exceed the limit"):

@@ -170,7 +170,7 @@ async def _declare(url: str, *, park: bool = False) -> None:
     try:
         await link.declare([DEAD_LETTER_QUEUE])
         if park:
-            await link.publish(Message("warrener.parked", "", "x/1", b"{}", "m1"))
+            await link.publish(Message("warrener.dead-letters", "", "x/1", b"{}", "m1"))
     finally:
         await link.close()
 

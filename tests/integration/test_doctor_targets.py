@@ -84,7 +84,7 @@ async def test_active_worker_of_target_is_reported(
     by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
     assert "no worker hpc has used this target yet" in await seen(by_ssh)
     active_worker = FailoverCoordinator(
-        FailoverLeaseDirectory(tmp_path / "there/keepers/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
+        FailoverLeaseDirectory(tmp_path / "there/failover/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
     )
     async with active_worker.hold_active_role():
         await active_worker._renew()

@@ -43,7 +43,9 @@ async def full_picture(listener: Subscription) -> list[str]:
 
 async def call_the_roll(broker: Broker) -> None:
     """Publish a heartbeat request, retrying until a queue is bound to receive it."""
-    call = Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), "m1", durable=False)
+    call = Message(
+        CONTROL_EXCHANGE, "heartbeat-request", HeartbeatRequest.KIND, encode(HeartbeatRequest()), "m1", durable=False
+    )
     await retry_until_success(lambda: broker.publish(call), UnroutableError)
 
 

@@ -158,7 +158,7 @@ async def test_health_is_503_with_reason_while_live_is_200(tmp_path: Path) -> No
     async with start_health_endpoint(Settings(state=tmp_path, health=url), broker=fine, store=failing_check) as client:
         answer = await client.get("/health")
         assert answer.status_code == 503
-        assert answer.json()["parts"]["store"] == {"trouble": "the database is away", "needed": True}
+        assert answer.json()["dependencies"]["store"] == {"error": "the database is away", "required": True}
         assert (await client.get("/live")).status_code == 200
         assert (await client.head("/live")).content == b""
         assert (await client.get("/elsewhere")).status_code == 404

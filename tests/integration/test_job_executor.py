@@ -199,7 +199,7 @@ async def test_missing_secret_is_rejected_before_job_starts(worker):
 
 
 class TestCancelled:
-    @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
+    @pytest.mark.parametrize("reason", ["cancelled", "revoked"])
     async def test_stopped_job_leaves_no_processes(self, worker, reason):
         assignment = worker.make_assignment("setsid sleep 300 & sleep 300")
         directory = worker.site.attempts_dir / assignment.ref.file_name
@@ -226,9 +226,9 @@ class TestCancelled:
         assert worker.list_processes(assignment.ref) == []
 
     @pytest.mark.parametrize(("reason", "script", "reported"), [
-        ("not yours", 'echo 7 > "$WARRENER_OUTPUT"; echo done', 7),
+        ("revoked", 'echo 7 > "$WARRENER_OUTPUT"; echo done', 7),
         ("cancelled", "echo done", {"exit_code": 0}),
-        ("not yours", "echo done; exit 4", FailureCause.EXIT),
+        ("revoked", "echo done; exit 4", FailureCause.EXIT),
     ])  # fmt: skip
     async def test_result_is_reported_if_job_finished_before_cancel(
         self, worker, monkeypatch, reason, script, reported
@@ -267,7 +267,7 @@ class TestCancelled:
         assignment = worker.make_assignment('echo 7 > "$WARRENER_OUTPUT"')
         performing = asyncio.create_task(worker.executor.execute(assignment))
         await wait_until((worker.site.attempts_dir / assignment.ref.file_name / "end.json").exists)
-        assignment.stop_reason = "not yours"
+        assignment.stop_reason = "revoked"
         performing.cancel()
         awake.set()
         assert await performing == 7

@@ -58,7 +58,7 @@ def node(rabbitmq: RabbitMQNode) -> RabbitMQNode:
 
 
 def order(text: str, key: str = "job", exchange: str = DISPATCH_EXCHANGE) -> Message:
-    return Message(exchange, key, "orders/1", text.encode(), f"m{next(_numbers)}")
+    return Message(exchange, key, "dispatches/1", text.encode(), f"m{next(_numbers)}")
 
 
 async def take_until(subscription: Subscription, *wanted: str, within_s: float = 30) -> dict[str, Delivery]:

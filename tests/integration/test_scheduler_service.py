@@ -292,7 +292,7 @@ async def test_large_run_is_planned_outside_scheduler_loop(
         await want("retry")
         await comes_to(RunState.RUNNING)
         counts = partial(world.store.read, lambda tx: tx.tasks.count_by_state(run))
-        await wait_until(counts, lambda found: found.keys() <= {"ready", "ordered"}, timeout_s=WITHIN_S)
+        await wait_until(counts, lambda found: found.keys() <= {"ready", "dispatched"}, timeout_s=WITHIN_S)
 
 
 @pytest.mark.parametrize("unavailable", ["store", "broker"])
@@ -451,7 +451,7 @@ async def test_scheduler_with_skewed_clock_uses_database_time(world: SchedulerTe
     assert run.finished_at is not None
     assert abs(run.finished_at - datetime.now(UTC)) < timedelta(minutes=5)
     reported = await world.store.read(lambda tx: tx.alerts.list_unprocessed(10))
-    assert [row.alert.kind for row in reported] == ["clock-trouble"]
+    assert [row.alert.kind for row in reported] == ["clock-skew"]
 
 
 async def wait_for_runs(world: SchedulerTestbed, runs: set[str]) -> None:

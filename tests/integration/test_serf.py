@@ -477,7 +477,7 @@ async def test_publisher_continues_across_agent_restart(tmp_path):
             await received("alive", free="3")
             body = encode(HeartbeatRequest())
             await broker.publish(
-                Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, body, "m1", mandatory=False)
+                Message(CONTROL_EXCHANGE, "heartbeat-request", HeartbeatRequest.KIND, body, "m1", mandatory=False)
             )
             await received("alive", free="3")
             await asyncio.to_thread(agent.kill)

@@ -81,7 +81,7 @@ async def test_directories_are_removed_when_scheduler_confirms_runs_finished(tmp
     broker = MemoryBroker()
     config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
     telling = asyncio.create_task(
-        serve_run_end_requests(broker, get_control_queue("s", "ends"), store, SystemClock(), config)
+        serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
     )
     await asyncio.sleep(0)  # Let the task subscribe.
     async with asyncio.timeout(60):
@@ -106,7 +106,7 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
     site.get_run_dir(run).mkdir(parents=True)
     monkeypatch.setattr("warrener.worker.host.site_cleaner._REPLY_TIMEOUT_S", 1.0)
     broker = MemoryBroker()
-    queries = await broker.subscribe([get_control_queue("stranger", "ends")], prefetch=1)
+    queries = await broker.subscribe([get_control_queue("stranger", "run-completions")], prefetch=1)
 
     async def lie(signer: DispatchSigner, token: str = "") -> None:
         [delivery] = await queries.receive(1)
@@ -151,7 +151,7 @@ async def test_worker_cleans_its_remote_job_host(tmp_path: Path) -> None:
     broker = MemoryBroker()
     config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
     telling = asyncio.create_task(
-        serve_run_end_requests(broker, get_control_queue("s", "ends"), store, SystemClock(), config)
+        serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
     )
     async with TargetFactory(make_ssh_settings(tmp_path)) as place:
         worker = housekeeper(SiteLayout("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)

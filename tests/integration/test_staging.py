@@ -205,12 +205,12 @@ async def test_read_only_root_rejects_deliveries(site: SiteLayout, directory: Pa
 async def test_protected_directories_are_inaccessible_even_inside_root(site: SiteLayout, directory: Path) -> None:
     keys = directory / "keys"
     keys.mkdir()
-    (keys / "orders.key").write_bytes(b"secret")
+    (keys / "dispatch.key").write_bytes(b"secret")
     (directory / "data").write_bytes(b"data")
     transfer = open_transfers(site, roots=(directory,), closed=(keys,))["file"]
     local = site.get_run_dir(RUN) / "x"
     await transfer.fetch("file:data", local, sha256=None)
-    for url in ("file:keys/orders.key", f"file:{keys}/orders.key"):
+    for url in ("file:keys/dispatch.key", f"file:{keys}/dispatch.key"):
         with pytest.raises(TaskFailedError, match="cannot read or write"):
             await transfer.fetch(url, local, sha256=None)
         with pytest.raises(TaskFailedError, match="cannot read or write"):

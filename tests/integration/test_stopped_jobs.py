@@ -53,7 +53,7 @@ def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
     performing.cancel()
 
 
-@pytest.mark.parametrize("reason", ["cancelled", "not yours"])
+@pytest.mark.parametrize("reason", ["cancelled", "revoked"])
 async def test_stop_keeps_result_of_job_that_finished_before_worker_restart(worker, reason):
     directory = await worker.start_and_abandon(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
     (worker.run_dir / "go").touch()

@@ -132,7 +132,7 @@ class Scenario:
         self.cluster.settle(*self._heartbeats())
         for name, maximum in generator.LIMITS.items():
             if name in self.log[0]:
-                await self._request("PUT", f"/limits/{name}", {"most": maximum})
+                await self._request("PUT", f"/limits/{name}", {"maximum": maximum})
         self.cluster.advance_time(1)  # The scheduler reads the limits once per second.
         if "schedule" in self.workflow:
             await self._request("POST", "/schedules", {"workflow": self._nest(self.workflow)})
@@ -291,7 +291,7 @@ class Scenario:
             is_map = "for_each" in tasks[name] or any(need.get("each") for need in get_needs(tasks[name]))
             items = [row for row in self.cluster.get_states(run.id) if row.startswith(f"{name}[")] if is_map else []
             body["tasks"] = [rng.choice(items) if items and rng.random() < 0.4 else name]
-            body["alone"] = rng.random() < 0.25
+            body["skip_downstream"] = rng.random() < 0.25
             body["fresh_items"] = is_map and body["tasks"] == [name] and rng.random() < 0.3
         await self._send_rerun(run, body)
 
@@ -309,7 +309,7 @@ class Scenario:
                 monitor.reruns = max(0, monitor.reruns - 1)
             return None
         # A pending request, such as one that is queued for admission, may still be refused or cancelled.
-        run.is_overridden |= bool(body.get("alone") or answer["pending"])
+        run.is_overridden |= bool(body.get("skip_downstream") or answer["pending"])
         for name in body.get("tasks", ()):
             self._forget_source(run, name)
         return answer

@@ -82,7 +82,7 @@ def test_earliest_valid_logical_time_is_stored(harness: SchedulerHarness, call_w
     ("field", "value"),
     [
         ("load", float("inf")), ("load", 1e300), ("load", -1.0), ("host", "h" * 900_000), ("host", "h" * 256),
-        ("seq", 2**70), ("apps", ["a"] * 65), ("lost", [{"lane": "job", "ago_s": 1e13}]), ("free", 2**40),
+        ("seq", 2**70), ("apps", ["a"] * 65), ("lost_queues", [{"task_queue": "job", "ago_s": 1e13}]), ("free", 2**40),
         ("member", "m" * 256), ("attempts", [{"run": "0" * 16, "n": 0, "attempt": 1, "token": "0" * 32}] * 5_001),
     ],
     ids=[str(number) for number in range(11)],
@@ -166,21 +166,33 @@ def test_dead_letters_are_bounded_and_raise_one_incident(
 
 
 def test_foreign_dead_letter_is_quoted_and_keeps_its_actual_exchange(harness: SchedulerHarness) -> None:
-    headers = {"reason": "upgrade it, then replay", "origin_exchange": "warrener.orders", "origin_routing_key": "job"}
+    headers = {
+        "reason": "upgrade it, then replay",
+        "origin_exchange": "warrener.dispatches",
+        "origin_routing_key": "job",
+    }
     delivery = harness.make_delivery(
-        b"{}", kind="orders/1", queue="parked", exchange="warrener.parked", headers=headers
+        b"{}", kind="dispatches/1", queue="dead-letters", exchange="warrener.dead-letters", headers=headers
     )
     harness.deliver(delivery)
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9))
-    assert dead_letters.exchange == "warrener.parked"
+    assert dead_letters.exchange == "warrener.dead-letters"
     assert dead_letters.reason == (
-        'rejected by another service: "upgrade it, then replay"; unverified origin: "warrener.orders job"'
+        'rejected by another service: "upgrade it, then replay"; unverified origin: "warrener.dispatches job"'
     )
 
 
 @pytest.mark.parametrize(
     "reply_to",
-    ["orders.job", "reports.3", "answers.job-a", "parked", "replies." + "x" * 247, "replies.a\n", "replies."],
+    [
+        "dispatches.job",
+        "reports.3",
+        "worker-replies.job-a",
+        "dead-letters",
+        "replies." + "x" * 247,
+        "replies.a\n",
+        "replies.",
+    ],
 )
 def test_reply_to_other_than_reply_queue_is_rejected(
     harness: SchedulerHarness, call_worker: FakeWorker, reply_to: str
@@ -250,7 +262,7 @@ def test_only_first_few_stale_reports_are_stored(harness: SchedulerHarness) -> N
 )  # fmt: skip
 def test_external_alert_may_suggest_only_plain_warrener_command(poll: str, stored: bool) -> None:
     text = {"kind": "alert/1", "alert_kind": "test", "subject": "s", "text": "t", "at": "2026-12-18T00:00:00Z"}
-    note = decode("alert/1", json.dumps({**text, "look": poll}).encode(), AlertMessage)
+    note = decode("alert/1", json.dumps({**text, "suggested_command": poll}).encode(), AlertMessage)
     assert note.to_alert().suggested_command == (poll if stored else "")
 
 

@@ -17,12 +17,12 @@ from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 
 DAMAGES = (
-    "policy = 'broken'", "policy = '[]'", """policy = '{"lease_s": "long"}'""", "section = '{'", "section = '[1]'",
-    "section = ''", "state = 'lost in thought'", "kind = 'nothing'", "priority = -3", "weight = -1", "weight = 0",
+    "policy = 'broken'", "policy = '[]'", """policy = '{"lease_s": "long"}'""", "spec = '{'", "spec = '[1]'",
+    "spec = ''", "state = 'lost in thought'", "kind = 'nothing'", "priority = -3", "slots = -1", "slots = 0",
     "attempt = -7", "tries = -1", "minus_path_s = 'x'", "ready_at = 'yesterday'", "deadline_at = -9000000000000000000",
     "due_at = 9223372036854775807", "name = CAST(x'ff41' AS TEXT)", "priority = 'high'", "attempt = 0.5",
-    "weight = 1.5", "lane = printf('%.300c', 'x')", "name = printf('%.300c', 'x')", "workflow = printf('%.300c', 'x')",
-    "boot = NULL", "worker = NULL",
+    "slots = 1.5", "task_queue = printf('%.300c', 'x')", "name = printf('%.300c', 'x')", "workflow = printf('%.300c', 'x')",
+    "instance_id = NULL", "worker = NULL",
 )  # fmt: skip
 
 
@@ -116,7 +116,7 @@ def test_deeply_nested_json_does_not_break_queries() -> None:
     assert parse_headers(endless) == {}
 
 
-@pytest.mark.parametrize("damage", ["weight = -1", "policy = '[]'"])
+@pytest.mark.parametrize("damage", ["slots = -1", "policy = '[]'"])
 def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) -> None:
     harness, worker = SchedulerHarness(), FakeWorker("job-a", TaskKind.JOB)
     harness.add_workers(worker)
@@ -137,6 +137,6 @@ def test_generating_tasks_in_run_with_corrupt_row_fails_with_reason(
 ) -> None:
     run = harness.submit({"a": job(generates_tasks=True), "b": job(needs=["a"])})
     grant = harness.grant(worker, harness.last_dispatch("a"))
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '[1]' WHERE n = 1"))
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '[1]' WHERE n = 1"))
     harness.deliver(worker.report(grant, output={"tasks": {"x": job()}}))
     assert "the database row of b is corrupt" in harness.get_task(run).message

@@ -54,7 +54,7 @@ def test_announcements_to_many_subscribers_are_spread_over_several_steps() -> No
 def test_batch_of_expensive_events_closes_before_exceeding_one_step() -> None:
     events_harness = with_source(filter=DAYS, batch={"max": 1_000})
     left_by_one_turn(events_harness, 1, 100)
-    assert events_harness.client.list_consumers("source")[0].counts.get("taken", 0) > 1
+    assert events_harness.client.list_consumers("source")[0].counts.get("accepted", 0) > 1
 
 
 def test_oversized_broker_event_is_stored_truncated() -> None:

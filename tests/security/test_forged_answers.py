@@ -86,12 +86,16 @@ def test_duplicate_name_notice_requires_signature_and_matching_instance() -> Non
         other = encode(DuplicateWorkerNotice(worker=owner.worker, instance_id="another", host="h2"))
         for forged, signature in ((body, "00" * 64), (other, owner.signer.sign(other))):
             await owner._publish(
-                CONTROL_EXCHANGE, "rollcall", DuplicateWorkerNotice.KIND, forged, {SIGNATURE_HEADER: signature}
+                CONTROL_EXCHANGE, "heartbeat-request", DuplicateWorkerNotice.KIND, forged, {SIGNATURE_HEADER: signature}
             )
         await asyncio.sleep(5)
         assert not instance.task.done()
         await owner._publish(
-            CONTROL_EXCHANGE, "rollcall", DuplicateWorkerNotice.KIND, body, {SIGNATURE_HEADER: owner.signer.sign(body)}
+            CONTROL_EXCHANGE,
+            "heartbeat-request",
+            DuplicateWorkerNotice.KIND,
+            body,
+            {SIGNATURE_HEADER: owner.signer.sign(body)},
         )
         with pytest.raises(InvalidSettingsError, match=r"another worker named .* is already running on h2"):
             await instance.task

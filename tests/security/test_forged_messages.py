@@ -70,7 +70,7 @@ def test_former_holder_of_attempt_is_sent_stop(harness: SchedulerHarness, victim
     grant = harness.grant(victim, harness.last_dispatch())
     harness.advance(seconds=36)
     harness.deliver(victim.heartbeat(grant))
-    assert [(stop.ref, stop.reason) for stop in victim.stops] == [(grant.ref, "not yours")]
+    assert [(stop.ref, stop.reason) for stop in victim.stops] == [(grant.ref, "revoked")]
 
 
 def test_restarted_worker_that_recovered_expired_attempt_is_sent_stop(
@@ -309,7 +309,7 @@ def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHar
 def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
     pools, picture = PoolRegistry(), DemandTracker(0.0)
     for number in range(1_100):
-        counts = {"minimum": 0, "maximum": 1, "wanted": 1, "running": 1}
+        counts = {"minimum": 0, "maximum": 1, "desired": 1, "running": 1}
         pools.record_report(
             AutoscalerStatus(autoscaler_id="a", host="h", pool="p", leader_lock=f"t{number}", is_leader=True, **counts),
             harness.now,

@@ -11,7 +11,7 @@ from warrener.fs.code_package import build_package, list_package_files
 from warrener_services.gateway.provenance.collector import SecretRedactor
 
 
-@pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/orders.key", "private/token"])
+@pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/dispatch.key", "private/token"])
 def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str) -> None:
     (tmp_path / secret).parent.mkdir(exist_ok=True)
     (tmp_path / secret).write_text("hunter2")

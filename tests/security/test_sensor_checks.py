@@ -24,7 +24,7 @@ async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) 
         at: SensorRequest(SensorCheck(type="file", location=at), "stage", None, None) for at in ("/small", "/large")
     }
     seen = SensorCheckResponse(
-        results=[SensorResult(state="there", output="x" * size) for size in (1, MAX_OUTPUT_BYTES)]
+        results=[SensorResult(state="present", output="x" * size) for size in (1, MAX_OUTPUT_BYTES)]
     )
     async with AsyncExitStack() as held, asyncio.timeout(20):
         broker = open_broker(amqp_url, name="looks")

@@ -17,7 +17,7 @@ def sensing(events_harness: EventsHarness, *paths: str, faults: int = 0) -> None
 def test_open_circuit_allows_check_of_sensor_without_failures() -> None:
     sensing(events_harness := EventsHarness(), "broken", faults=5)
     sensing(events_harness, "sound")
-    assert [one.location for one in events_harness.answer_sensor_checks("there")] == ["https://podaac/sound"]
+    assert [one.location for one in events_harness.answer_sensor_checks("present")] == ["https://podaac/sound"]
 
 
 def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
@@ -30,4 +30,4 @@ def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
 def test_manually_opened_circuit_blocks_all_sensors() -> None:
     (events_harness := EventsHarness()).client.open_circuit("host:podaac")
     sensing(events_harness, "sound")
-    assert not events_harness.answer_sensor_checks("there")
+    assert not events_harness.answer_sensor_checks("present")

@@ -31,14 +31,14 @@ MALFORMED_BODIES = (
     b'{"kind":',
     b'"x"',
     b"[" * 3000,
-    b'{"kind":"orders/9"}',
+    b'{"kind":"dispatches/9"}',
     b"1e999",
 )
 """Message bodies that no Warrener service would send."""
 _FORGED = "0" * 32
 _TOKEN_FIELDS = {ReportBatch.KIND: "reports", LogBatch.KIND: "logs"}
 """The message kinds whose parts each carry a token, and the field that lists those parts."""
-_OPTIONAL = ("withheld", "limit", "digest", "attributes", "folder", "isolates", "lost", "load")
+_OPTIONAL = ("withheld", "limit", "digest", "attributes", "site_dir_id", "supports_isolation", "lost_queues", "load")
 """The fields that a heartbeat may omit."""
 
 Json = dict[str, Any]
@@ -74,14 +74,19 @@ class BrokerAttacker:
         claims = json.loads(captured.body)
         forged = {"outcome": "succeeded", "output": {"v": -1}, "token": _FORGED}
         reports = [{name: claim[name] for name in ("run", "n", "attempt")} | forged for claim in claims["claims"]]
-        body = {"kind": ReportBatch.KIND, "worker": claims["worker"], "boot": claims["boot"], "reports": reports}
+        body = {
+            "kind": ReportBatch.KIND,
+            "worker": claims["worker"],
+            "instance_id": claims["instance_id"],
+            "reports": reports,
+        }
         return replace(captured, kind=ReportBatch.KIND, body=json.dumps(body).encode(), message_id=new_token(self._rng))
 
     def _make_malformed(self, captured: Message) -> Message:
         return replace(
             captured,
             body=self._rng.choice(MALFORMED_BODIES),
-            kind=self._rng.choice((captured.kind, "", "orders/9", "wake/1")),
+            kind=self._rng.choice((captured.kind, "", "dispatches/9", "wake/1")),
         )
 
     def _truncate(self, captured: Message) -> Message:
@@ -104,7 +109,7 @@ class BrokerAttacker:
                 part.update(forged, token=_FORGED)
             for run in body.get("runs", ()) if captured.kind == SubmitMessage.KIND else ():
                 run["key"] = f"{run['key']}-forged"
-            for dispatch in body.get("orders", ()) if captured.kind == DispatchBatch.KIND else ():
+            for dispatch in body.get("dispatches", ()) if captured.kind == DispatchBatch.KIND else ():
                 dispatch["attempt"] += 1
 
         return self._rewrite(captured, change)

@@ -18,8 +18,8 @@ from tests.simulation.trace import Trace
 
 _CORRUPT_VALUES: dict[str, tuple[Any, ...]] = {
     "policy": ("", "broken", "[]", '{"lease_s": "long"}'),
-    "section": ("", "{", "[1]"),
-    "weight": (0, -1),
+    "spec": ("", "{", "[1]"),
+    "slots": (0, -1),
     "priority": (-3, 99),
 }
 

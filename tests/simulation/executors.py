@@ -368,7 +368,7 @@ class SimJobExecutor:
                 raise TaskFailedError(FailureCause.EXIT, "it has saved its state", exit_code=CONTINUE_EXIT)
             case "timeout":
                 raise TaskFailedError(FailureCause.TIMEOUT, "it ran longer than its timeout")
-            case "lease" | "not yours":
+            case "lease" | "revoked":
                 raise TaskFailedError(FailureCause.LOST, "its lease ran out")
             case "error":
                 raise TaskFailedError(FailureCause.ERROR, "it could not be started")

@@ -28,9 +28,9 @@ from warrener_services.scheduler.lifecycle.successors import AWAITING_APPROVAL_M
 
 MANUAL_OUTPUT = {"v": 0}
 """The output that the operator supplies when skipping a task."""
-_EXTRA_QUERIES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
-_MAPS = "SELECT n, first, size, made, ended, failed, is_open FROM maps WHERE run = ?"
-_WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (made > 0 OR is_open)"
+_EXTRA_QUERIES = ("SELECT * FROM maps", "SELECT count(*) FROM audit_entries")
+_MAPS = "SELECT n, first, size, created, ended, failed, is_open FROM maps WHERE run = ?"
+_WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (created > 0 OR is_open)"
 """Selects the maps whose item file is still being read, could not be read, or was empty."""
 
 
@@ -111,7 +111,9 @@ class InvariantChecker:
             self._check_task(self._tasks.get(key), task, runs[task.run])
         self._semantics.check_commit(runs, tasks, corrupted)
         self._check_runs(runs, tasks)
-        self._check_limits([task for task in tasks.values() if task.state in IN_FLIGHT_STATES and "@" in task.lane])
+        self._check_limits(
+            [task for task in tasks.values() if task.state in IN_FLIGHT_STATES and "@" in task.task_queue]
+        )
         self._runs, self._tasks = runs, tasks
 
     def _detect_reopened_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
@@ -119,7 +121,7 @@ class InvariantChecker:
         closing = {
             task.run
             for task in self._tasks.values()
-            if task.is_finally and (task.state in FINAL_TASK_STATES or not task.unmet)
+            if task.is_finally and (task.state in FINAL_TASK_STATES or not task.unmet_needs)
         }
         for run in runs.values():
             is_tried_again = run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1
@@ -132,7 +134,7 @@ class InvariantChecker:
         for task in limited:
             if (task.run, task.n) in self._corruption.tasks:
                 continue  # The scheduler does not count a quarantined row.
-            for token in task.lane.split("@")[0].split(","):
+            for token in task.task_queue.split("@")[0].split(","):
                 name, _, weight = token.partition("!")[0].partition("*")
                 taken[name] += int(weight or 1)
         for name, number in taken.items():
@@ -213,10 +215,10 @@ class InvariantChecker:
 
     def _check_concurrency(self, runs: Iterable[RunSnapshot]) -> None:
         """Check that no more runs are active with one key than its `max` allows."""
-        active = [run for run in runs if run.most_runs and run.state in ("running", "cancelling")]
+        active = [run for run in runs if run.max_runs and run.state in ("running", "cancelling")]
         counts = Counter(run.concurrency for run in active if run.id not in self._corruption.runs)
         for run in active:
-            if run.most_runs and counts[run.concurrency] > run.most_runs:
+            if run.max_runs and counts[run.concurrency] > run.max_runs:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
@@ -225,7 +227,9 @@ class InvariantChecker:
         needs = self._disk.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
             self._overtaken[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
-            self._overtaken[run] -= {n for n, task in own.items() if task.state is TaskState.WAITING and task.unmet}
+            self._overtaken[run] -= {
+                n for n, task in own.items() if task.state is TaskState.WAITING and task.unmet_needs
+            }
         if own:
             self._needs[run] = needs
 
@@ -314,13 +318,13 @@ class InvariantChecker:
         """
         name, left = f"{task.run}/{task.n}", edges.count(None)
         join = json.loads(task.policy).get("join", "all_succeeded")
-        if task.state is TaskState.WAITING and task.unmet:
-            if task.unmet != left and not task.is_finally:  # A `finally` task also waits for all other tasks.
-                self._violate(f"the task {name} counts {task.unmet} needs unmet; {left} are")
+        if task.state is TaskState.WAITING and task.unmet_needs:
+            if task.unmet_needs != left and not task.is_finally:  # A `finally` task also waits for all other tasks.
+                self._violate(f"the task {name} counts {task.unmet_needs} needs unmet; {left} are")
             return
         if task.state is TaskState.FAILED and task.cause == "error" and not task.attempt:
             return  # The task's row was corrupted while it waited.
-        if task.state is TaskState.SKIPPED and task.cause == "asked":
+        if task.state is TaskState.SKIPPED and task.cause == "requested":
             return  # The operator or the task's map has skipped it.
         known = [edge for edge in edges if edge is not None]
         decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
@@ -378,7 +382,7 @@ class InvariantChecker:
         """Return the runs that wait, directly or transitively, for an unfinished run among `runs`."""
         behind: dict[str, list[str]] = defaultdict(list)
         for topic, run, wait in self._disk.connection.execute("SELECT topic, key, wait FROM interests"):
-            if topic == "loan" and self.get_run_state(run) not in FINAL_RUN_STATES:
+            if topic == "inheritance" and self.get_run_state(run) not in FINAL_RUN_STATES:
                 behind[run].append(wait.partition("/")[0])
         return find_downstream(runs, behind.__getitem__) - runs
 
@@ -387,11 +391,11 @@ class InvariantChecker:
         active = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
         keys = [run.concurrency for run in active]
         waiting = [run for run in self._runs.values() if run.state == "accepted"]
-        return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
+        return {run.id for run in waiting if run.max_runs and keys.count(run.concurrency) >= run.max_runs}
 
     def list_starved_runs(self, workers: Iterable[WorkerIdentity]) -> set[str]:
         """Return the runs with a ready task that fits on no worker, because corrupted tasks occupy too many slots."""
-        weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, weight FROM tasks")}
+        weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, slots FROM tasks")}
         held, max_free = Counter[str | None](), Counter[str]()
         for key in self._corruption.tasks & self._tasks.keys():
             if self._tasks[key].state in IN_FLIGHT_STATES:
@@ -407,12 +411,12 @@ class InvariantChecker:
 
     def count_leftovers(self) -> dict[str, int]:
         """Return the row count of each table that should be empty at the end but is not."""
-        tables = ("outbox", "intents", "parked")
+        tables = ("outbox", "run_commands", "dead_letters")
         return {table: count for table in tables if (count := self._query_scalar(f"SELECT count(*) FROM {table}"))}
 
     def find_shard_imbalance(self, schedulers: list[str]) -> dict[str | None, int]:
         """Return the number of shards per leader, or an empty dict if these schedulers share all shards evenly."""
-        rows = self._disk.connection.execute("SELECT owner, count(*) FROM shards GROUP BY owner").fetchall()
+        rows = self._disk.connection.execute("SELECT leader, count(*) FROM shards GROUP BY leader").fetchall()
         owned = dict.fromkeys(schedulers, 0) | dict(rows)
         even = owned.keys() == set(schedulers) and max(owned.values()) - min(owned.values()) <= 1
         return {} if even else owned

@@ -18,7 +18,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskS
 from warrener.messages.dispatches import Dispatch
 
 _AUDIT_QUERY = (
-    "SELECT rowid, run, what, reason, detail FROM interventions WHERE problem IS NULL AND rowid > ? ORDER BY rowid"
+    "SELECT rowid, run, action, reason, detail FROM audit_entries WHERE problem IS NULL AND rowid > ? ORDER BY rowid"
 )
 _ATTEMPTS = "SELECT cause, exit_code FROM attempts WHERE run = ? AND n = ? AND attempt < ?"
 

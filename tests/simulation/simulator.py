@@ -249,7 +249,7 @@ class Simulator:
         left: dict[str, Any] = dict(self.checks.count_leftovers())
         left |= self.broker_server.count_durable_messages()
         if self.broker_server.attacker.has_sent:
-            left.pop("parked", None)  # The attacker's messages remain as dead letters for an operator to inspect.
+            left.pop("dead_letters", None)  # The attacker's messages remain as dead letters for an operator to inspect.
         schedulers = [service.name for service in self.services if service.name.startswith("scheduler-")]
         if uneven := self.checks.find_shard_imbalance(schedulers):
             left["shards"] = uneven

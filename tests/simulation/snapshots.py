@@ -28,7 +28,7 @@ class RunSnapshot(NamedTuple):
     parent: str | None
     parent_n: int | None
     concurrency: str | None
-    most_runs: int | None
+    max_runs: int | None
     rerun_pending: bool | None
 
 
@@ -40,16 +40,16 @@ class TaskSnapshot:
     n: int
     state: TaskState
     attempt: int
-    unmet: int
+    unmet_needs: int
     worker: str | None
-    boot: str | None
+    instance_id: str | None
     output: str | None
     cause: str | None
     tries: int
     policy: str = field(compare=False)  # It may be repaired after the task has finished.
     started_at: int | None
     due_at: int | None
-    lane: str
+    task_queue: str
     excused: int | None = field(compare=False)  # Another task may handle the failure later.
     parent: int | None
     name: str
@@ -80,7 +80,7 @@ class TaskSnapshot:
     @property
     def case(self) -> str | None:
         """The case that was chosen, if this task is a switch."""
-        return json.loads(self.output) if self.lane == "switch" and self.output else None
+        return json.loads(self.output) if self.task_queue == "switch" and self.output else None
 
 
 RUNS_QUERY = f"SELECT {', '.join(RunSnapshot._fields)} FROM runs"

@@ -44,7 +44,7 @@ class SimDatabase:
     def set_limits(self) -> None:
         """Insert the limits, classes and shares that the simulated workflows use."""
         rows = [(name, maximum, "tester", "", 0) for name, maximum in LIMITS.items()]
-        self.connection.executemany("INSERT INTO limits (name, most, by, reason, at) VALUES (?, ?, ?, ?, ?)", rows)
+        self.connection.executemany("INSERT INTO limits (name, maximum, by, reason, at) VALUES (?, ?, ?, ?, ?)", rows)
         self.connection.execute("UPDATE limits SET starts = 1, per_s = 1, burst = 1 WHERE name = 'api'")
         self.connection.execute("INSERT INTO scheduling VALUES (1, ?, 'tester', 0)", [json.dumps(_SCHEDULING)])
         self.connection.commit()

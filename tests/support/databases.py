@@ -60,9 +60,9 @@ def make_run_row(key: str = "k", shard: int = 1, **more: Any) -> RunRow:
 
 def make_task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
     fields: dict[str, Any] = {
-        "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "lane": "job", "workflow": "w",
-        "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NEVER,
-        "fanout": 0, "state": TaskState.READY, "unmet": 0, "level": 5, "ready_at": NOW,
+        "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "task_queue": "job", "workflow": "w",
+        "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NEVER,
+        "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW,
     }  # fmt: skip
     return TaskRow(**{**fields, "queued_at": more.get("ready_at", NOW), **more})
 

@@ -365,7 +365,7 @@ class SchedulerHarness:
                     (message.routing_key, [dispatch.task_name for dispatch in body.dispatches], body.claim)
                 )
             case SchedulerReply():
-                worker = self.workers.get(message.routing_key.removeprefix("answers."))
+                worker = self.workers.get(message.routing_key.removeprefix("worker-replies."))
                 if worker is not None:
                     worker.receive(body)
             case HeartbeatRequest():
@@ -489,7 +489,7 @@ def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
     used: dict[str, int] = {}
     for row in rows:
         cached = state.in_flight[row.ref]
-        for field in ("state", "attempt", "tries", "worker", "boot", "due_at", "started_at"):
+        for field in ("state", "attempt", "tries", "worker", "instance_id", "due_at", "started_at"):
             assert getattr(cached, field) == getattr(row, field), (row.ref, field)
         reached = row.state is not TaskState.UNREACHABLE
         task_queues[row.task_queue] = task_queues.get(row.task_queue, 0) + row.slots * reached

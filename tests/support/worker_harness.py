@@ -228,8 +228,12 @@ class FakeScheduler:
         await self._publish(topology.DISPATCH_EXCHANGE, task_queue, DispatchBatch.KIND, body, signed)
 
     async def answer(self, instance_id: str | None = None, **parts: Any) -> None:
-        body = SchedulerReply(instance_id=instance_id or self.instance_id, **{"heard": self._last_seq, **parts})
-        await self._publish(topology.REPORTS_EXCHANGE, f"answers.{self.worker}", SchedulerReply.KIND, encode(body), {})
+        body = SchedulerReply(
+            instance_id=instance_id or self.instance_id, **{"last_heartbeat_seq": self._last_seq, **parts}
+        )
+        await self._publish(
+            topology.REPORTS_EXCHANGE, f"worker-replies.{self.worker}", SchedulerReply.KIND, encode(body), {}
+        )
 
     async def grant(self, claims: ClaimBatch, **more: Any) -> None:
         await self.answer(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
@@ -262,7 +266,7 @@ class FakeScheduler:
 
     async def request_heartbeats(self) -> None:
         await self._publish(
-            topology.CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), {}
+            topology.CONTROL_EXCHANGE, "heartbeat-request", HeartbeatRequest.KIND, encode(HeartbeatRequest()), {}
         )
 
     async def _publish(self, exchange: str, key: str, kind: str, body: bytes, headers: dict[str, str]) -> None:

@@ -103,7 +103,7 @@ def is_bounded(part: Checks) -> bool:
 
 def test_schema_walk_finds_nested_fields() -> None:
     found = everything()
-    assert {"heartbeat/1.attempts.token", "SubmitRequest.runs.priority", "demand/1.lanes.sites"} <= {
+    assert {"heartbeat/1.attempts.token", "SubmitRequest.runs.priority", "demand/1.task_queues.sites"} <= {
         one for one, _ in found
     }
     assert {part["type"] for _, part in found} >= {"str", "int", "float", "list", "dict", "any"}

@@ -255,7 +255,7 @@ class PoolView(ResponseModel):
     maximum: Int64
     desired: Int64
     running: Int64
-    leaving: Int64 = 0
+    draining: Int64 = 0
     reason: LongString = ""
     action: LongString = ""
     action_at: UtcDatetime | None = None
@@ -273,9 +273,7 @@ class GatewayHealthView(ResponseModel):
 
     store: bool
     broker: bool
-    broker_error: LongString = Field(
-        default="", description="The broker's current problem, such as a resource alarm."
-    )
+    broker_error: LongString = Field(default="", description="The broker's current problem, such as a resource alarm.")
     version: LongString = ""
 
 

@@ -52,7 +52,7 @@ class AlertView(ResponseModel):
     processed: bool = True
     repeats: Int64 = 0
     resolved_at: UtcDatetime | None = None
-    resolved_text: LongString = ""
+    resolution: LongString = ""
     acked_at: UtcDatetime | None = None
     acked_by: LongString = ""
     note: LongString = ""
@@ -111,5 +111,7 @@ class MailboxView(ResponseModel):
 
     owner: LongString
     address: LongString | None = Field(default=None, description="The confirmed address, which receives the emails.")
-    pending_address: LongString | None = Field(default=None, description="A new address that has not been confirmed yet.")
+    pending_address: LongString | None = Field(
+        default=None, description="A new address that has not been confirmed yet."
+    )
     outcome: LongString = Field(default="", description="The delivery status of the confirmation email.")

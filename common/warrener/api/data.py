@@ -159,11 +159,11 @@ class CallbackRequest(RequestModel):
 class CallbackResponse(ResponseModel):
     """The outcome of a callback.
 
-    `fate` is `taken` if the callback was accepted, `double` if it was ignored as a duplicate, and `late` if it arrived
+    `result` is `accepted` if the callback was accepted, `duplicate` if it was ignored as a duplicate, and `late` if it arrived
     too late and was only recorded.
     """
 
-    result: Literal["taken", "double", "late"]
+    result: Literal["accepted", "duplicate", "late"]
 
 
 class ApplySourcesRequest(ActorRequest):
@@ -181,7 +181,7 @@ class ApplySourcesResponse(ResponseModel):
 
 
 class ConsumerView(ResponseModel):
-    """A trigger or an event source. `behind` and the `held` and `dead` counts are capped at 100,000."""
+    """A trigger or an event source. `lag` and the `held` and `dead` counts are capped at 100,000."""
 
     name: ShortString
     project: ShortString
@@ -221,12 +221,12 @@ class AffectedCountResponse(ResponseModel):
 class CacheStatsView(ResponseModel):
     """The statistics of a result cache.
 
-    `asked` is the sum of `returned`, `waited` and `executed`. The other counters refer to the tasks that compute
+    `lookups` is the sum of `hits`, `waited` and `executed`. The other counters refer to the tasks that compute
     results, and to their attempts.
     """
 
     lookups: Int64
-    returned: Int64
+    hits: Int64
     waited: Int64
     executed: Int64
     failed: Int64
@@ -277,7 +277,7 @@ class CircuitView(ResponseModel):
     reason: MessageText
     faults: Int64
     opened_at: UtcDatetime | None = None
-    try_at: UtcDatetime | None = None
+    next_try_at: UtcDatetime | None = None
 
 
 def _validate_state(name: str) -> str:
@@ -310,7 +310,7 @@ class SubscriptionRequest(RequestModel):
 
 
 class SubscriptionView(ResponseModel):
-    """An event subscription. Its events have been pushed up to `offset`, and `trouble` explains any delay."""
+    """An event subscription. Its events have been pushed up to `offset`, and `error` explains any delay."""
 
     name: ShortString
     rule: dict[str, Json]

@@ -43,7 +43,9 @@ class RerunRequest(RunCommandRequest):
         max_length=1_000,
         description="The tasks to rerun, together with their downstream tasks. The default is all failed tasks.",
     )
-    skip_downstream: bool = Field(default=False, description="Rerun only the named tasks, without their downstream tasks.")
+    skip_downstream: bool = Field(
+        default=False, description="Rerun only the named tasks, without their downstream tasks."
+    )
     cancel: bool = Field(
         default=False, description="Cancel the current attempts of these tasks instead of rejecting the request."
     )
@@ -94,7 +96,7 @@ class ApprovalRequest(RunCommandRequest):
 class AuditEntryView(ResponseModel):
     """The record of a command on a run.
 
-    `who` holds the authenticated caller and the name that the caller gave, such as `token (claims to be 'ada')`.
+    `actor` holds the authenticated caller and the name that the caller gave, such as `token (claims to be 'ada')`.
     """
 
     action: LongString

@@ -120,7 +120,7 @@ class ScheduleView(ResponseModel):
         default=None, description="The oldest logical time that is held back by `max_waiting`."
     )
     paused_at: UtcDatetime | None = None
-    paused_for: LongString = ""
+    pause_reason: LongString = ""
 
 
 class DeployResponse(ScheduleView):

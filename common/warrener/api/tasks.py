@@ -81,7 +81,7 @@ class TaskGroupView(ResponseModel):
 
 
 class TaskGroupPage(ResponseModel):
-    """The first task groups of a run. `left_out` is the number of further groups."""
+    """The first task groups of a run. `omitted` is the number of further groups."""
 
     groups: list[TaskGroupView] = Field(max_length=MAX_RESPONSE_ITEMS)
     omitted: Int64 = 0
@@ -91,7 +91,7 @@ class AttemptView(ResponseModel):
     """An attempt that ended without finishing its task."""
 
     attempt: Int64
-    ended: LongString
+    transition: LongString
     worker: LongString | None = None
     dispatched_at: UtcDatetime | None = None
     started_at: UtcDatetime | None = None
@@ -99,7 +99,7 @@ class AttemptView(ResponseModel):
     cause: LongString | None = None
     message: LongString | None = None
     exit_code: Int64 | None = None
-    used: ResourceUsage | None = Field(default=None, description="The resources that the attempt used and requested.")
+    usage: ResourceUsage | None = Field(default=None, description="The resources that the attempt used and requested.")
     progress: ProgressSnapshot | None = Field(default=None, description="The last progress that the attempt reported.")
 
 
@@ -125,7 +125,7 @@ class TaskDetailView(TaskView):
     spec: Json = Field(
         default=None, description="The spec that was sent to the attempt. Set only if the request specifies `attempt`."
     )
-    used: ResourceUsage | None = Field(
+    usage: ResourceUsage | None = Field(
         default=None, description="The resources that the latest attempt used and requested, once it has ended."
     )
     attempts: list[AttemptView] = Field(

@@ -2,16 +2,16 @@
 
 exchange          type    routing key                              queue
 warrener.in       direct  <source>                                 ingest.<source>
-warrener.orders   direct  <kind>, call.<app>, worker.<worker>      orders.<routing key>
+warrener.dispatches   direct  <kind>, call.<app>, worker.<worker>      dispatches.<routing key>
 warrener.reports  direct  <shard>                                  reports.<shard>
-                          submissions, answers.<worker>, alerts    <routing key>
+                          submissions, worker-replies.<worker>, alerts    <routing key>
 warrener.events   topic   runs, tasks                              any queue that a subscriber binds
                           watch.<project>.<subscription>           <routing key>
-warrener.control  topic   heartbeat, rollcall, wake, demand,       the control queue of each scheduler, worker,
+warrener.control  topic   heartbeat, heartbeat-request, wake, demand,       the control queue of each scheduler, worker,
                           member, elastic, whole, whole.<token>,   gossip service, gateway and autoscaler
                           ends, ends.<token>,
                           look.<worker>.<token>
-warrener.parked   fanout                                           parked (dead letters)
+warrener.dead-letters   fanout                                           dead-letters
 (default)         direct  control.<worker>.<instance ID>           <routing key> (for sensor checks)
 """
 
@@ -23,11 +23,11 @@ from warrener.broker.base import QueueDeclaration
 from warrener.core import task_queues
 
 INGEST_EXCHANGE = "warrener.in"
-DISPATCH_EXCHANGE = "warrener.orders"
+DISPATCH_EXCHANGE = "warrener.dispatches"
 REPORTS_EXCHANGE = "warrener.reports"
 EVENTS_EXCHANGE = "warrener.events"
 CONTROL_EXCHANGE = "warrener.control"
-DEAD_LETTER_EXCHANGE = "warrener.parked"
+DEAD_LETTER_EXCHANGE = "warrener.dead-letters"
 
 EXCHANGES: dict[str, str] = {
     INGEST_EXCHANGE: "direct",
@@ -47,7 +47,7 @@ SUBMISSIONS_QUEUE = QueueDeclaration(
     rejects_when_full=True,
 )
 """The submissions queue is bounded, so that a flood is rejected before it exhausts the broker's memory and disk."""
-DEAD_LETTER_QUEUE = QueueDeclaration("parked", [(DEAD_LETTER_EXCHANGE, "")])
+DEAD_LETTER_QUEUE = QueueDeclaration("dead-letters", [(DEAD_LETTER_EXCHANGE, "")])
 ALERTS_QUEUE = QueueDeclaration("alerts", [(REPORTS_EXCHANGE, "alerts")], max_length=10_000, max_bytes=64 * 1024 * 1024)
 """The alerts queue is bounded, so that no process can fill the broker. When it is full, the oldest alerts are dropped.
 """
@@ -70,7 +70,7 @@ _WORKER_QUEUE_TTL = timedelta(hours=24)
 def get_dispatch_queue(task_queue: str) -> QueueDeclaration:
     """Return the broker queue for a task queue, such as `env`, `stage`, `job`, `call.<app>` or `worker.<worker>`."""
     expires = _WORKER_QUEUE_TTL if task_queues.is_worker_queue(task_queue) else None
-    return QueueDeclaration(f"orders.{task_queue}", [(DISPATCH_EXCHANGE, task_queue)], expires=expires)
+    return QueueDeclaration(f"dispatches.{task_queue}", [(DISPATCH_EXCHANGE, task_queue)], expires=expires)
 
 
 def get_report_queue(shard: int) -> QueueDeclaration:
@@ -80,7 +80,9 @@ def get_report_queue(shard: int) -> QueueDeclaration:
 
 def get_reply_queue(worker: str) -> QueueDeclaration:
     """Return the queue from which a worker receives replies from shard leaders."""
-    return QueueDeclaration(f"answers.{worker}", [(REPORTS_EXCHANGE, f"answers.{worker}")], expires=_REPLY_QUEUE_TTL)
+    return QueueDeclaration(
+        f"worker-replies.{worker}", [(REPORTS_EXCHANGE, f"worker-replies.{worker}")], expires=_REPLY_QUEUE_TTL
+    )
 
 
 def get_control_queue(consumer: str, *topics: str) -> QueueDeclaration:
@@ -90,7 +92,7 @@ def get_control_queue(consumer: str, *topics: str) -> QueueDeclaration:
 
 def get_worker_control_queue(worker: str, instance_id: str) -> QueueDeclaration:
     """Return the control queue of one worker instance."""
-    return get_control_queue(f"{worker}.{instance_id}", "rollcall", "whole")
+    return get_control_queue(f"{worker}.{instance_id}", "heartbeat-request", "full-log")
 
 
 def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:

@@ -321,7 +321,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         """
         extra: dict[str, Json] = {
             "tasks": list(tasks),
-            "alone": skip_downstream,
+            "skip_downstream": skip_downstream,
             "cancel": cancel,
             "fresh_items": fresh_items,
         }

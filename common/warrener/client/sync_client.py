@@ -412,7 +412,7 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         """
         extra: dict[str, Json] = {
             "tasks": list(tasks),
-            "alone": skip_downstream,
+            "skip_downstream": skip_downstream,
             "cancel": cancel,
             "fresh_items": fresh_items,
         }

@@ -17,7 +17,7 @@ class TaskState(StrEnum):
 
     WAITING = "waiting"  # The task waits for its dependencies or for its retry delay.
     READY = "ready"  # The task waits for its turn and for a free slot.
-    DISPATCHED = "ordered"  # A dispatch was sent, but no worker has claimed the attempt yet.
+    DISPATCHED = "dispatched"  # A dispatch was sent, but no worker has claimed the attempt yet.
     RUNNING = "running"  # A worker holds a lease on the attempt.
     UNREACHABLE = "unreachable"  # The worker is presumed dead, but its lease has not expired.
     CANCELLING = "cancelling"  # Cancellation was requested, but the worker has not confirmed it.
@@ -34,18 +34,18 @@ class Transition(StrEnum):
     """An event that changes the state of a task."""
 
     NEEDS_MET = "needs_met"  # The dependencies ended in the required states, and the start time has come.
-    DISPATCH = "order"  # The scheduler sends a dispatch, which starts a new attempt.
+    DISPATCH = "dispatch"  # The scheduler sends a dispatch, which starts a new attempt.
     GRANT = "grant"  # The shard leader grants the attempt to one worker.
-    LOSE_CONTACT = "lose"  # The worker stopped sending heartbeats, or gossip reports that it failed.
-    REGAIN_CONTACT = "find"  # The worker responded again before the lease expired.
-    REQUEUE = "place_anew"  # No worker claimed the attempt in time, or its lease expired.
+    LOSE_CONTACT = "lose_contact"  # The worker stopped sending heartbeats, or gossip reports that it failed.
+    REGAIN_CONTACT = "regain_contact"  # The worker responded again before the lease expired.
+    REQUEUE = "requeue"  # No worker claimed the attempt in time, or its lease expired.
     RETRY = "retry"  # The attempt failed, and the task has retries left.
     REPEAT = "repeat"  # Another attempt follows after a delay, without using up a retry.
     SUCCEED = "succeed"
     HOLD = "hold"  # The run is paused, or the task is restarted.
     DEFER = "defer"  # The task starts to wait for other work.
     UNDEFER = "undefer"  # The event that the deferred task was waiting for has occurred.
-    RESOLVE = "decide"  # A task that needs no worker has completed.
+    RESOLVE = "resolve"  # A task that needs no worker has completed.
     FAIL = "fail"
     CANCEL = "cancel"  # A user requested cancellation.
     CONFIRM_CANCEL = "confirm_cancel"  # The worker stopped the attempt, or can no longer hold it.
@@ -65,7 +65,7 @@ class SkipReason(StrEnum):
     WHEN = "when"  # Its `when` condition is false.
     CASE = "case"  # Its switch selected another case.
     NEED = "need"  # A dependency ended in a state other than the required one.
-    REQUESTED = "asked"  # A user skipped it.
+    REQUESTED = "requested"  # A user skipped it.
 
 
 S, M = TaskState, Transition

@@ -178,7 +178,7 @@ def _read_last_restore_number(path: Path) -> int:
 
 
 def _query_last_restore_number(connection: sqlite3.Connection) -> int:
-    (number,) = connection.execute("SELECT COALESCE(MAX(number), 0) FROM incarnations").fetchone()
+    (number,) = connection.execute("SELECT COALESCE(MAX(number), 0) FROM restore_points").fetchone()
     return int(number)
 
 
@@ -263,7 +263,7 @@ def _get_server_version(connection: Connection) -> str:
 
 def _get_postgresql_restore_number(connection: Connection) -> int:
     """Return the database's last incarnation number, or 0 if it has none or has no tables."""
-    if connection.scalar(text("SELECT to_regclass('incarnations')")) is None:
+    if connection.scalar(text("SELECT to_regclass('restore_points')")) is None:
         return 0
     return connection.scalar(select(func.max(restore_points.c.number))) or 0
 
@@ -286,4 +286,4 @@ def _choose_restore_number(last_number: int, now: datetime) -> int:
 def _build_restore_point_insert(number: int, now: datetime) -> str:
     values = f"{number}, COALESCE(MAX(id), ''), {to_microseconds(now)}"
     # only numbers are interpolated
-    return f"INSERT INTO incarnations (number, last_run, at) SELECT {values} FROM runs"  # noqa: S608
+    return f"INSERT INTO restore_points (number, last_run, at) SELECT {values} FROM runs"  # noqa: S608

@@ -105,12 +105,12 @@ _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 
 _RUN_COLUMNS = tuple(field.name for field in fields(RunRow) if field.init)
 _TASK_COLUMNS = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
-_RUN_RULE_COLUMNS = ("closing", "on_failure", "outcome", "blocked", "cancelled_by_operator", "stale_outputs")
+_RUN_RULE_COLUMNS = ("final_task_count", "on_failure", "outcome", "blocked", "cancelled_by_operator", "stale_outputs")
 _SUBMISSION_COLUMNS = ("task_class", "retry_class", "when_full", "notify")
-_CONCURRENCY_COLUMNS = ("concurrency", "most_runs", "origin", "origin_max", "origin_workflow")
-_TIMER_COLUMNS = ("counts_from", "not_before", "expires_at")
+_CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin", "origin_max", "origin_workflow")
+_TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
 _ADMISSION_COLUMNS = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")
-_SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
+_SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
 _BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "refused", "finished_at")
 _RUN_CHANGES = (
     "state",
@@ -127,24 +127,24 @@ _RUN_CHANGES = (
     *_CONCURRENCY_COLUMNS,
 )
 _TASK_CHANGES = (
-    "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
-    "finished_at", "cause", "message", "exit_code", "output", "joined", "excused", "queued_at", "first_attempt",
+    "state", "unmet_needs", "level", "ready_at", "due_at", "attempt", "tries", "worker", "instance_id", "dispatched_at", "started_at",
+    "finished_at", "cause", "message", "exit_code", "output", "join_verdicts", "excused", "queued_at", "first_attempt",
     "requeues",
 )  # fmt: skip
 
 
-_WORKER_COLUMNS = ("worker", "boot")
+_WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
-_BRANCH_COLUMNS = ("joined", "excused", "first_attempt")
-_MAP_CHANGES = ("size", "made", "ended", "failed", "is_open")
+_BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
+_MAP_CHANGES = ("size", "created", "ended", "failed", "is_open")
 _SPEC_COLUMNS = (
-    "section", "templated", "kind", "policy", "priority", "weight", "deadline_at", "fanout", "minus_path_s",
+    "spec", "templated", "kind", "policy", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip
 """Columns that are written only when a task's spec or its whole definition has changed."""
 _REVISION_COLUMNS = ("digest", "params", "priority", "groups")
 """Columns that are written only when a run has been revised."""
-_COALESCED_COLUMNS = frozenset({"lane", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
+_COALESCED_COLUMNS = frozenset({"task_queue", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
 
 
 @dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
@@ -207,13 +207,13 @@ def _build_outbox_values(entry: tuple[int, Message]) -> tuple[Any, ...]:
 
 
 _get_task_change_values = attrgetter(
-    "row.run", "row.n", "was", "was_attempt", *(f"row.{name}" for name in _TASK_CHANGES)
+    "row.run", "row.n", "old_state", "old_attempt", *(f"row.{name}" for name in _TASK_CHANGES)
 )
 
 
 def _build_task_getter(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
-    """Return a getter for these columns of a task. The `lane` column stores the full name of the ready queue."""
-    return attrgetter(*("ready_queue" if name == "lane" else name for name in columns))
+    """Return a getter for these columns of a task. The `task_queue` column stores the full name of the ready queue."""
+    return attrgetter(*("ready_queue" if name == "task_queue" else name for name in columns))
 
 
 _get_spec_values = attrgetter(*_SPEC_COLUMNS)
@@ -246,7 +246,7 @@ def _build_dead_letter_values(row: DeadLetterRow) -> tuple[Any, ...]:
 
 
 _ALERT_FIELDS = tuple(field.name for field in fields(Alert))
-_ALERT_COLUMNS = ("episode", *_ALERT_FIELDS, "at")
+_ALERT_COLUMNS = ("incident", *_ALERT_FIELDS, "at")
 _get_alert_values = attrgetter("incident", *_ALERT_FIELDS)
 
 
@@ -296,10 +296,18 @@ _EDITS = (
         "tasks",
         "update",
         tasks,
-        ("run", "n", "state", "attempt", *_TASK_CHANGES, "lane", *_SPEC_COLUMNS),
+        ("run", "n", "state", "attempt", *_TASK_CHANGES, "task_queue", *_SPEC_COLUMNS),
         _build_task_update,
         guards=4,
-        sparse=(("lane",), ("worker",), ("boot",), _RESULT_COLUMNS, _FAILURE_COLUMNS, _BRANCH_COLUMNS, _SPEC_COLUMNS),
+        sparse=(
+            ("task_queue",),
+            ("worker",),
+            ("instance_id",),
+            _RESULT_COLUMNS,
+            _FAILURE_COLUMNS,
+            _BRANCH_COLUMNS,
+            _SPEC_COLUMNS,
+        ),
     ),
     _TableEdit(
         "runs",
@@ -338,7 +346,7 @@ _EDITS = (
     _build_insert_edit("dead_letters", dead_letters, _build_dead_letter_values, ignore_conflicts=True),
     _TableEdit("alerts", "insert", alerts, _ALERT_COLUMNS, _build_alert_values),
     _build_insert_edit("worker_crashes", worker_crashes, ignore_conflicts=True),
-    _TableEdit("revived_workers", "delete", worker_crashes, ("boot",), lambda one: (one,)),
+    _TableEdit("revived_workers", "delete", worker_crashes, ("instance_id",), lambda one: (one,)),
     _TableEdit("cleared_crash_counts", "delete", worker_crashes, ("run",), lambda one: (one,)),
     _build_insert_edit("quarantines", quarantines, upsert=True),
     _TableEdit("cleared_quarantines", "delete", quarantines, ("host",), lambda one: (one,)),
@@ -514,9 +522,9 @@ _STATEMENT_BUILDERS: dict[str, Callable[[_TableEdit, Sequence[str], str], str]] 
 
 # SQLite
 
-_CURRENT_CHANGE = "(SELECT changes FROM deployment)"
+_CURRENT_CHANGE = "(SELECT changes FROM installation)"
 _INCREMENT_CHANGE = (
-    "UPDATE deployment SET changes = coalesce(changes, 0) + 1 WHERE ? = (SELECT count(*) FROM json_each(?) AS ours"
+    "UPDATE installation SET changes = coalesce(changes, 0) + 1 WHERE ? = (SELECT count(*) FROM json_each(?) AS ours"
     " CROSS JOIN shards ON shard = CAST(ours.key AS INTEGER) AND epoch = ours.value)"
 )
 

@@ -167,7 +167,7 @@ def _ensure_installation(connection: Connection, shard_count: int) -> Installati
         connection.execute(insert(installation), {"id": 1, "shards": shard_count})
         connection.execute(
             insert(shards),
-            [{"shard": shard, "owner": None, "epoch": 0, "beat": 0} for shard in range(shard_count)],
+            [{"shard": shard, "leader": None, "epoch": 0, "heartbeat": 0} for shard in range(shard_count)],
         )
     restored = connection.execute(select(restore_points).order_by(restore_points.c.number))
     return Installation(shard_count if found is None else found, tuple(RestorePoint(*row) for row in restored))

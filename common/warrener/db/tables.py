@@ -111,7 +111,7 @@ class DeadlineTimestamp(Timestamp):
 metadata = MetaData()
 
 IS_READY = text("state = 'ready'")
-IS_IN_FLIGHT = text("state IN ('ordered', 'running', 'unreachable', 'cancelling')")
+IS_IN_FLIGHT = text("state IN ('dispatched', 'running', 'unreachable', 'cancelling')")
 HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL")  # The number is `NEVER`.
 """The conditions of partial indexes.
 
@@ -125,7 +125,7 @@ HOLDS_ORIGIN_SLOT = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_
 INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)")
 IS_PENDING = text("deferred IS NOT TRUE")
-IS_GRANT = text("what = 'admit'")
+IS_GRANT = text("action = 'admit'")
 IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
 
@@ -149,7 +149,7 @@ def _build_partial_index(name: str, where: TextClause, *columns: str | TextClaus
 Serial = BigInteger().with_variant(Integer, "sqlite")
 
 installation = Table(
-    "deployment",
+    "installation",
     metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("shards", SmallInteger, nullable=False),
@@ -157,7 +157,7 @@ installation = Table(
 )
 
 restore_points = Table(
-    "incarnations",
+    "restore_points",
     metadata,
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("last_run", Text, nullable=False),  # The highest run ID in the backup.
@@ -168,9 +168,9 @@ shards = Table(
     "shards",
     metadata,
     Column("shard", SmallInteger, primary_key=True, autoincrement=False),
-    Column("owner", Text),  # The name of the leading scheduler, or NULL if there is none.
+    Column("leader", Text),  # The name of the leading scheduler, or NULL if there is none.
     Column("epoch", BigInteger, nullable=False),
-    Column("beat", BigInteger, nullable=False),  # Increases while the leader is alive.
+    Column("heartbeat", BigInteger, nullable=False),  # Increases while the leader is alive.
     Column("at", Timestamp),  # The time on the leader's clock at its last renewal.
 )
 
@@ -178,8 +178,8 @@ schedulers = Table(
     "schedulers",
     metadata,
     Column("name", Text, primary_key=True),
-    Column("life", Text, nullable=False),  # The instance ID. A restarted scheduler keeps its name.
-    Column("beat", BigInteger, nullable=False),  # Increases while the scheduler is alive.
+    Column("instance_id", Text, nullable=False),  # The instance ID. A restarted scheduler keeps its name.
+    Column("heartbeat", BigInteger, nullable=False),  # Increases while the scheduler is alive.
 )
 
 workflows = Table(
@@ -190,24 +190,24 @@ workflows = Table(
     Column("version", Text, nullable=False),
     Column("definition", Text, nullable=False),
     Column("created_at", Timestamp, nullable=False),
-    Column("pack", Text),  # The digest of the workflow's code package.
-    _build_partial_index("workflows_pack", text("pack IS NOT NULL"), "pack"),
+    Column("package", Text),  # The digest of the workflow's code package.
+    _build_partial_index("workflows_package", text("package IS NOT NULL"), "package"),
 )
 
 packages = Table(
-    "packs",
+    "packages",
     metadata,
     Column("digest", Text, primary_key=True),
     Column("key", Text, nullable=False),
     # The chunk digests in order, separated by spaces. Empty until the upload is complete.
-    Column("pieces", Text, nullable=False),
+    Column("chunks", Text, nullable=False),
     Column("offered_at", Timestamp, nullable=False),
 )
 
 package_chunks = Table(
-    "pack_pieces",
+    "package_chunks",
     metadata,
-    Column("pack", Text, primary_key=True),
+    Column("package", Text, primary_key=True),
     Column("digest", Text, primary_key=True),
     Column("content", LargeBinary, nullable=False),
 )
@@ -232,10 +232,10 @@ runs = Table(
     Column("site", Text),
     Column("accepted_at", Timestamp, nullable=False),
     Column("finished_at", Timestamp),
-    Column("brought_back_at", Timestamp),  # When the run was restored from the archive. Retention counts from then.
+    Column("restored_at", Timestamp),  # When the run was restored from the archive. Retention counts from then.
     _build_project_column(),
     Column("paused_at", Timestamp),
-    Column("closing", Integer),  # The number of `finally` tasks, which start after all others have ended.
+    Column("final_task_count", Integer),  # The number of `finally` tasks, which start after all others have ended.
     Column("on_failure", Text),  # `stop` or `fail_fast`. NULL means that the other tasks continue.
     Column("outcome", Text),  # `succeeded` or `failed`, if a task sets the run's result.
     # The maximum number of concurrent tasks per group, as JSON. The key "" applies to all tasks.
@@ -244,12 +244,12 @@ runs = Table(
     Column("parent_n", Integer),
     Column("task_class", Text),  # The class of all tasks, if the submission chose one.
     Column("concurrency", Text),  # The concurrency key, qualified by the project.
-    Column("most_runs", Integer),  # The maximum number of concurrent runs with that key.
+    Column("max_runs", Integer),  # The maximum number of concurrent runs with that key.
     Column("when_full", Text),
     Column("notify", Text),  # The space-separated events about which the owner is notified.
     Column("blocked", Boolean),  # Whether the run waits for its start time or admission. NULL if undecided.
     Column("origin", Text),  # An empty string for a schedule, a backfill ID, or a trigger name.
-    Column("counts_from", Timestamp),  # When deadlines start to count. NULL means when the tasks were created.
+    Column("deadline_base_at", Timestamp),  # When deadlines start to count. NULL means when the tasks were created.
     Column("not_before", Timestamp),
     Column("expires_at", Timestamp),
     # If true, an operator's next cancellation also stops `finally` and `cleanup` tasks.
@@ -269,15 +269,15 @@ runs = Table(
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _build_partial_index("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     Index("runs_times", "workflow", "logical_time", "accepted_at"),
-    _build_partial_index("runs_fired", HOLDS_ORIGIN_SLOT, "project", "workflow"),
+    _build_partial_index("runs_origin_slots", HOLDS_ORIGIN_SLOT, "project", "workflow"),
     _build_partial_index("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
     _build_partial_index("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
     _build_partial_index("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     _build_partial_index("runs_accepted", IS_ACCEPTED, "id"),
-    _build_partial_index("runs_over", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
+    _build_partial_index("runs_finished", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
     _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
-    _build_partial_index("runs_sited", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
+    _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
 )
 
 tasks = Table(
@@ -289,17 +289,17 @@ tasks = Table(
     Column("name", Text, nullable=False),
     Column("kind", Text, nullable=False),
     # The ready queue, including limits, site and scheduling key, such as `licence,tape*2@job/west?p9`.
-    Column("lane", Text, nullable=False),
+    Column("task_queue", Text, nullable=False),
     Column("workflow", Text, nullable=False),
-    Column("section", Text, nullable=False),
+    Column("spec", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
     Column("policy", Text, nullable=False),
     Column("priority", SmallInteger, nullable=False),
-    Column("weight", Integer, nullable=False),
+    Column("slots", Integer, nullable=False),
     Column("deadline_at", DeadlineTimestamp, nullable=False),
     Column("fanout", Integer, nullable=False),  # The number of tasks that depend on this one.
     Column("state", Text, nullable=False),
-    Column("unmet", Integer, nullable=False),  # The number of dependencies that the task still waits for.
+    Column("unmet_needs", Integer, nullable=False),  # The number of dependencies that the task still waits for.
     Column("level", SmallInteger, nullable=False),  # 9 minus the priority, reduced by ageing. Level 0 starts first.
     # The expected seconds until the run ends, negated so that the longest path sorts first.
     Column("minus_path_s", Double, nullable=False),
@@ -311,8 +311,8 @@ tasks = Table(
     Column("tries", Integer, nullable=False),  # The number of failed attempts that count against `retry`.
     Column("requeues", Integer, nullable=False),  # The number of consecutive attempts that were lost or never started.
     Column("worker", Text),
-    Column("boot", Text),
-    Column("ordered_at", Timestamp),
+    Column("instance_id", Text),
+    Column("dispatched_at", Timestamp),
     Column("started_at", Timestamp),
     Column("finished_at", Timestamp),
     Column("cause", Text),
@@ -320,14 +320,14 @@ tasks = Table(
     Column("exit_code", Integer),
     Column("output", Text),
     _build_project_column(),  # Copied from the run.
-    Column("joined", SmallInteger),  # The dependency results that the task's join rule has recorded.
+    Column("join_verdicts", SmallInteger),  # The dependency results that the task's join rule has recorded.
     Column("excused", Boolean),  # Whether the run may succeed although this task failed.
     Column("first_attempt", Integer),  # Earlier attempts did different work and are never resumed. NULL means 1.
     Column("parent", Integer),  # The task number of the map, if this task is a map item.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
-    _build_partial_index("tasks_ready", IS_READY, "shard", "lane", *TaskSortKey._fields),
+    _build_partial_index("tasks_ready", IS_READY, "shard", "task_queue", *TaskSortKey._fields),
     _build_partial_index(
         "tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING_EXPRESSION)
     ),
@@ -339,13 +339,13 @@ tasks = Table(
 IS_TAG = text("n > 0")
 
 run_annotations = Table(
-    "marks",
+    "run_annotations",
     metadata,
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),  # 0 for the run's note, and 1 or more for its tags.
     Column("text", Text, nullable=False),
     PrimaryKeyConstraint("run", "n"),
-    _build_partial_index("marks_tag", IS_TAG, "text", "run"),
+    _build_partial_index("run_annotations_tag", IS_TAG, "text", "run"),
 )
 
 needs = Table(
@@ -366,7 +366,7 @@ maps = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("first", Integer, nullable=False),  # The task number of the first item.
     Column("size", Integer, nullable=False),
-    Column("made", Integer, nullable=False),  # The number of items whose task has been created.
+    Column("created", Integer, nullable=False),  # The number of items whose task has been created.
     Column("ended", Integer, nullable=False),
     Column("failed", Integer, nullable=False),
     Column("is_open", Boolean, nullable=False),
@@ -390,9 +390,9 @@ attempts = Table(
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
-    Column("ended", Text, nullable=False),  # The transition that ended the attempt.
+    Column("transition", Text, nullable=False),  # The transition that ended the attempt.
     Column("worker", Text),
-    Column("ordered_at", Timestamp),
+    Column("dispatched_at", Timestamp),
     Column("started_at", Timestamp),
     Column("ended_at", Timestamp, nullable=False),
     Column("cause", Text),
@@ -407,7 +407,7 @@ usage = Table(
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),
-    Column("used", Text),  # The used and the requested resources, as JSON.
+    Column("usage", Text),  # The used and the requested resources, as JSON.
     Column("progress", Text),  # The last reported progress, as JSON.
     PrimaryKeyConstraint("run", "n", "attempt"),
 )
@@ -452,21 +452,21 @@ drains = Table(
     "drains",
     metadata,
     # The scope: worker, host, target or site, or for a pause, class, owner and so on.
-    Column("what", Text, nullable=False),
+    Column("scope", Text, nullable=False),
     Column("name", Text, nullable=False),
     Column("begins_at", Timestamp),
     Column("ends_at", Timestamp),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("what", "name"),
+    PrimaryKeyConstraint("scope", "name"),
 )
 
 limits = Table(
     "limits",
     metadata,
     Column("name", Text, primary_key=True),  # A name, or a name prefix followed by `*`.
-    Column("most", Integer, nullable=False),
+    Column("maximum", Integer, nullable=False),
     Column("starts", Integer),  # The rate limit, as the number of starts per `per_s` seconds.
     Column("per_s", Double),
     Column("burst", Integer),
@@ -485,7 +485,7 @@ buckets = Table(
 )
 
 retained_limits = Table(
-    "kept_limits",
+    "retained_limits",
     metadata,
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
@@ -509,18 +509,18 @@ holds = Table(
 )
 
 share_usage = Table(
-    "charges",
+    "share_usage",
     metadata,
-    Column("lane", Text, nullable=False),
+    Column("task_queue", Text, nullable=False),
     Column("key", Text, nullable=False),  # An owner or a project.
     Column("scheduler", Text, nullable=False),  # Each scheduler has its own rows, so ticks never block each other.
     Column("slot_s", Double, nullable=False),  # Slot-seconds, decayed to the time `at`.
     Column("at", Timestamp, nullable=False),
-    PrimaryKeyConstraint("lane", "key", "scheduler"),
+    PrimaryKeyConstraint("task_queue", "key", "scheduler"),
 )
 
 limit_allocations = Table(
-    "portions",
+    "limit_allocations",
     metadata,
     Column("name", Text, nullable=False),  # The name of the limit.
     Column("scheduler", Text, nullable=False),
@@ -533,7 +533,7 @@ limit_allocations = Table(
 )
 
 quarantines = Table(
-    "penalties",
+    "quarantines",
     metadata,
     Column("host", Text, nullable=False),
     Column("failure_count", Integer, nullable=False),
@@ -545,18 +545,18 @@ quarantines = Table(
 )
 
 worker_crashes = Table(
-    "deaths",
+    "worker_crashes",
     metadata,
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("attempt", Integer, nullable=False),  # The attempt that the worker held when it died.
     Column("shard", SmallInteger, nullable=False),
     Column("worker", Text, nullable=False),
-    Column("boot", Text, nullable=False),
+    Column("instance_id", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("run", "n", "attempt"),
-    Index("deaths_boot", "boot"),
-    Index("deaths_shard", "shard"),
+    Index("worker_crashes_instance_id", "instance_id"),
+    Index("worker_crashes_shard", "shard"),
 )
 
 outbox = Table(
@@ -583,34 +583,34 @@ inbox = Table(
 )
 
 run_commands = Table(
-    "intents",
+    "run_commands",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("shard", SmallInteger, nullable=False),
     Column("run", Text, nullable=False),
-    Column("what", Text, nullable=False),  # The action, such as cancel, retry, rerun, skip, pause or resume.
+    Column("action", Text, nullable=False),  # The action, such as cancel, retry, rerun, skip, pause or resume.
     Column("at", Timestamp, nullable=False),
     Column("reason", Text),
     Column("detail", Text),  # The affected tasks and further options, as JSON.
-    Column("who", Text),
+    Column("actor", Text),
     Column("deferred", Boolean),  # Whether the command is postponed until its run is admitted.
-    _build_partial_index("intents_shard", IS_PENDING, "shard", "id"),
-    _build_partial_index("intents_grants", IS_GRANT, "id"),
-    Index("intents_run", "run", "id"),
+    _build_partial_index("run_commands_shard", IS_PENDING, "shard", "id"),
+    _build_partial_index("run_commands_grants", IS_GRANT, "id"),
+    Index("run_commands_run", "run", "id"),
 )
 
 audit_entries = Table(
-    "interventions",
+    "audit_entries",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("run", Text, nullable=False),
-    Column("what", Text, nullable=False),
+    Column("action", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
-    Column("who", Text),
+    Column("actor", Text),
     Column("reason", Text),
     Column("detail", Text),
     Column("problem", Text),  # The reason why the command had no effect.
-    Index("interventions_run", "run"),
+    Index("audit_entries_run", "run"),
 )
 
 logs = Table(
@@ -627,7 +627,7 @@ logs = Table(
 )
 
 stale_reports = Table(
-    "strays",
+    "stale_reports",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("run", Text, nullable=False),
@@ -637,11 +637,11 @@ stale_reports = Table(
     Column("reason", Text, nullable=False),
     Column("report", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
-    Index("strays_run", "run", "n"),
+    Index("stale_reports_run", "run", "n"),
 )
 
 dead_letters = Table(
-    "parked",
+    "dead_letters",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("message_id", Text, nullable=False),
@@ -653,7 +653,7 @@ dead_letters = Table(
     Column("headers", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
     _build_project_column(),
-    UniqueConstraint("message_id", name="parked_message"),
+    UniqueConstraint("message_id", name="dead_letters_message"),
 )
 
 alerts = Table(
@@ -661,7 +661,7 @@ alerts = Table(
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("message_id", Text),  # The ID of the `alert/1` message, or NULL if the alert was written directly.
-    Column("episode", Text, nullable=False),
+    Column("incident", Text, nullable=False),
     Column("kind", Text, nullable=False),
     Column("subject", Text, nullable=False),
     Column("severity", Text, nullable=False),
@@ -674,50 +674,50 @@ alerts = Table(
     Column("resolved", Boolean, nullable=False),  # Whether this row resolves an earlier alert.
     Column("at", Timestamp, nullable=False),
     # The alert processor, which runs in every gossip service, writes the following columns.
-    Column("sorted_at", Timestamp),  # When the alert was added to notifications or found to be a duplicate.
+    Column("processed_at", Timestamp),  # When the alert was added to notifications or found to be a duplicate.
     # How often the alert was raised again while it was open.
     Column("repeats", Integer, nullable=False, server_default=text("0")),
-    Column("over_at", Timestamp),
-    Column("over_text", Text),
+    Column("resolved_at", Timestamp),
+    Column("resolution", Text),
     Column("acked_at", Timestamp),
     Column("acked_by", Text),
     Column("note", Text),
     _build_project_column(),
     UniqueConstraint("message_id", name="alerts_message"),
-    _build_partial_index("alerts_unsorted", text("sorted_at IS NULL"), "id"),
-    Index("alerts_episode", "episode", "id"),
+    _build_partial_index("alerts_unprocessed", text("processed_at IS NULL"), "id"),
+    Index("alerts_incident", "incident", "id"),
 )
 
 notifications = Table(
-    "letters",
+    "notifications",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("token", Text, nullable=False),  # A permanent identifier, used as the Message-ID.
     Column("destination", Text, nullable=False),  # Either `mail:ADDRESS` or `webhook:NAME`.
-    Column("fold", Text, nullable=False),  # Alerts with the same group and destination share notifications.
+    Column("group", Text, nullable=False),  # Alerts with the same group and destination share notifications.
     Column("content", Text, nullable=False),  # The included alerts and their counts.
     Column("opened_at", Timestamp, nullable=False),
     Column(
         "due_at", Timestamp, nullable=False
     ),  # For `window_s` from this time, later alerts are collected for the next notification.
-    Column("span_s", Double, nullable=False),
-    Column("try_at", Timestamp, nullable=False),  # The time of the next delivery attempt.
+    Column("window_s", Double, nullable=False),
+    Column("next_try_at", Timestamp, nullable=False),  # The time of the next delivery attempt.
     Column("tries", Integer, nullable=False),
     Column("sealed", Boolean, nullable=False),  # If true, it may have been sent, so no alerts can be added.
-    Column("taken_by", Text),  # The alert processor that is currently sending the notification.
+    Column("claimed_by", Text),  # The alert processor that is currently sending the notification.
     Column("ended_at", Timestamp),
     Column("outcome", Text),  # The result of the delivery, or the reason for its delay.
-    UniqueConstraint("token", name="letters_token"),
-    _build_partial_index("letters_waiting", text("ended_at IS NULL"), "try_at"),
-    Index("letters_fold", "destination", "fold", "id"),
+    UniqueConstraint("token", name="notifications_token"),
+    _build_partial_index("notifications_waiting", text("ended_at IS NULL"), "next_try_at"),
+    Index("notifications_group", "destination", "group", "id"),
 )
 
 email_addresses = Table(
-    "mailboxes",
+    "email_addresses",
     metadata,
     Column("owner", Text, primary_key=True),
     Column("address", Text),
-    Column("wanted", Text),
+    Column("pending_address", Text),
     Column("code_digest", Text),
     Column("set_at", Timestamp, nullable=False),
 )
@@ -744,19 +744,19 @@ schedules = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("version", Integer, nullable=False),
     Column("paused_at", Timestamp),
-    Column("paused_for", Text, nullable=False),
+    Column("pause_reason", Text, nullable=False),
     # The scheduler writes the following columns.
     Column("cursor", Timestamp, nullable=False),
     Column("next_at", Timestamp),
     Column("due_at", Timestamp),
     Column("waiting", Integer, nullable=False),
-    Column("filled_to", Timestamp),
-    Column("is_troubled", Boolean, nullable=False),
+    Column("backfilled_until", Timestamp),
+    Column("is_lagging", Boolean, nullable=False),
     _build_partial_index("schedules_due", text("due_at IS NOT NULL"), "due_at"),
 )
 
 schedule_refreshes = Table(
-    "stirs",
+    "schedule_refreshes",
     metadata,
     Column("id", Serial, primary_key=True, autoincrement=True),
     Column("shard", SmallInteger, nullable=False),
@@ -764,7 +764,7 @@ schedule_refreshes = Table(
 )
 
 occurrences = Table(
-    "fires",
+    "occurrences",
     metadata,
     Column("schedule", Text, nullable=False),
     Column("logical_time", Timestamp, nullable=False),
@@ -780,12 +780,12 @@ occurrences = Table(
     Column("run_state", Text),
     Column("run_finished_at", Timestamp),
     PrimaryKeyConstraint("schedule", "logical_time", "origin"),
-    Index("fires_at", "at"),
-    _build_partial_index("fires_waiting", IS_WAITING, "schedule", "logical_time"),
+    Index("occurrences_at", "at"),
+    _build_partial_index("occurrences_waiting", IS_WAITING, "schedule", "logical_time"),
 )
 
 compacted_occurrences = Table(
-    "folded_fires",
+    "compacted_occurrences",
     metadata,
     Column("schedule", Text, nullable=False),
     Column("day", Timestamp, nullable=False),  # The start of the day in UTC.
@@ -821,13 +821,13 @@ backfills = Table(
     Column("ends_at", Timestamp, nullable=False),
     Column("parallel", Integer, nullable=False),
     Column("newest_first", Boolean, nullable=False),
-    Column("again", Boolean, nullable=False),
+    Column("force", Boolean, nullable=False),
     Column("only_failed", Boolean, nullable=False, server_default=text("false")),
     Column("task_class", Text),  # NULL means the class `batch`, but without its retry settings.
     Column("total", Integer, nullable=False),
     Column("by", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
-    Column("wish", Text, nullable=False),
+    Column("desired_state", Text, nullable=False),
     # The scheduler writes the following columns.
     Column("cursor", Timestamp, nullable=False),
     Column("started", Integer, nullable=False),

@@ -202,10 +202,10 @@ def _save_versions(
     for subscription in journal.rows.subscriptions.find(MAX_SUBSCRIPTIONS, project=project):
         matches, at = parse_event_filter(subscription.rule).matches, journal.now.isoformat()
         matching = (
-            row for row in versions if matches(about="data", datasets=get_display_name(row.topic), states=row.state)
+            row for row in versions if matches(topics="data", datasets=get_display_name(row.topic), states=row.state)
         )
         events = (
-            {"about": "data", **serialize_version(row), "state": row.state, "run": row.run, "at": at}
+            {"topic": "data", **serialize_version(row), "state": row.state, "run": row.run, "at": at}
             for row in matching
         )
         append_subscription_events(journal, subscription.name, [*map(dump_json, events)])

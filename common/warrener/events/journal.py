@@ -141,7 +141,7 @@ LINES_PER_ENTRY = 200
 class EventFilter(NamedTuple):
     """The events that a subscription selects. An empty field matches everything."""
 
-    about: frozenset[str]
+    topics: frozenset[str]
     workflows: frozenset[str]
     owners: frozenset[str]
     states: frozenset[str]

@@ -141,7 +141,7 @@ _ALWAYS_EXCLUDED = (
     ".*_cache",
     "submit.key",
 )
-_EXCLUDED_DIR_MARKERS = ("pyvenv.cfg", "orders.key", "keys/orders.key")
+_EXCLUDED_DIR_MARKERS = ("pyvenv.cfg", "dispatch.key", "keys/dispatch.key")
 """A directory with one of these files is excluded, because it is a venv or holds an installation's keys or state."""
 _IGNORE_HINT = f"exclude it in {IGNORE_FILE}"
 _TAR_BLOCK_BYTES = tarfile.BLOCKSIZE

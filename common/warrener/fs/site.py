@@ -6,15 +6,15 @@
 <root>/recipes/<key>                  a symlink to the environment for a spec; workers advertise these keys
 <root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
 <root>/batches/<batch>/               the attempts that were submitted to a batch system together
-<root>/keepers/<worker>/              the failover record of the active worker; batch jobs check it
+<root>/failover/<worker>/             the failover record of the active worker; batch jobs check it
 <root>/out/<run>-<n>-<attempt>/       where a job may write its result
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
 <root>/replaced/<run>/<n>/            inputs that a job overwrote with outputs, kept for its next attempt
-<root>/printed/<run>-<n>-<attempt>    the full text of a long log, kept for a limited time
+<root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
 <root>/inputs/<sha256>                the cache of staged files, shared between runs
-<root>/packs/<sha256>                 the cache of code packages, shared between runs
+<root>/packages/<sha256>              the cache of code packages, shared between runs
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
-<root>/guests/<worker>/               a worker's attempts that also have a directory at another site
+<root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site
 <root>/site-id                        a unique ID of this directory, independent of the site's name
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
@@ -76,7 +76,7 @@ class SiteLayout:
 
     @property
     def packages_dir(self) -> Path:
-        return self.root / "packs"
+        return self.root / "packages"
 
     @property
     def environments_dir(self) -> Path:
@@ -88,7 +88,7 @@ class SiteLayout:
 
     @property
     def logs_dir(self) -> Path:
-        return self.root / "printed"
+        return self.root / "logs"
 
     @property
     def attempts_dir(self) -> Path:
@@ -96,11 +96,11 @@ class SiteLayout:
 
     @property
     def failover_dir(self) -> Path:
-        return self.root / "keepers"
+        return self.root / "failover"
 
     @property
     def cross_site_dir(self) -> Path:
-        return self.root / "guests"
+        return self.root / "cross-site"
 
     def get_spool_dir(self, worker: WorkerName) -> Path:
         return self.root / "spool" / worker

@@ -357,7 +357,7 @@ def _validate_definition_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
         "name": rebuilt.name,
         "version": rebuilt.version,
         "definition": rebuilt.definition,
-        "pack": rebuilt.package,
+        "package": rebuilt.package,
     }
 
 
@@ -373,7 +373,7 @@ def _validate_run_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
 def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
     parse_policy(row["policy"])
     TaskKind(row["kind"])
-    if not isinstance(json.loads(row["section"]), dict):  # The worker validates the spec's fields, as it always does.
+    if not isinstance(json.loads(row["spec"]), dict):  # The worker validates the spec's fields, as it always does.
         raise TypeError("its task spec is not a JSON object")
     if row.get("output") is not None:
         json.loads(row["output"])

@@ -1,9 +1,9 @@
 """Service discovery through gossip: find the broker, database and gateway from the address of one member.
 
-A service that has the signing key (`orders.key`) replies to the Serf query `warrener-find` with signed addresses that
+A service that has the signing key (`dispatch.key`) replies to the Serf query `warrener-find` with signed addresses that
 contain no credentials. The signature is needed because every member knows the gossip key, so any member could otherwise
 reply with its own address and collect other members' passwords. The querying service verifies the reply with
-`orders.pub` and adds its own credentials to the addresses.
+`dispatch.pub` and adds its own credentials to the addresses.
 """
 
 from __future__ import annotations

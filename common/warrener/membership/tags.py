@@ -21,7 +21,7 @@ from warrener.core.kinds import TaskKind
 WORKER_TAG_PREFIX = "w:"
 SITE_TAG = "site"
 """The tag that holds the site of an agent's host. It is needed because a host may have no workers."""
-QUERY_ONLY_TAG = "asks"
+QUERY_ONLY_TAG = "query-only"
 """The tag of an agent that joins only to send a query (`warrener admin discover`) and does not count as a host."""
 UNKNOWN = "-"
 _STATES = {"u": "up", "d": "draining", "l": "leaving"}

@@ -124,12 +124,12 @@ class AutoscalerStatus(MessageBody):
     """An autoscaler's status for one worker pool: its decision, the reason, and its last action.
 
     The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
-    the pool's lock. Several autoscalers may have a rule for the same pool, and `acting` is true only for the one that
+    the pool's lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one that
     holds the lock.
     """
 
     MAX_BYTES = 64 * 1024
-    kind: Literal["elastic/1"] = "elastic/1"
+    kind: Literal["autoscaler/1"] = "autoscaler/1"
     autoscaler_id: ShortString
     host: ShortString
     pool: NameText
@@ -192,7 +192,7 @@ class RunCompletionRequest(MessageBody):
     The response is published to the topic `ends.<token>`.
     """
 
-    kind: Literal["ask-ends/1"] = "ask-ends/1"
+    kind: Literal["run-completion-request/1"] = "run-completion-request/1"
     runs: list[RunIdText] = Field(max_length=1_000)
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 
@@ -200,7 +200,7 @@ class RunCompletionRequest(MessageBody):
 class RunCompletionResponse(MessageBody):
     """The completion status of each requested run that is still in the database. It is signed like a dispatch."""
 
-    kind: Literal["ends/1"] = "ends/1"
+    kind: Literal["run-completions/1"] = "run-completions/1"
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
     """The token from the request, which prevents an old response from being replayed."""
     completions: list[RunCompletion] = Field(default_factory=list, max_length=1_000)

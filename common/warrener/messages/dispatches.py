@@ -46,7 +46,7 @@ class CodePackageAddress(MessageModel):
     Any gateway serves `GET /api/v1/code-packages/DIGEST/chunks/N?until_s=…&signature=…`.
     """
 
-    pieces: int = Field(ge=1, le=1_000)
+    chunks: int = Field(ge=1, le=1_000)
     until_s: int = Field(ge=0, le=2**53)
     signature: Token
 
@@ -99,7 +99,7 @@ class DispatchBatch(MessageBody):
     The header `signature` contains the signature of the entire body.
     """
 
-    kind: Literal["orders/1"] = "orders/1"
+    kind: Literal["dispatches/1"] = "dispatches/1"
     issued_at: UtcDatetime
     dispatches: list[Dispatch] = Field(min_length=1, max_length=1_000)
     claim: bool = True
@@ -130,7 +130,7 @@ class ClaimGrant(AttemptModel):
 class ClaimRejection(AttemptModel):
     """A reply that rejects a claim.
 
-    The worker discards the dispatch or, if `back` is true, returns it to the queue for another worker.
+    The worker discards the dispatch or, if `requeue` is true, returns it to the queue for another worker.
     """
 
     reason: MessageText
@@ -150,7 +150,7 @@ class ReportReceipt(AttemptModel):
 class StopCommand(AttemptModel):
     """An instruction to stop an attempt, because it was cancelled or no longer belongs to this worker."""
 
-    reason: Literal["cancelled", "not yours"]
+    reason: Literal["cancelled", "revoked"]
 
 
 class LeaseExtension(MessageModel):
@@ -170,12 +170,12 @@ class SlotLimit(MessageModel):
 class SchedulerReply(MessageBody):
     """A shard leader's replies to one worker.
 
-    `boot` is the ID of the worker instance to which the message is addressed. Other instances of that worker ignore the
+    `instance_id` is the ID of the worker instance to which the message is addressed. Other instances of that worker ignore the
     grants, rejections and lease extensions. They still process stop commands, and also receipts, because the report
     spool survives a restart.
     """
 
-    kind: Literal["answers/1"] = "answers/1"
+    kind: Literal["scheduler-reply/1"] = "scheduler-reply/1"
     instance_id: InstanceIdText
     grants: list[ClaimGrant] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     rejections: list[ClaimRejection] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
@@ -197,7 +197,7 @@ class DuplicateWorkerNotice(MessageBody):
     It is signed like a dispatch.
     """
 
-    kind: Literal["nametaken/1"] = "nametaken/1"
+    kind: Literal["duplicate-worker/1"] = "duplicate-worker/1"
     worker: WorkerNameText
     instance_id: InstanceIdText
     host: str = Field(max_length=255)

@@ -35,7 +35,7 @@ class StateChangeEvent(MessageModel):
     cause: ShortString | None = None
     """Why the task or its attempt did not succeed, such as `exit` or `oom`.
 
-    For a skipped task, the value is `when`, `case`, `need` or `asked`.
+    For a skipped task, the value is `when`, `case`, `need` or `requested`.
     """
     exit_code: ExitCode | None = None
     """The exit code of a failed attempt."""
@@ -88,10 +88,12 @@ class AlertMessage(MessageBody):
     def from_alert(cls, alert: Alert, at: datetime) -> AlertMessage:
         """Create a message from an alert."""
         fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
-        return cls(alert_kind=alert.kind, at=at, look=alert.suggested_command, over=alert.resolved, **fields)
+        return cls(
+            alert_kind=alert.kind, at=at, suggested_command=alert.suggested_command, resolved=alert.resolved, **fields
+        )
 
     def to_alert(self) -> Alert:
         """Convert the message to an alert, with its text sanitized and truncated, and without an unsafe command."""
         fields = {name: getattr(self, name) for name in _ALERT_FIELDS}
-        command = self.look if _SUGGESTED_COMMAND_PATTERN.fullmatch(self.suggested_command) else ""
-        return Alert(kind=self.alert_kind, suggested_command=command, resolved=self.over, **fields)
+        command = self.suggested_command if _SUGGESTED_COMMAND_PATTERN.fullmatch(self.suggested_command) else ""
+        return Alert(kind=self.alert_kind, suggested_command=command, resolved=self.resolved, **fields)

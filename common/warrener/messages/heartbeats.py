@@ -45,7 +45,7 @@ class HeartbeatRequest(MessageBody):
     The workers listed in `describe` include their host attributes.
     """
 
-    kind: Literal["rollcall/1"] = "rollcall/1"
+    kind: Literal["heartbeat-request/1"] = "heartbeat-request/1"
     describe: list[WorkerNameText] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
 
 

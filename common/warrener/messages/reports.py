@@ -83,7 +83,7 @@ class AttemptReport(AttemptModel):
 class ReportBatch(MessageBody):
     """A batch of reports from one worker.
 
-    It is sent to the `home` shard of the dispatches, or else to the shard of the first report. `boot` is the ID of the
+    It is sent to the `report_shard` shard of the dispatches, or else to the shard of the first report. `instance_id` is the ID of the
     worker instance that ran the attempts.
     """
 
@@ -133,7 +133,7 @@ class FullLogRequest(MessageBody, AttemptModel):
     The response is published to the topic `whole.<token>`.
     """
 
-    kind: Literal["ask-whole-log/1"] = "ask-whole-log/1"
+    kind: Literal["full-log-request/1"] = "full-log-request/1"
     worker: WorkerNameText
     start: int = Field(ge=0, le=2**40)
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
@@ -142,11 +142,11 @@ class FullLogRequest(MessageBody, AttemptModel):
 class FullLogPage(MessageBody):
     """One page of an attempt's full log.
 
-    `next` is the start of the following page, or `None` on the last page. `kept` is false if the site has no more of
+    `next` is the start of the following page, or `None` on the last page. `available` is false if the site has no more of
     this log than the database has.
     """
 
-    kind: Literal["whole-log/1"] = "whole-log/1"
+    kind: Literal["full-log/1"] = "full-log/1"
     available: bool = True
     chunks: list[FullLogChunk] = Field(default_factory=list, max_length=10_000)
     next: int | None = Field(default=None, ge=0, le=2**40)

@@ -36,12 +36,12 @@ class SensorCheck(MessageModel):
 class SensorResult(MessageModel):
     """The result of a sensor check.
 
-    A file or URL is `there` or `absent`, and its `mark` changes whenever it is modified. An external job is `running`,
+    A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is `running`,
     `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused` means that
     this worker is not allowed to access it.
     """
 
-    state: Literal["there", "absent", "running", "succeeded", "failed", "down", "refused"]
+    state: Literal["present", "absent", "running", "succeeded", "failed", "down", "refused"]
     fingerprint: Annotated[MessageText, SanitizeForStorage] = ""
     message: Annotated[MessageText, SanitizeForStorage] = ""
     output: Json = None
@@ -53,7 +53,7 @@ class SensorCheckRequest(MessageBody):
     It is signed like a dispatch.
     """
 
-    kind: Literal["ask-looks/1"] = "ask-looks/1"
+    kind: Literal["sensor-checks/1"] = "sensor-checks/1"
     instance_id: InstanceIdText
     token: InstanceIdText
     checks: list[SensorCheck] = Field(min_length=1, max_length=MAX_SENSOR_CHECKS)
@@ -62,5 +62,5 @@ class SensorCheckRequest(MessageBody):
 class SensorCheckResponse(MessageBody):
     """The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`."""
 
-    kind: Literal["sightings/1"] = "sightings/1"
+    kind: Literal["sensor-results/1"] = "sensor-results/1"
     results: list[SensorResult] = Field(max_length=MAX_SENSOR_CHECKS)

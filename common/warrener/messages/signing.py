@@ -9,8 +9,8 @@
 * A gossip broadcast starts with an Ed25519 signature (see `encode_signed`), because every member of the gossip pool can
   broadcast but only some are trusted.
 
-An installation's keys are files with mode 0600 in one directory: `submit.key`, `claims.key`, `orders.key`,
-`orders.pub`, and `gossip.key`, which encrypts the traffic between Serf agents. A worker host needs `orders.pub`, and
+An installation's keys are files with mode 0600 in one directory: `submit.key`, `claims.key`, `dispatch.key`,
+`dispatch.pub`, and `gossip.key`, which encrypts the traffic between Serf agents. A worker host needs `dispatch.pub`, and
 also `gossip.key` if it runs an agent. A client that submits through the broker needs only `submit.key`.
 """
 
@@ -120,7 +120,7 @@ class DispatchVerifier:
         except (InvalidSignature, ValueError):
             raise ForgedMessageError(
                 "the dispatch was not signed by a scheduler of this installation; "
-                "check that orders.pub is the right key"
+                "check that dispatch.pub is the right key"
             ) from None
 
 
@@ -146,11 +146,11 @@ def create_keys(directory: Path) -> None:
     _write_if_missing(directory / "submit.key", secrets.token_hex(32).encode())
     _write_if_missing(directory / "claims.key", secrets.token_hex(32).encode())
     _write_if_missing(directory / "gossip.key", secrets.token_hex(32).encode())
-    _write_if_missing(directory / "orders.key", private.private_bytes_raw().hex().encode())
+    _write_if_missing(directory / "dispatch.key", private.private_bytes_raw().hex().encode())
     signer = _load_signer(directory)
     # the class is defined in this module
     public = signer._private.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)  # noqa: SLF001
-    _write_if_missing(directory / "orders.pub", public.hex().encode())
+    _write_if_missing(directory / "dispatch.pub", public.hex().encode())
 
 
 def read_keys(directory: Path) -> SchedulerKeys:
@@ -167,7 +167,7 @@ def read_submit_key(directory: Path) -> SubmitKey:
 
 def read_verifier(directory: Path) -> DispatchVerifier:
     """Read the public key that verifies dispatches. A missing or invalid file raises `InvalidSettingsError`."""
-    return DispatchVerifier(Ed25519PublicKey.from_public_bytes(_read_hex(directory / "orders.pub")))
+    return DispatchVerifier(Ed25519PublicKey.from_public_bytes(_read_hex(directory / "dispatch.pub")))
 
 
 def read_signer(directory: Path) -> DispatchSigner:
@@ -184,7 +184,7 @@ def read_gossip_key(path: Path) -> bytes:
 
 
 def _load_signer(directory: Path) -> DispatchSigner:
-    return DispatchSigner(Ed25519PrivateKey.from_private_bytes(_read_secret(directory / "orders.key")))
+    return DispatchSigner(Ed25519PrivateKey.from_private_bytes(_read_secret(directory / "dispatch.key")))
 
 
 def _write_if_missing(path: Path, content: bytes) -> None:
@@ -248,5 +248,5 @@ def decode_signed(payload: bytes, verifier: DispatchVerifier, expected: type[B])
     try:
         verifier.verify(raw, signature.decode())
     except (ForgedMessageError, UnicodeDecodeError):
-        raise ForgedMessageError("the message is not signed with this installation's orders.key") from None
+        raise ForgedMessageError("the message is not signed with this installation's dispatch.key") from None
     return decode(expected.KIND, raw, expected)

@@ -57,12 +57,12 @@ class AlertKind(StrEnum):
     WORKER_LOST = "worker-lost"
     TASK_FAILED = "task-failed"  # A task failed permanently. Resolved when it is retried.
     # No worker started a task within its start timeout. Resolved when the task is retried.
-    START_TIMEOUT = "grace-missed"
+    START_TIMEOUT = "start-timeout"
     DEADLINE_MISSED = "deadline-missed"  # A task did not finish by its deadline. Resolved when its result arrives.
     # A run's critical path is expected to miss a deadline. Resolved when the run finishes.
-    DEADLINE_AT_RISK = "deadline-foreseen"
+    DEADLINE_AT_RISK = "deadline-at-risk"
     # A schedule is dropping or delaying occurrences. Resolved when it catches up.
-    SCHEDULE_LAGGING = "schedule-trouble"
+    SCHEDULE_LAGGING = "schedule-lagging"
     WAIT_STUCK = "wait-stuck"  # A wait has used half of its timeout. Resolved when the wait ends.
     DATA_STALE = "data-stale"  # A data set has had no usable version for too long. Resolved when it has one.
     DATA_CHECK = "data-check"  # A data set version failed a quality check. Resolved when a later version passes.
@@ -79,19 +79,21 @@ class AlertKind(StrEnum):
     RESERVE_BROKEN = "reserve-broken"
     TASK_POISON = "task-poison"  # A task keeps crashing workers. Resolved when the task is released from quarantine.
     # A host gets no work because of repeated failures. Resolved when it gets work again.
-    HOST_QUARANTINED = "host-set-aside"
-    SITE_SPLIT = "site-torn"  # Hosts with the same site name do not share a directory. Resolved when they do.
+    HOST_QUARANTINED = "host-quarantined"
+    SITE_SPLIT = "site-split"  # Hosts with the same site name do not share a directory. Resolved when they do.
     # A broker message became a dead letter. Resolved when it is replayed or dropped.
-    MESSAGE_DEAD_LETTERED = "message-parked"
-    ROW_QUARANTINED = "row-aside"  # A scheduler cannot process a row or a large run. Never resolved automatically.
+    MESSAGE_DEAD_LETTERED = "message-dead-lettered"
+    ROW_QUARANTINED = (
+        "row-quarantined"  # A scheduler cannot process a row or a large run. Never resolved automatically.
+    )
     # A workflow used too much of a scheduler's CPU time in one step. Never resolved automatically.
     CPU_LIMIT = "cpu-limit"
     BACKLOG = "backlog"  # A backlog exceeds its threshold. Resolved when it falls to half of the threshold or less.
-    WORKER_POOL_ERROR = "workers-trouble"  # Workers cannot be started or stopped as required. Resolved when they can.
-    BROKER_UNAVAILABLE = "broker-trouble"  # Resolved when the broker is available again.
-    STORE_UNAVAILABLE = "store-trouble"  # Resolved when the database is available again.
-    MEMBERSHIP_UNAVAILABLE = "gossip-trouble"  # Resolved when the Serf agent is available again.
-    CLOCK_SKEW = "clock-trouble"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
+    WORKER_POOL_ERROR = "worker-pool-error"  # Workers cannot be started or stopped as required. Resolved when they can.
+    BROKER_UNAVAILABLE = "broker-unavailable"  # Resolved when the broker is available again.
+    STORE_UNAVAILABLE = "store-unavailable"  # Resolved when the database is available again.
+    MEMBERSHIP_UNAVAILABLE = "gossip-unavailable"  # Resolved when the Serf agent is available again.
+    CLOCK_SKEW = "clock-skew"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
     TEST = "test"  # Raised by `warrener admin alerts test`.
     RUN_ENDED = "run-ended"  # A run with `notify` has succeeded or was cancelled.
     RUN_FAILED = "run-failed"  # A run with `notify` has failed.

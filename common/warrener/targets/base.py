@@ -185,7 +185,7 @@ class JobFinished:
 
     exit_code: int
     duration_s: float
-    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "not yours", "refused"] | None = None
+    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "refused"] | None = None
     """`refused` means that the target will never run the job as specified. `error` explains what to change."""
     error: str | None = None
     """Why the command could not be started, for example because it does not exist or is not executable."""
@@ -291,7 +291,7 @@ class Target(Protocol):
         """Return a reader for the job's output and result, positioned at the start. This method does not block."""
         ...
 
-    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
         """Request that the job's whole process tree be killed. `poll` reports when that has happened.
 
         This has no effect on a finished job.

@@ -1,8 +1,8 @@
 """Records at the target which of several workers with the same name is active, and fences the others.
 
-    keepers/<worker>/7/       the fencing token: a worker with this name has become active seven times
-    keepers/<worker>/alive    the active worker's record; runners use it to detect that their worker is gone
-    keepers/<worker>/by/      the hosts of the standby workers
+    failover/<worker>/7/       the fencing token: a worker with this name has become active seven times
+    failover/<worker>/alive    the active worker's record; runners use it to detect that their worker is gone
+    failover/<worker>/by/      the hosts of the standby workers
 
 A worker takes the next token by renaming the directory of the previous one. Only one worker can succeed at this, even
 on NFS. All operations work on a full disk, because the active worker must still be able to report results and remove

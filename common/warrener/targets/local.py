@@ -224,7 +224,7 @@ class LocalTarget:
         except OSError as error:
             log.warning("cannot write a job's lease file", attempt=str(job.ref), error=str(error))
 
-    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
         if await self._is_fenced():
             return
         if job.ref not in self._kill_timers:

@@ -131,7 +131,7 @@ class AttemptRunner:
         return isinstance(attempt.task, asyncio.Task) and attempt.task.cancelling() > 0 and self._is_stopping()
 
     def _build_stopped_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
-        if attempt.assignment.stop_reason == "not yours":
+        if attempt.assignment.stop_reason == "revoked":
             return None
         has_lingering_thread = attempt.assignment.lingering_thread is not None
         if attempt.timed_out:

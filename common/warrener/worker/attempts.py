@@ -144,7 +144,7 @@ class AttemptManager:
         self._lingering_threads = LingeringThreadTracker()
         self._active: dict[AttemptRef, ActiveAttempt] = {}
         """Started attempts that have not been reported. A claimed attempt stays until its report is spooled."""
-        self._pending_claims: dict[AttemptRef, Literal["cancelled", "not yours"] | None] = {}
+        self._pending_claims: dict[AttemptRef, Literal["cancelled", "revoked"] | None] = {}
         """Attempts with an unanswered claim, each with the reason of any stop request that has already arrived."""
         self._recently_started = RecentAttemptSet()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -307,7 +307,7 @@ class AttemptManager:
             self._claiming_tasks.discard(task)
 
     def _register_granted(
-        self, dispatch: Dispatch, token: str, until_s: float, stop: Literal["cancelled", "not yours"] | None
+        self, dispatch: Dispatch, token: str, until_s: float, stop: Literal["cancelled", "revoked"] | None
     ) -> ActiveAttempt:
         assignment = Assignment(
             dispatch, self._identity.site, token, self._identity.instance_id, until_s, discard_log, stop
@@ -390,7 +390,7 @@ class AttemptManager:
             self._finish_claimed(attempt)
         elif attempt.claim_pending:
             return  # The reply to the claim determines what happens to the result.
-        elif attempt.result is None or attempt.assignment.stop_reason == "not yours":
+        elif attempt.result is None or attempt.assignment.stop_reason == "revoked":
             self._drop_direct(attempt)
         else:
             crash_point("worker.direct-executed")
@@ -457,7 +457,7 @@ class AttemptManager:
             self._log_sender.drop(attempt)
             self._active.pop(attempt.ref, None)
         else:
-            attempt.stop("not yours")
+            attempt.stop("revoked")
 
     # ── Stopping ──
 
@@ -466,16 +466,16 @@ class AttemptManager:
         if stop.ref in self._pending_claims:
             self._pending_claims[stop.ref] = stop.reason
         attempt = self._active.get(stop.ref)
-        if attempt is None or attempt.finished or (stop.reason == "not yours" and not attempt.claimed):
+        if attempt is None or attempt.finished or (stop.reason == "revoked" and not attempt.claimed):
             return
         log.info("stopping an attempt", attempt=str(stop.ref), reason=stop.reason)
-        if stop.reason == "not yours":
+        if stop.reason == "revoked":
             self._leases.release(attempt)
         attempt.stop(stop.reason)
 
     def on_lease_expired(self, attempt: ActiveAttempt) -> None:
         """Stop an attempt whose lease is about to expire."""
-        attempt.stop("not yours")
+        attempt.stop("revoked")
 
     async def wait_until_idle(self) -> None:
         """Wait until no attempt is running. The caller must already have stopped consuming dispatches."""

@@ -62,7 +62,7 @@ class Assignment:
     lease_until_s: float | None
     log: LogWriter = field(repr=False)
     """Receives the task's log output as it is produced, until `execute` returns or raises."""
-    stop_reason: Literal["cancelled", "not yours"] | None = None
+    stop_reason: Literal["cancelled", "revoked"] | None = None
     timeout_start_s: float = float("-inf")
     """The event loop time from which the timeout counts, if the work had to wait first. Infinite while it waits."""
     lingering_thread: Future[Any] | None = None

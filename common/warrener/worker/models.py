@@ -106,7 +106,7 @@ class ActiveAttempt:
     def dispatch(self) -> Dispatch:
         return self.assignment.dispatch
 
-    def stop(self, reason: Literal["cancelled", "not yours"]) -> None:
+    def stop(self, reason: Literal["cancelled", "revoked"]) -> None:
         """Stop the attempt and all of its work."""
         self.assignment.stop_reason = reason
         if self.task is not None and not self.interrupted:

@@ -68,7 +68,7 @@ class PoolLeaderLock:
 
     async def hold(self) -> None:
         """Keep trying to acquire and hold the lock until cancelled."""
-        queue = get_control_queue(f"elastic.{self._lock_name}", "elastic")
+        queue = get_control_queue(f"autoscaler.{self._lock_name}", "autoscaler")
 
         async def on_subscribed() -> None:
             self.subscribed.set()
@@ -178,7 +178,7 @@ class AutoscalerService:
         report = controller.build_report(self._instance_name)
         try:
             async with asyncio.timeout(_REPORT_TIMEOUT_S):
-                await self._broker.publish(_build_control_message("elastic", report.KIND, encode(report), self._rng))
+                await self._broker.publish(_build_control_message("autoscaler", report.KIND, encode(report), self._rng))
                 if controller.leader_lock.is_leader and (alert := controller.get_pending_alert()) is not None:
                     await send_alert(self._broker, alert, self._clock.now(), self._rng)
                     controller.mark_alerted(alert)
@@ -194,10 +194,12 @@ class AutoscalerService:
 
         async def on_subscribed() -> None:
             await self._broker.publish(
-                _build_control_message("rollcall", HeartbeatRequest.KIND, encode(HeartbeatRequest()), self._rng)
+                _build_control_message(
+                    "heartbeat-request", HeartbeatRequest.KIND, encode(HeartbeatRequest()), self._rng
+                )
             )
 
-        queue = get_control_queue(f"elastic.{self._instance_name}", "demand", "heartbeat")
+        queue = get_control_queue(f"autoscaler.{self._instance_name}", "demand", "heartbeat")
         await consume_forever(
             self._broker, [queue], handle_batch, rng=self._rng, prefetch=_PREFETCH, on_subscribed=on_subscribed
         )

@@ -29,7 +29,7 @@ async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult
         name.replace("-", "_"): response.headers.get(name, "")[:200]
         for name in ("content-length", "etag", "last-modified")
     }
-    return SensorResult(state="there", fingerprint=" ".join(headers.values()), output={"url": url, **headers})
+    return SensorResult(state="present", fingerprint=" ".join(headers.values()), output={"url": url, **headers})
 
 
 async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorCheck) -> SensorResult:
@@ -55,7 +55,7 @@ async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorChec
         sum(entry.size_bytes for entry in (await files.build_manifest(directory)).files) if is_dir else found.st_size
     )
     return SensorResult(
-        state="there",
+        state="present",
         fingerprint=f"{size_bytes} {found.st_mtime_ns}",
         output={"url": location, "size_bytes": size_bytes},
     )

@@ -90,7 +90,7 @@ their own signature or token.
 A command for a single run, such as a retry or a rerun, returns once the run's scheduler has processed it: with status
 202, or with 409 and the reason if it was rejected. If that takes more than five seconds, or if no scheduler is running,
 the response has status 202 and the field `pending`. The command is stored in that case, so do not repeat it. Its
-`ticket` will appear in the run's `interventions`.
+`ticket` will appear in the run's `audit_log`.
 """
 _OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
 _RETRY_AFTER_S = "2"

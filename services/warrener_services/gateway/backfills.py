@@ -46,7 +46,7 @@ async def create_backfill(gateway: GatewayContext, caller: Caller, name: str, re
         raise InvalidWorkflowError(
             [
                 (
-                    "`again` and `failed` cannot be combined: `again` runs all logical times, "
+                    "`force` and `failed` cannot be combined: `force` runs all logical times, "
                     "and `failed` only the failed ones"
                 )
             ]

@@ -215,7 +215,7 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
     fields = {
         "state": "paused" if row.paused_at else "active" if pending or row.waiting else "ended",
         "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": upcoming,
-        "waiting": row.waiting, "paused_at": row.paused_at, "paused_for": row.pause_reason,
+        "waiting": row.waiting, "paused_at": row.paused_at, "pause_reason": row.pause_reason,
         "overdue_since": pending if is_overdue and not is_held_back else None,
         "held_back_since": pending if is_held_back else None,
     }  # fmt: skip
@@ -233,7 +233,9 @@ def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
             tx.schedules.list_backfills(row.name, _MAX_RECENT_ITEMS),
             lambda item: build_backfill_view(item, tx.occurrences.count_backfill_states(item)),
         ),
-        "going": tx.schedules.get_active_runs([row.name]).get((row.name, SCHEDULE_ORIGIN), ())[:_MAX_RECENT_ITEMS],
+        "active_runs": tx.schedules.get_active_runs([row.name]).get((row.name, SCHEDULE_ORIGIN), ())[
+            :_MAX_RECENT_ITEMS
+        ],
     }
 
 

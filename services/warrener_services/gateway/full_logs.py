@@ -75,7 +75,7 @@ async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: Attemp
     )
     try:
         return await request_reply(
-            gateway.broker, gateway.name, "whole", request, _decode_page, timeout_s=REPLY_TIMEOUT_S
+            gateway.broker, gateway.name, "full-log", request, _decode_page, timeout_s=REPLY_TIMEOUT_S
         )
     except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
         return None

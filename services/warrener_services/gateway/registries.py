@@ -270,7 +270,7 @@ def _build_pool_view(report: AutoscalerStatus, at: datetime, now: datetime) -> P
         maximum=report.maximum,
         desired=report.desired,
         running=report.running,
-        leaving=report.draining,
+        draining=report.draining,
         reason=report.reason,
         action=report.action,
         action_at=report.action_at,

@@ -111,7 +111,7 @@ async def _consume_worker_updates(gateway: GatewayContext) -> None:
     async def on_subscribed() -> None:
         await gateway.broker.publish(_build_heartbeat_request(gateway))
 
-    queue = get_control_queue(gateway.name, "heartbeat", "member", "elastic", "demand")
+    queue = get_control_queue(gateway.name, "heartbeat", "member", "autoscaler", "demand")
     await consume_forever(
         gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH, on_subscribed=on_subscribed
     )
@@ -121,7 +121,7 @@ def _build_heartbeat_request(gateway: GatewayContext, describe: Sequence[str] = 
     body = encode(HeartbeatRequest(describe=[WorkerName(name) for name in describe]))
     return Message(
         CONTROL_EXCHANGE,
-        "rollcall",
+        "heartbeat-request",
         HeartbeatRequest.KIND,
         body,
         new_token(gateway.rng),

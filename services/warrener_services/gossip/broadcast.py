@@ -1,4 +1,4 @@
-"""Publish the installation's addresses and live configuration to the gossip pool, signed with `orders.key`."""
+"""Publish the installation's addresses and live configuration to the gossip pool, signed with `dispatch.key`."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ async def serve_discovery_and_config(
     """
     if not isinstance(membership, SerfMembership):
         return
-    if not (settings.keys_dir / "orders.key").exists():
-        log.info("no orders.key, so addresses and configuration are not published")
+    if not (settings.keys_dir / "dispatch.key").exists():
+        log.info("no dispatch.key, so addresses and configuration are not published")
         return
     signer = read_signer(settings.keys_dir)
     async with asyncio.TaskGroup() as tasks:

@@ -174,7 +174,7 @@ class MembershipPublisher:
         self._broker = broker
         self._rng = rng
         self._initial_backoff_s = initial_backoff_s
-        self._request_queue = get_control_queue(process_id, "rollcall")
+        self._request_queue = get_control_queue(process_id, "heartbeat-request")
         self._buffer = MembershipUpdateBuffer()
         self._listener = listener or NullHealthListener()
         self._membership_outage = OutageTracker("gossip", listener)

@@ -133,10 +133,10 @@ class CodePackageFetcher:
         socket = self._gateway.removeprefix("unix:") if self._gateway.startswith("unix:") else None
         base = "http://warrener" if socket else self._gateway.rstrip("/")
         transport = httpx.AsyncHTTPTransport(uds=socket, verify=base.startswith("https:"))
-        params, content = address.model_dump(exclude={"pieces"}), bytearray()
+        params, content = address.model_dump(exclude={"chunks"}), bytearray()
         try:
             async with httpx.AsyncClient(transport=transport, params=params, timeout=30, trust_env=False) as http:
-                for n in range(address.pieces):
+                for n in range(address.chunks):
                     await _download_chunk(http, f"{base}{API_PREFIX}/code-packages/{digest}/chunks/{n}", content)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise ConnectionError(explain_connection_error(describe_error(error))) from None

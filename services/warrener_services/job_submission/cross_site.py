@@ -66,7 +66,7 @@ class CrossSiteFileStager:
         self._moving: set[AttemptRef] = set()
         """The attempts whose outputs may have been committed at the run's site, without a confirmation yet."""
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
-        self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "guests")
+        self._threads = ThreadPoolExecutor(2 * MAX_CONCURRENT_CHUNKS, "cross-site")
         """A dedicated pool, because one file may take hours and other jobs need the shared threads."""
 
     async def recover(self, active: Collection[AttemptRef]) -> None:

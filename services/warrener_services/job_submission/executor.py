@@ -167,7 +167,7 @@ class JobExecutor:
             # The job had already finished, perhaps while this host was suspended, so report its result anyway.
         except Exception:
             # A job that is reported as failed must not keep running.
-            await _await_uninterrupted(self._kill_and_wait(handle, "not yours"))
+            await _await_uninterrupted(self._kill_and_wait(handle, "revoked"))
             raise
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
         output = await _shield_from_stop(assignment, progress.read_with_retry(reading))
@@ -222,7 +222,7 @@ class JobExecutor:
             attempt=str(handle.ref),
             error=str(error),
         )
-        await self._kill_and_wait(handle, "not yours")
+        await self._kill_and_wait(handle, "revoked")
         await self._clean_up_job(handle)
 
     async def read_full_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
@@ -256,7 +256,7 @@ class JobExecutor:
             return replace(job, directory=self._stager.get_work_dir(dispatch.ref)) if spec.declares_files else job
         except TaskFailedError:
             if existing is not None:
-                await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "not yours"))
+                await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "revoked"))
             raise
 
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
@@ -337,9 +337,7 @@ class JobExecutor:
         except (OSError, UnavailableError) as error:
             log.warning("cannot save a job's full log", attempt=str(handle.ref), error=str(error))
 
-    async def _kill_and_wait(
-        self, handle: JobHandle, reason: Literal["cancelled", "not yours"]
-    ) -> JobFinished | JobLost:
+    async def _kill_and_wait(self, handle: JobHandle, reason: Literal["cancelled", "revoked"]) -> JobFinished | JobLost:
         await self._target.kill(handle, reason)
         return await self._poller.wait_for_exit(handle)
 
@@ -347,9 +345,9 @@ class JobExecutor:
         return json.dumps(
             {
                 "worker": self._worker,
-                "boot": assignment.instance_id,
+                "instance_id": assignment.instance_id,
                 "token": assignment.token,
-                "order": assignment.dispatch.model_dump(mode="json", exclude_defaults=True),
+                "dispatch": assignment.dispatch.model_dump(mode="json", exclude_defaults=True),
             }
         )
 
@@ -360,10 +358,10 @@ class JobExecutor:
         """
         metadata = json.loads(handle.metadata)
         return Assignment(
-            dispatch=Dispatch.model_validate(metadata["order"]),
+            dispatch=Dispatch.model_validate(metadata["dispatch"]),
             site=self._site,
             token=metadata["token"],
-            instance_id=InstanceId(metadata["boot"]),
+            instance_id=InstanceId(metadata["instance_id"]),
             lease_until_s=handle.lease_until_s,
             log=discard_log,  # The worker replaces this with its own log function.
         )

@@ -29,7 +29,7 @@ _LOST_MESSAGES: Final = {
     "lease": "the job was stopped because its lease expired: the worker got no response from a scheduler",
     "orphaned": "the job was stopped because no worker supervised it for longer than WARRENER_ORPHAN_AFTER",
     # An earlier worker process stopped the job, but exited before it could clean up.
-    "not yours": "the job was stopped because its lease was about to expire, "
+    "revoked": "the job was stopped because its lease was about to expire, "
     "or the attempt no longer belongs to this worker",
 }
 

@@ -151,7 +151,7 @@ class FailoverGroup:
         return int(heartbeat["host"].removeprefix("host-"))
 
     def _get_heartbeat_dir(self, n: int) -> Path:
-        return self.get_remote_dir(n) / "keepers" / self.get_worker_name(n)
+        return self.get_remote_dir(n) / "failover" / self.get_worker_name(n)
 
 
 @dataclass(slots=True)

@@ -109,31 +109,31 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
     """Return forged messages about running tasks, in the names of both real and invented workers."""
     rng = campaign.rng
     running = await campaign.inspector.fetch_rows(
-        "SELECT run, n, attempt, shard, worker, boot FROM tasks WHERE state = 'running' AND worker IS NOT NULL LIMIT 8"
+        "SELECT run, n, attempt, shard, worker, instance_id FROM tasks WHERE state = 'running' AND worker IS NOT NULL LIMIT 8"
     )
     messages: list[tuple[str, str, str, dict[str, object]]] = []
     for row in running or []:
         ref = {"run": row["run"], "n": row["n"], "attempt": row["attempt"]}
-        who = {"worker": row["worker"], "boot": row["boot"]}
+        who = {"worker": row["worker"], "instance_id": row["instance_id"]}
         report = {**ref, "token": _FORGED, "outcome": "failed", "cause": "exit", "message": "\x1b]" * 4_000}
         messages += [
             (REPORTS_EXCHANGE, str(row["shard"]), "reports/1", {**who, "reports": [report]}),
             (
                 REPORTS_EXCHANGE,
-                f"answers.{row['worker']}",
-                "answers/1",
+                f"worker-replies.{row['worker']}",
+                "scheduler-reply/1",
                 {**who, "stops": [{**ref, "reason": "cancelled"}]},
             ),
             (
                 REPORTS_EXCHANGE,
                 str(row["shard"]),
                 "claims/1",
-                {"worker": "ghost", "boot": row["boot"], "site": "here", "claims": [{**ref, "seq": 1}]},
+                {"worker": "ghost", "instance_id": row["instance_id"], "site": "here", "claims": [{**ref, "seq": 1}]},
             ),
         ]
     ghost: dict[str, object] = {
-        "worker": f"ghost-{rng.randrange(10_000)}", "boot": _NOBODY, "seq": 1, "task_kind": "job", "site": "nowhere",
-        "host": "nowhere", "slots": 0, "free": 0, "lost": [{"lane": "job", "ago_s": 1}],
+        "worker": f"ghost-{rng.randrange(10_000)}", "instance_id": _NOBODY, "seq": 1, "task_kind": "job", "site": "nowhere",
+        "host": "nowhere", "slots": 0, "free": 0, "lost_queues": [{"task_queue": "job", "ago_s": 1}],
     }  # fmt: skip
     alert: dict[str, object] = {
         "alert_kind": "member-failed",
@@ -143,7 +143,7 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
     }
     messages += [(CONTROL_EXCHANGE, "heartbeat", "heartbeat/1", ghost), (REPORTS_EXCHANGE, "alerts", "alert/1", alert)]
     messages.append(
-        (DEAD_LETTER_EXCHANGE, "", "orders/1", {"kind": "orders/1", "issued_at": datetime.now(UTC).isoformat()})
+        (DEAD_LETTER_EXCHANGE, "", "dispatches/1", {"kind": "dispatches/1", "issued_at": datetime.now(UTC).isoformat()})
     )
     written = [(where, key, kind, json.dumps({"kind": kind, **body}).encode()) for where, key, kind, body in messages]
     odd = rng.choice((b"", b"{", b"null", b"\xff" * 1_000, b"[" * 100_000, b'{"kind":"reports/9"}'))

@@ -62,7 +62,7 @@ async def _capture_messages(campaign: Campaign, channel: AbstractChannel, captur
     workers = [name for name in campaign.installation.processes if name.partition("-")[0] in ("job", "call")]
     keys = {
         DISPATCH_EXCHANGE: ["job", "call.chaos", *(f"worker.{name}" for name in workers)],
-        REPORTS_EXCHANGE: [*map(str, range(64)), "submissions", *(f"answers.{name}" for name in workers)],
+        REPORTS_EXCHANGE: [*map(str, range(64)), "submissions", *(f"worker-replies.{name}" for name in workers)],
         CONTROL_EXCHANGE: ["#"],
     }
     queue = await channel.declare_queue("chaos", exclusive=True, arguments={"x-max-length": 50_000})

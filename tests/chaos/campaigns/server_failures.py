@@ -112,13 +112,13 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
     gate.touch()
 
     async def are_dispatched() -> bool:
-        return await _count_tasks(campaign, "state = 'ordered'") >= wanted
+        return await _count_tasks(campaign, "state = 'dispatched'") >= wanted
 
     async def none_open() -> bool:
         return await _count_tasks(campaign, "finished_at IS NULL") == 0
 
     if await campaign.time_until(are_dispatched, within_s=30) is None:
-        count = await _count_tasks(campaign, "state = 'ordered'")
+        count = await _count_tasks(campaign, "state = 'dispatched'")
         campaign.record_violation(f"only {count} of {wanted} tasks were dispatched before the broker was wiped")
     trial = campaign.begin_trial("wipe", "broker", orders=wanted)
     back_s = await _wipe(campaign)

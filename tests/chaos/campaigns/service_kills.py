@@ -83,7 +83,7 @@ async def _make_recovery_check(campaign: Campaign, name: str) -> Callable[[Histo
         return traffic.get_submitted_s(line["run"]) >= killed_s
 
     if kind == "scheduler":
-        rows = await campaign.inspector.fetch_rows("SELECT shard FROM shards WHERE owner = $1", name) or []
+        rows = await campaign.inspector.fetch_rows("SELECT shard FROM shards WHERE leader = $1", name) or []
         shards = {row["shard"] for row in rows}
         return lambda line: is_new(line) and (not shards or get_run_shard(line["run"]) in shards)
     return lambda line: bool(line["kind"] == kind and line["host"] == host)

@@ -144,4 +144,4 @@ def _query_database(engine: DockerCompose, sql: str) -> Sequence[str]:
     return found
 
 
-_DEAD_LETTER_COUNT = "SELECT count(*) FROM parked"
+_DEAD_LETTER_COUNT = "SELECT count(*) FROM dead_letters"

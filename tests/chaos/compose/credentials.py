@@ -19,22 +19,22 @@ from cryptography.x509.oid import NameOID
 from warrener.messages.signing import create_keys
 
 _VALID = timedelta(days=3650)
-KEYS = {"submit.key", "claims.key", "orders.key", "orders.pub", "gossip.key"}
+KEYS = {"submit.key", "claims.key", "dispatch.key", "dispatch.pub", "gossip.key"}
 BROKER_CONF = """\
 default_vhost = warrener
 default_user = warrener
 default_pass = {password}
 disk_free_limit.absolute = 1GB
 vm_memory_high_watermark.absolute = 600MB
-default_policies.operator.parked.vhost_pattern = ^warrener$
-default_policies.operator.parked.queue_pattern = ^parked$
-default_policies.operator.parked.max_length = 10000
-default_policies.operator.parked.max_length_bytes = 67108864
+default_policies.operator.dead_letters.vhost_pattern = ^warrener$
+default_policies.operator.dead_letters.queue_pattern = ^dead-letters$
+default_policies.operator.dead_letters.max_length = 10000
+default_policies.operator.dead_letters.max_length_bytes = 67108864
 """
 """The RabbitMQ configuration.
 
 The memory watermark is below the container's limit, so that RabbitMQ blocks publishers before the kernel kills it. The
-policy is created with the virtual host at the first start. It bounds the dead-letter queue `parked`, which workers
+policy is created with the virtual host at the first start. It bounds the dead-letter queue `dead-letters`, which workers
 write to and only schedulers consume.
 """
 

@@ -76,7 +76,7 @@ class DataCampaign:
 
     async def _set_up(self, undo: AsyncExitStack, occurrences: int) -> None:
         client, name = self._client, self._name
-        await client.subscribe(name, project=name, about=["runs", "data"], amqp=True)
+        await client.subscribe(name, project=name, topics=["runs", "data"], amqp=True)
         undo.push_async_callback(client.unsubscribe, name, project=name)
         rule = {"project": name, "filter": "event.size > 0", "key": "event.id"}
         await client.apply_sources({"sources": {name: {**rule, "map": {"announce": "raw/{{ event.id }}"}}}})
@@ -123,10 +123,10 @@ class DataCampaign:
             key = f"{'bad' if self._rng.random() < self._shares.fail else 'good'}-{n}"
             body = json.dumps({"id": key, "size": 1})
             self._expect_chain(key)
-            await self._publish(key, body, "taken")
+            await self._publish(key, body, "accepted")
             if self._rng.random() < self._shares.twice:
                 await self._publish(key, body, None)  # A repeated message with the same ID is not even stored.
-                await self._publish(f"{key}-again", body, "double")
+                await self._publish(f"{key}-again", body, "duplicate")
             await asyncio.sleep(1 / rate)
 
     async def _publish(self, message_id: str, body: str, outcome: str | None) -> None:
@@ -143,7 +143,7 @@ class DataCampaign:
                 if event["offset"] <= self._offset:
                     continue  # Pages are delivered at least once.
                 self._offset = event["offset"]
-                if event["about"] == "data":
+                if event["topic"] == "data":
                     self._observed["announcement", f"{event['dataset']}/{event['partition']}", event["state"]] += 1
                 elif event["state"] in FINAL_RUN_STATES:
                     self._observed["run", event["workflow"], event["state"]] += 1

@@ -30,8 +30,8 @@ async def raised(store: Store, *alerts: Alert, at: datetime = NOW) -> list[int]:
 
 def make_notification(**more: Any) -> NotificationRow:
     fields: dict[str, Any] = {
-        "token": f"t{_rng.getrandbits(60)}", "destination": "mail:a@b", "fold": "critical", "content": "{}",
-        "opened_at": NOW, "due_at": NOW, "try_at": NOW, "span_s": 4.0,
+        "token": f"t{_rng.getrandbits(60)}", "destination": "mail:a@b", "group": "critical", "content": "{}",
+        "opened_at": NOW, "due_at": NOW, "next_try_at": NOW, "window_s": 4.0,
     }  # fmt: skip
     return NotificationRow(**{**fields, **more})
 

@@ -85,7 +85,7 @@ async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(s
 
 
 async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: Store) -> None:
-    inbox_items = [InboxItemRow(0, "made", str(n), "x" * 400_000, NOW) for n in range(3)]
+    inbox_items = [InboxItemRow(0, "result_computed", str(n), "x" * 400_000, NOW) for n in range(3)]
     changes = ChangeSet(
         inbox_items=inbox_items, wakeups=[WakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]
     )

@@ -32,9 +32,17 @@ async def test_inbox_remembers_handled_messages_until_purged(store: Store) -> No
 
 async def test_outbox_keeps_messages_until_sent(store: Store) -> None:
     message = Message(
-        "x", "key", "orders/1", b"\x00\xff", "m1", priority=7, mandatory=False, correlation_id="c", headers={"a": "b"}
+        "x",
+        "key",
+        "dispatches/1",
+        b"\x00\xff",
+        "m1",
+        priority=7,
+        mandatory=False,
+        correlation_id="c",
+        headers={"a": "b"},
     )
-    other = Message("x", "key", "orders/1", b"", "m2")
+    other = Message("x", "key", "dispatches/1", b"", "m2")
     await store.transact(lambda tx: tx.write(ChangeSet(outbox_messages=[(1, message), (2, other)])))
     assert await store.read(lambda tx: tx.messages.list_unsent([0, 1], 10)) == [message]
     await store.transact(lambda tx: tx.write(ChangeSet(sent_message_ids=["m1", "none"])))

@@ -62,7 +62,7 @@ async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit:
     gone = await retire(store, NOW - 2 * DAY, limit)
     assert {row.run for row in gone} == {old.id, older.id}
     tables = [row.table for row in gone if row.run == old.id and row.table != "workflows"]
-    parts = ["tasks", "attempts", "usage", "logs", "strays"] * 3 + ["needs", "marks"] * 2 + ["runs"]
+    parts = ["tasks", "attempts", "usage", "logs", "stale_reports"] * 3 + ["needs", "run_annotations"] * 2 + ["runs"]
     assert sorted(tables) == sorted(parts)
     assert [row.table for row in gone if row.table in ("tasks", "runs")][-1] == "runs"
     assert next(row.fields for row in gone if row.table == "workflows")["definition"] == '{"tasks": {}}'
@@ -145,7 +145,7 @@ async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Sto
     )
     run = await add_over(store, "k", 3)
     archived = [{"table": row.table, **row.fields} for row in await retire(store, NOW, 500)]
-    rows = [row | {"id": 1} if row["table"] == "strays" else row for row in archived]
+    rows = [row | {"id": 1} if row["table"] == "stale_reports" else row for row in archived]
     assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
     for ref in (TaskRef(RUN, 0), *(TaskRef(run.id, n) for n in range(3))):
         assert len(await store.read(lambda tx, ref=ref: tx.diagnostics.list_stale_reports(ref))) == 1  # type: ignore[misc]

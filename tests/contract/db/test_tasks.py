@@ -55,7 +55,10 @@ async def test_task_round_trips(store: Store) -> None:
 
 
 async def test_latest_usage_of_each_attempt_is_stored(store: Store) -> None:
-    first, last = UsageRow(RUN, 0, 1, None, '{"share":0.5}'), UsageRow(RUN, 0, 1, '{"cpu_s":1.5}', '{"share":0.7}')
+    first, last = (
+        UsageRow(RUN, 0, 1, None, '{"fraction":0.5}'),
+        UsageRow(RUN, 0, 1, '{"cpu_s":1.5}', '{"fraction":0.7}'),
+    )
     next_, other = UsageRow(RUN, 0, 2, '{"cpu_s":2.5}'), UsageRow(RUN, 1, 1, "{}")
     for rows in ([first, other], [last, next_]):
         await store.transact(lambda tx, rows=rows: tx.write(ChangeSet(usage=rows)))  # type: ignore[misc]
@@ -224,7 +227,7 @@ async def test_open_tasks_are_those_that_cancel_must_end(store: Store) -> None:
 
 
 async def test_held_tasks_are_those_waiting_only_for_capacity(store: Store) -> None:
-    waiting = {"state": TaskState.WAITING, "unmet": 0}
+    waiting = {"state": TaskState.WAITING, "unmet_needs": 0}
     await insert_tasks(
         store,
         make_task_row(RUN, 0, **waiting),

@@ -36,7 +36,7 @@ def by_ssh(directory: Path) -> WorkerView:
 
 
 def by_slurm(directory: Path) -> WorkerView:
-    active_worker = FailoverLeaseDirectory(directory / "keepers" / "hpc")
+    active_worker = FailoverLeaseDirectory(directory / "failover" / "hpc")
     return WorkerView(make_batch_target(directory, get_shared_slurm().env, failover_dir=active_worker), active_worker)
 
 

@@ -31,7 +31,7 @@ def runs_out(request, target):
     return "lease", {}, SOON_S
 
 
-@pytest.mark.parametrize("reason", ["cancelled", "not yours"])
+@pytest.mark.parametrize("reason", ["cancelled", "revoked"])
 async def test_kill_stops_whole_process_tree(target, job, reason):
     started = await start(target, job(*shell(LEAVES_A_DAEMON)))
     await wait_for_output(target, started, "begun")

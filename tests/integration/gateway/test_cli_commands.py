@@ -109,13 +109,13 @@ async def test_autoscaler_pools_are_listed_with_reasons(
         action_at=NOW,
         error="no room",
     )
-    await publish_message(settings, "elastic", token)
+    await publish_message(settings, "autoscaler", token)
     await wait_until(client.list_pools)
     text = (await run_cli("workers", "autoscaler")).stdout
     assert all(
         part in text for part in ("0-9", "burst: the backlog is long.", "last action: started", "error: no room")
     )
-    assert parsed(await run_cli("workers", "autoscaler", "--json"))[0]["wanted"] == 3
+    assert parsed(await run_cli("workers", "autoscaler", "--json"))[0]["desired"] == 3
     assert "is valid" in (await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml")).stdout
     assert parsed(await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml", "--json"))["pools"]
     assert "specify an autoscaler FILE" in str((await run_cli("workers", "autoscaler", "check")).exception)
@@ -201,7 +201,7 @@ async def test_target_can_be_paused_and_resumed(run_cli: Typed, tmp_path: Path, 
 
 
 async def test_limit_can_be_set_shown_and_removed(run_cli: Typed) -> None:
-    assert parsed(await run_cli("admin", "limits", "set", "tape", "3", "--json"))["most"] == 3
+    assert parsed(await run_cli("admin", "limits", "set", "tape", "3", "--json"))["maximum"] == 3
     assert "tape 3 0 0" in " ".join((await run_cli("admin", "limits")).stdout.split())
     assert "tape: 0 of 3 in use, 0 waiting" in (await run_cli("admin", "limits", "show", "tape")).stdout
     assert parsed(await run_cli("admin", "limits", "show", "tape", "--json"))["held_by"] == []

@@ -36,7 +36,7 @@ def directory(tmp_path: Path) -> Path:
 
 async def address_of(store: Store, digest: str, within_s: int = 600) -> CodePackageAddress:
     row, until_s = await store.read(lambda tx: tx.packages.get_complete(digest)), int(time.time()) + within_s
-    return CodePackageAddress(pieces=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
+    return CodePackageAddress(chunks=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
 
 
 @pytest.mark.parametrize("database", sample(["sqlite", POSTGRESQL], 1))
@@ -100,7 +100,7 @@ async def test_worker_verifies_cached_package_and_rejects_symlinks_in_run_direct
             packed.digest, address, print, run
         )
     (run / "lib").symlink_to(tmp_path)
-    half = address.model_copy(update={"pieces": 1})
+    half = address.model_copy(update={"chunks": 1})
     for given, description in ((None, "does not have it"), (half, "does not match"), (address, "lib")):
         with pytest.raises(TaskFailedError, match=description):
             await CodePackageFetcher(tmp_path, settings.gateway_url).install(packed.digest, given, print, run)

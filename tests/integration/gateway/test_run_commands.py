@@ -128,7 +128,11 @@ async def test_dead_letter_can_be_replayed_once(client: AsyncClient, settings: S
 
 @pytest.mark.parametrize(
     ("exchange", "key", "kind"),
-    [("warrener.parked", "", "submit/1"), ("", "orders.job", "orders/1"), ("warrener.reports", "answers.w", "logs/1")],
+    [
+        ("warrener.dead-letters", "", "submit/1"),
+        ("", "dispatches.job", "dispatches/1"),
+        ("warrener.reports", "worker-replies.w", "logs/1"),
+    ],
 )
 async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
     client: AsyncClient, store: Store, exchange: str, key: str, kind: str

@@ -28,12 +28,12 @@ async def test_stop_reason_decides_whether_attempt_is_reported() -> None:
     async with WorkerHarness(owner, executor, SITE):
         one, two = await dispatch_and_grant(owner, 0), await dispatch_and_grant(owner, 1)
         await executor.wait_until(lambda: len(executor.started) == 2)
-        await owner.stop(one.claims[0], "not yours")
+        await owner.stop(one.claims[0], "revoked")
         await owner.stop(two.claims[0], "cancelled")
         report = await owner.next_report()
         assert (report.n, report.outcome) == (1, AttemptOutcome.CANCELLED)
         await executor.wait_until(lambda: len(executor.forgotten) == 1)
-    assert dict(executor.stopped) == {one.claims[0].ref: "not yours", two.claims[0].ref: "cancelled"}
+    assert dict(executor.stopped) == {one.claims[0].ref: "revoked", two.claims[0].ref: "cancelled"}
 
 
 @virtual_time

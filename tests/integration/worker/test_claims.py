@@ -34,7 +34,7 @@ async def test_granted_attempt_runs_and_is_reported_until_receipt() -> None:
         await executor.wait_until(lambda: executor.forgotten == [report.ref])
         assert not instance.spool.entries
     assert owner.has_no_message(ReportBatch)
-    assert not len(owner.get_queue("orders.job"))
+    assert not len(owner.get_queue("dispatches.job"))
 
 
 @virtual_time
@@ -46,7 +46,7 @@ async def test_dispatch_is_dropped_if_claim_is_refused() -> None:
         await dispatch_and_grant(owner, 1)
         await owner.next_report()
     assert [ref.n for ref in executor.started] == [1]
-    assert not len(owner.get_queue("orders.job"))
+    assert not len(owner.get_queue("dispatches.job"))
 
 
 @virtual_time
@@ -89,7 +89,7 @@ async def test_unanswered_claim_requeues_dispatch_and_pauses_consuming() -> None
         for _ in range(3):
             await owner.next_claims()
         await asyncio.sleep(10.1)
-        assert len(owner.get_queue("orders.job")) == 1
+        assert len(owner.get_queue("dispatches.job")) == 1
         claims = await owner.next_claims()  # After the pause.
         await owner.grant(claims)
         await owner.next_report()
@@ -106,7 +106,7 @@ async def test_pause_is_bounded_and_ends_on_heartbeat_request() -> None:
         await owner.next_claims()
         assert now_s() - last_s < 10 + 15.1
         await asyncio.sleep(31)
-        assert len(owner.get_queue("orders.job")) == 1  # The worker has paused again.
+        assert len(owner.get_queue("dispatches.job")) == 1  # The worker has paused again.
         called_s = now_s()
         await owner.request_heartbeats()
         while not owner.has_no_message(ClaimBatch):

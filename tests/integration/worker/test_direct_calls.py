@@ -72,7 +72,7 @@ async def test_batch_is_acknowledged_only_when_all_its_reports_are_confirmed() -
             grants=[owner.make_grant(claims.claims[1], claims.seq)],
         )
         assert (await owner.next_report()).n == 1
-    assert not len(owner.get_queue("orders.call.app"))
+    assert not len(owner.get_queue("dispatches.call.app"))
 
 
 @virtual_time
@@ -111,7 +111,7 @@ async def test_duplicate_direct_call_is_dropped() -> None:
         )
         assert (await owner.next_report()).n == 1
     assert [ref.n for ref in executor.started] == [0, 1]
-    assert not len(owner.get_queue("orders.call.app"))
+    assert not len(owner.get_queue("dispatches.call.app"))
 
 
 @virtual_time
@@ -134,7 +134,7 @@ async def test_long_direct_call_is_claimed_and_gets_lease() -> None:
         await owner.grant(claims)
         beat = await owner.next_heartbeat(lambda beat: bool(beat.attempts))
         assert beat.attempts[0].token == owner.make_token(dispatch)
-        assert not len(owner.get_queue("orders.call.app"))
+        assert not len(owner.get_queue("dispatches.call.app"))
         gate.set()
         report = await owner.next_report()
         assert (report.output, report.token) == ("long", owner.make_token(dispatch))
@@ -166,7 +166,7 @@ async def test_report_of_long_call_waits_for_claim_response() -> None:
         report = await owner.next_report()
         await owner.send_receipts(report)
         assert (report.n, report.token) == (0, owner.make_token(one))
-        assert executor.stopped == [(two.ref, "not yours")]
+        assert executor.stopped == [(two.ref, "revoked")]
         assert (await owner.next_heartbeat(lambda beat: beat.free == 2)).free == 2
     assert owner.has_no_message(ReportBatch)
 

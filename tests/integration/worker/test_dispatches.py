@@ -37,8 +37,8 @@ async def test_forged_or_invalid_dispatch_is_dead_lettered_and_not_run() -> None
     assert owner.has_no_message(ClaimBatch)
     assert [delivery.headers["origin_routing_key"] for delivery in found] == ["job"] * 3
     assert "not signed by a scheduler of this installation" in found[0].headers["reason"]
-    assert {delivery.headers["origin_kind"] for delivery in found} == {"orders/1"}
-    assert not len(owner.get_queue("orders.job"))
+    assert {delivery.headers["origin_kind"] for delivery in found} == {"dispatches/1"}
+    assert not len(owner.get_queue("dispatches.job"))
 
 
 @virtual_time
@@ -54,7 +54,7 @@ async def test_full_worker_leaves_dispatches_in_queue() -> None:
         assert len(await other.receive(10)) == 3
         await other.close()
         assert owner.has_no_message(ClaimBatch)
-        await owner.stop(ones[0].claims[0], "not yours")
+        await owner.stop(ones[0].claims[0], "revoked")
         claims = await owner.next_claims()
         assert claims.claims[0].n == 2
 
@@ -82,7 +82,7 @@ async def test_multi_slot_dispatch_is_rarely_requeued_and_claimed_once_it_fits()
         await owner.send_dispatches(owner.make_dispatch(1, slots=4))
         await asyncio.sleep(22)
         assert 1 <= len(returns) <= 5
-        await owner.stop(ones.claims[0], "not yours")
+        await owner.stop(ones.claims[0], "revoked")
         freed_s = now_s()
         assert [claim.n for claim in (await owner.next_claims()).claims] == [1]
         assert now_s() == freed_s

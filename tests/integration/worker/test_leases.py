@@ -70,7 +70,7 @@ async def test_attempt_stops_unreported_before_unextended_lease_expires() -> Non
         claims = await dispatch_and_grant(owner)
         began_s = now_s()
         await executor.wait_until(lambda: bool(executor.forgotten))
-        assert executor.stopped == [(claims.claims[0].ref, "not yours")]
+        assert executor.stopped == [(claims.claims[0].ref, "revoked")]
         assert 24 <= now_s() - began_s <= 25.1
         await owner.next_heartbeat(lambda beat: bool(beat.attempts))
         beat = await owner.next_heartbeat(lambda beat: not beat.attempts)

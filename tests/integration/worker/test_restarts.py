@@ -107,7 +107,7 @@ async def test_non_job_task_can_finish_within_grace_period_and_is_reported() -> 
     assert (await owner.next_report()).output == "built"
     assert executor.stopped[0][1] is None
     assert now_s() < 6
-    assert len(owner.get_queue("orders.env")) == 1
+    assert len(owner.get_queue("dispatches.env")) == 1
 
 
 @virtual_time
@@ -116,7 +116,7 @@ async def test_dispatch_with_pending_claim_is_requeued_when_worker_stops() -> No
     async with WorkerHarness(owner, executor, SITE):
         await owner.send_dispatches(owner.make_dispatch())
         await owner.next_claims()
-    assert len(owner.get_queue("orders.job")) == 1
+    assert len(owner.get_queue("dispatches.job")) == 1
 
 
 _OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.moved-output")
@@ -154,8 +154,8 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
         async with WorkerHarness(owner, executor, SITE, spool=spool):
             await asyncio.sleep(40)
         assert not spool.entries
-        assert not len(owner.get_queue("orders.call.app"))
-        assert len(owner.get_queue("parked")) in (1, 2)
+        assert not len(owner.get_queue("dispatches.call.app"))
+        assert len(owner.get_queue("dead-letters")) in (1, 2)
         replies.cancel()
         done = {report.n for reports in _reports(owner) for report in reports.reports}
         # The scheduler requeues an attempt that was granted but did not finish. All other attempts were reported.

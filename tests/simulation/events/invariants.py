@@ -49,7 +49,7 @@ _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL"""
 _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
     (SELECT count(*) FROM versions v WHERE v.run = t.run AND v.task = t.name) FROM tasks t JOIN runs r ON r.id = t.run
-    WHERE json_valid(section) AND section -> '$.data.produces' NOT NULL AND r.key NOT LIKE '%rescued'"""
+    WHERE json_valid(spec) AND spec -> '$.data.produces' NOT NULL AND r.key NOT LIKE '%rescued'"""
 
 
 class EventInvariantChecker:
@@ -99,8 +99,8 @@ class EventInvariantChecker:
             "versions of raw": (self._query_sorted("SELECT partition FROM versions WHERE topic LIKE '%/raw'"), RAW),
             "runs of each": (len(self._query("SELECT id FROM runs WHERE workflow = 'each'")), len(RAW)),
             "asked, returned, waited, executed": (
-                self._query("SELECT total(asked), total(returned), total(waited), total(executed) FROM cache_stats")[0],
-                (counted.total(), counted["returned"], counted["waited"], counted["executed"]),
+                self._query("SELECT total(lookups), total(hits), total(waited), total(executed) FROM cache_stats")[0],
+                (counted.total(), counted["hits"], counted["waited"], counted["executed"]),
             ),
         }
 
@@ -113,7 +113,7 @@ class EventInvariantChecker:
         found = [f"the subscription misses {end}" for end in self._ends - reported]
         # A reopened task may finish again within a single commit.
         found += [f"the subscription repeats {end}" for end in reported - self._ends if end[0] not in self._reopened]
-        versions = sorted(one["offset"] for one in events if one["about"] == "data")
+        versions = sorted(one["offset"] for one in events if one["topic"] == "data")
         retractions = "SELECT offset FROM versions WHERE state = 'retracted'"
         if versions != self._query_sorted(f"SELECT offset FROM versions UNION ALL {retractions}"):
             found.append(f"the subscription has the versions {versions}, and the store others")

@@ -124,7 +124,7 @@ def build_stored_runs_query(condition: str) -> str:
 SELECT json_build_object('run', r.id, 'key', r.key, 'state', r.state, 'n', (r.params::json->>'n')::int,
   'tasks', COALESCE((SELECT json_agg(json_build_array(t.name, t.kind, t.state, t.attempt, t.output::json, t.cause,
                        (SELECT count(*) FROM attempts a
-                        WHERE a.run = t.run AND a.n = t.n AND a.started_at IS NULL AND a.ended = 'place_anew'))
+                        WHERE a.run = t.run AND a.n = t.n AND a.started_at IS NULL AND a.transition = 'requeue'))
                      ORDER BY t.n)
                      FROM tasks t WHERE t.run = r.id), '[]'::json)) AS line
 FROM runs r WHERE {condition} ORDER BY r.id"""

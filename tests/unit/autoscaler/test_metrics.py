@@ -15,7 +15,7 @@ from warrener_services.autoscaler.policy import PoolMetrics
 def beat(worker: str, *, held: int = 0, **fields: Any) -> Heartbeat:
     whole = {
         "worker": worker,
-        "boot": "b",
+        "instance_id": "b",
         "seq": 1,
         "task_kind": TaskKind.JOB,
         "site": "here",

@@ -17,7 +17,7 @@ JOBS = get_dispatch_queue("job")
 
 
 def order(text: str, priority: int = 0, key: str = "job") -> Message:
-    return Message(DISPATCH_EXCHANGE, key, "orders/1", text.encode(), text, priority=priority)
+    return Message(DISPATCH_EXCHANGE, key, "dispatches/1", text.encode(), text, priority=priority)
 
 
 async def test_message_goes_to_next_subscriber_if_receive_is_cancelled():

@@ -61,7 +61,7 @@ async def test_write_fails_if_database_file_was_replaced_by_backup(store: Store,
 async def test_invalid_utf8_raises_once_and_is_then_read_with_replacement(store: Store, path: Path) -> None:
     await store.transact(beat)
     with closing(sqlite3.connect(path)) as other, other:
-        other.execute("UPDATE schedulers SET life = CAST(x'6cff' AS TEXT)")
+        other.execute("UPDATE schedulers SET instance_id = CAST(x'6cff' AS TEXT)")
     with pytest.raises(StoreUnavailableError, match="Could not decode"):
         await store.read(lambda tx: tx.schedulers.list_all())
     assert [row.instance_id for row in await store.read(lambda tx: tx.schedulers.list_all())] == ["l\ufffd"]

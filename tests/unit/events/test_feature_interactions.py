@@ -75,7 +75,7 @@ def test_iteration_waits_again_if_its_conditions_differ(
 def test_waiting_task_uses_new_output_of_dependency_rerun_alone(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(), "b": call(awaits={"dataset": "d/{{ tasks.a.output }}"})})
     events_harness.finish_attempts(output=1)
-    events_harness.send_command(run, "rerun", tasks=["a"], alone=True)
+    events_harness.send_command(run, "rerun", tasks=["a"], skip_downstream=True)
     events_harness.finish_attempts(output=2)
     assert "d/2 (not announced)" in events_harness.explain(run, "b")
 
@@ -86,7 +86,7 @@ def test_result_is_not_cached_under_key_of_different_work(events_harness: Events
     if how == "rerun":
         run = events_harness.start_run({"a": call(), "b": cached})
         events_harness.finish_attempts(output="old")
-        events_harness.send_command(run, "rerun", tasks=["a"], alone=True)
+        events_harness.send_command(run, "rerun", tasks=["a"], skip_downstream=True)
     else:
         events_harness.start_run({"a": call(delay=5), "c": call(), "b": {**cached, "needs": ["a", "c"], "join": "any"}})
         events_harness.finish_attempts()
@@ -129,7 +129,7 @@ def test_job_continuing_from_checkpoint_needs_no_second_approval(events_harness:
     events_harness.send_command(run, "approve", tasks=["a"])
     events_harness.finish_attempts(cause="exit", exit_code=85)
     events_harness.advance_and_settle()
-    assert events_harness.get_task(run).state == "ordered"
+    assert events_harness.get_task(run).state == "dispatched"
 
 
 def test_waiting_item_does_not_count_against_max_parallel(events_harness: EventsHarness) -> None:
@@ -152,7 +152,7 @@ def test_event_is_matched_after_clock_was_set_back(events_harness: EventsHarness
     events_harness.advance_and_settle(seconds=-5)
     events_harness.client.signal("x")
     events_harness.advance_and_settle(seconds=6)
-    assert events_harness.get_task(run).state == "ordered"
+    assert events_harness.get_task(run).state == "dispatched"
 
 
 def test_window_without_runs_is_not_satisfied_when_day_ends(events_harness: EventsHarness) -> None:

@@ -76,7 +76,7 @@ def test_apache_examples_wait_for_three_done_flags_and_announce_output(
     assert made.definition["tasks"]["action"].get("deadline") == ("30m" if "sla" in file else None)
     fire(events_harness, made)
     assert not events_harness.list_in_flight()
-    assert sorted(f"{one.location}/{one.done_marker}" for one in events_harness.answer_sensor_checks("there")) == [
+    assert sorted(f"{one.location}/{one.done_marker}" for one in events_harness.answer_sensor_checks("present")) == [
         f"file:///user/ada/x/input-data/rawLogs/2026/03/01/{time}/_SUCCESS" for time in ("12/20", "12/40", "13/00")
     ]
     work(events_harness)

@@ -19,8 +19,8 @@ def submit_cached(events_harness: EventsHarness, n: int = 0, **more: Any) -> str
 
 def counts(events_harness: EventsHarness) -> tuple[int, int, int]:
     stats = events_harness.client.get_cache_stats()
-    assert stats.lookups == stats.returned + stats.waited + stats.executed
-    return stats.returned, stats.waited, stats.executed
+    assert stats.lookups == stats.hits + stats.waited + stats.executed
+    return stats.hits, stats.waited, stats.executed
 
 
 def test_only_leader_runs_and_inherits_priority_of_followers(events_harness: EventsHarness) -> None:

@@ -61,10 +61,12 @@ def test_window_counts_existing_expected_and_pre_start_occurrences(
         events_harness.advance_to(time)
         assert events_harness.get_task(run).state == "deferred"
         events_harness.finish_attempts()
-    assert events_harness.get_task(run).state == "ordered"
+    assert events_harness.get_task(run).state == "dispatched"
 
 
-@pytest.mark.parametrize(("rule", "state"), [("ignore", "ordered"), ("wait", "deferred"), ("fail", "upstream_failed")])
+@pytest.mark.parametrize(
+    ("rule", "state"), [("ignore", "dispatched"), ("wait", "deferred"), ("fail", "upstream_failed")]
+)
 def test_before_first_rule_applies_and_backfill_ends_wait(events_harness: EventsHarness, rule: str, state: str) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     run = waiter(events_harness, "TODAY-1", before_first=rule)
@@ -75,7 +77,7 @@ def test_before_first_rule_applies_and_backfill_ends_wait(events_harness: Events
     assert events_harness.get_task(run).state != "deferred"
 
 
-@pytest.mark.parametrize(("rule", "state"), [("ok", "ordered"), ("fail", "upstream_failed")])
+@pytest.mark.parametrize(("rule", "state"), [("ok", "dispatched"), ("fail", "upstream_failed")])
 def test_skipped_occurrence_ends_wait_according_to_rule(events_harness: EventsHarness, rule: str, state: str) -> None:
     events_harness.deploy_workflow("up", schedule={"cron": "30 * * * *", "misfire": "skip"})
     run = waiter(events_harness, "HOUR", skipped=rule)
@@ -85,7 +87,7 @@ def test_skipped_occurrence_ends_wait_according_to_rule(events_harness: EventsHa
 
 @pytest.mark.parametrize(
     ("cause", "skipped", "end", "state"),
-    [("error", "ok", "failed", "upstream_failed"), (None, "fail", "succeeded", "ordered")],
+    [("error", "ok", "failed", "upstream_failed"), (None, "fail", "succeeded", "dispatched")],
 )
 def test_archived_run_counts_with_its_final_state(
     events_harness: EventsHarness, cause: str | None, skipped: str, end: str, state: str
@@ -119,12 +121,12 @@ def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harnes
     for one in (up, run):
         events_harness.send_command(one, "retry")
     events_harness.finish_attempts(up)
-    assert (events_harness.get_task(run).state, events_harness.get_task(hoping).state) == ("ordered", "ordered")
+    assert (events_harness.get_task(run).state, events_harness.get_task(hoping).state) == ("dispatched", "dispatched")
 
 
 @pytest.mark.parametrize(
     ("runs", "state"),
-    [("LAST_RUN", "upstream_failed"), ("LAST_RUN-1", "ordered"), ("LAST_SUCCESS", "ordered")],
+    [("LAST_RUN", "upstream_failed"), ("LAST_RUN-1", "dispatched"), ("LAST_SUCCESS", "dispatched")],
 )
 def test_last_run_and_last_success_select_correct_run(events_harness: EventsHarness, runs: str, state: str) -> None:
     for report in ({}, {"cause": "error"}):
@@ -198,7 +200,7 @@ def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness:
     assert events_harness.get_task(run).message == "waiting for up in TODAY-1"
     events_harness.client.cancel_backfill(backfill.id)
     events_harness.advance_and_settle()
-    assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("ordered", None)
+    assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("dispatched", None)
 
 
 def test_wait_follows_occurrence_moved_by_redeploy(events_harness: EventsHarness) -> None:
@@ -208,7 +210,7 @@ def test_wait_follows_occurrence_moved_by_redeploy(events_harness: EventsHarness
     assert "2026-03-01T15:00:00Z (expected) (recomputed for workflow version 2)" in events_harness.explain(run)
     events_harness.advance_to("15:00")
     events_harness.finish_attempts()
-    assert events_harness.get_task(run).state == "ordered"
+    assert events_harness.get_task(run).state == "dispatched"
 
 
 def decision(events_harness: EventsHarness, runs: str, **more: Any) -> str:
@@ -246,7 +248,7 @@ def test_missing_history_is_tolerated_by_default_only_for_own_workflow(
         events_harness.get_task(
             events_harness.start_run({"a": call(awaits={"workflow": "self", "runs": runs})}, "new")
         ).state
-        == "ordered"
+        == "dispatched"
     )
 
 

@@ -37,9 +37,9 @@ def test_invalid_event_becomes_dead_letter_without_blocking_others(
     source(events_harness, filter="event.id != 0", key="event.id")
     assert ingested(events_harness, body, '{"id": 1}', '{"id": 0}', '{"id": 1}') == [
         "dead",
-        "taken",
+        "accepted",
         "filtered",
-        "double",
+        "duplicate",
     ]
     assert description in events_harness.list_alerts("dead-letter")[0][0]
 
@@ -47,11 +47,11 @@ def test_invalid_event_becomes_dead_letter_without_blocking_others(
 def test_deduplication_key_expires_and_duplicates_do_not_extend_it(events_harness: EventsHarness) -> None:
     source(events_harness, key="event.id", expire=2.5)
     assert [ingested(events_harness, '{"id": 1}')[0] for _ in range(5)] == [
-        "taken",
-        "double",
-        "double",
-        "taken",
-        "double",
+        "accepted",
+        "duplicate",
+        "duplicate",
+        "accepted",
+        "duplicate",
     ]
 
 
@@ -63,7 +63,7 @@ def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarne
     for number in (3, 1):
         assert events_harness.client.replay_deliveries("source", "s").count == number
         events_harness.advance_and_settle()
-    assert events_harness.client.list_consumers("source")[0].counts == {"taken": 1, "double": 1, "dead": 1}
+    assert events_harness.client.list_consumers("source")[0].counts == {"accepted": 1, "duplicate": 1, "dead": 1}
     assert [run.params for run in events_harness.list_runs_of("w")] == ['{"n":1}']
     with pytest.raises(InvalidRequestError, match="pending or dead-lettered"):
         events_harness.client.remove_source("s")
@@ -107,8 +107,8 @@ def test_corrupt_event_processor_rows_do_not_block_others() -> None:
     assert (
         events_harness.get_task(bad).state,
         events_harness.get_task(good).state,
-        len(events_harness.list_alerts("row-aside")),
-    ) == ("failed", "ordered", 3)
+        len(events_harness.list_alerts("row-quarantined")),
+    ) == ("failed", "dispatched", 3)
 
 
 def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(events_harness: EventsHarness) -> None:
@@ -116,7 +116,7 @@ def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(event
     events_harness.finish_attempts()
     assert events_harness.transact(lambda tx: tx.events.get_last_offset()) == 0
     events_harness.client.subscribe("all")
-    events_harness.client.subscribe("some", about=["runs"], states=["succeeded"], workflows=["w"])
+    events_harness.client.subscribe("some", topics=["runs"], states=["succeeded"], workflows=["w"])
     events_harness.advance_and_settle()
     events_harness.start_run({"a": call(once=True, produces="a/1")})
     events_harness.crash()

@@ -80,7 +80,7 @@ def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harn
     events_harness.advance_and_settle()
     assert (taken(events_harness), outcomes(events_harness)) == (
         ["a/1", "a/4"],
-        ["taken", "superseded", "superseded", "taken"],
+        ["accepted", "superseded", "superseded", "accepted"],
     )
 
 
@@ -133,12 +133,12 @@ def test_version_triggers_once_when_checks_pass_and_never_if_retracted(
         events_harness.advance_and_settle()
     assert (taken(events_harness), outcomes(events_harness)) == (
         ["a/1 b/1"],
-        [*["filtered"] * 4, "taken", "withdrawn", "held", "taken"],
+        [*["filtered"] * 4, "accepted", "withdrawn", "held", "accepted"],
     )
     assert ("Version 1 of b/1 has failed range, and is blocked.", False) in events_harness.list_alerts("data-check")
 
 
-@pytest.mark.parametrize(("is_replaced", "fates"), [(False, ["taken"]), (True, ["withdrawn", "taken"])])
+@pytest.mark.parametrize(("is_replaced", "fates"), [(False, ["accepted"]), (True, ["withdrawn", "accepted"])])
 def test_version_blocked_when_batch_was_due_triggers_once_after_passing(
     events_harness: EventsHarness, fates: Any, *, is_replaced: bool
 ) -> None:

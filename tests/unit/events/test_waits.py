@@ -39,7 +39,7 @@ def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHa
     assert events_harness.get_task(run).state == "deferred"
     events_harness.client.announce("a")
     events_harness.settle()
-    assert events_harness.get_task(run).state == "ordered"
+    assert events_harness.get_task(run).state == "dispatched"
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_cancelled_or_skipped_task_leaves_no_wait_interests(events_harness: Even
 
 def test_file_counts_once_stable_and_waiting_tasks_share_sensor_checks(events_harness: EventsHarness) -> None:
     runs = [events_harness.start_run({"a": call(awaits={"file": "/f", "every": 10, "stable": 15})}) for _ in range(2)]
-    for state, mark in [("absent", ""), ("there", "1"), ("there", "2"), ("down", ""), ("there", "2")]:
+    for state, mark in [("absent", ""), ("present", "1"), ("present", "2"), ("down", ""), ("present", "2")]:
         assert not events_harness.dispatches
         assert len(events_harness.answer_sensor_checks(state, fingerprint=mark)) == 1
         events_harness.advance_and_settle(seconds=10)
@@ -106,11 +106,11 @@ def test_unreachable_host_opens_circuit_but_missing_file_does_not(
     for state in ["absent"] * 6 + ["down"] * 5:
         assert events_harness.answer_sensor_checks(state)
         events_harness.advance_and_settle()
-    assert not events_harness.answer_sensor_checks("there")
+    assert not events_harness.answer_sensor_checks("present")
     assert "blocked: host:podaac down since" in events_harness.explain(run)
     events_harness.advance_and_settle(seconds=4)
-    events_harness.answer_sensor_checks("there")
-    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("ordered", [])
+    events_harness.answer_sensor_checks("present")
+    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
 
 
 def deferring(events_harness: EventsHarness, **more: Any) -> tuple[str, str]:
@@ -126,7 +126,7 @@ def test_first_answer_completes_deferred_task(events_harness: EventsHarness, is_
         assert (events_harness.get_task(run).state, events_harness.list_in_flight()) == ("deferred", [])
     with pytest.raises(InvalidRequestError, match="404"):
         events_harness.client.complete(token[:-8] + "0" * 8)
-    assert [events_harness.client.complete(token, n).result for n in (1, 2)] == ["taken", "double"]
+    assert [events_harness.client.complete(token, n).result for n in (1, 2)] == ["accepted", "duplicate"]
     events_harness.finish_attempts(output={"deferred": True})
     assert (events_harness.get_task(run).output, events_harness.client.get_dataset("a/1").versions) == ("1", 1)
 
@@ -206,7 +206,7 @@ def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness
     assert events_harness.get_task(run).state == "ready"
     events_harness.client.close_circuit("target:here")
     events_harness.advance_and_settle()
-    assert events_harness.get_task(run).state == "ordered"
+    assert events_harness.get_task(run).state == "dispatched"
 
 
 @pytest.mark.parametrize(
@@ -256,7 +256,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     assert "blocked: target:here down since" in events_harness.explain(run)
     events_harness.deliver(worker.report(grant)) if by_report else beat()
     events_harness.advance_and_settle()
-    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("ordered", [])
+    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
 
 
 def test_wait_is_archived_and_restored_with_its_run(events_harness: EventsHarness) -> None:

@@ -46,7 +46,7 @@ def test_package_is_reproducible_and_readable_as_tar(tmp_path: Path) -> None:
 
 
 def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
-    filled(tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/orders.key", "state/db", "x/b.log", "out/c", "x/secret")
+    filled(tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/dispatch.key", "state/db", "x/b.log", "out/c", "x/secret")
     (tmp_path / ".warrenerignore").write_text("*.log\n/out/\n.*ignore\n")
     (tmp_path / ".gitignore").write_text("secret\n")
     (tmp_path / "link").symlink_to("a")

@@ -12,8 +12,8 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 def make_status(**fields: Any) -> AutoscalerStatus:
-    whole = {"who": "a", "host": "h", "pool": "jobs", "turn": "jobs.h", "acting": True, "minimum": 0, "maximum": 4,
-             "wanted": 2, "running": 1}  # fmt: skip
+    whole = {"autoscaler_id": "a", "host": "h", "pool": "jobs", "leader_lock": "jobs.h", "is_leader": True, "minimum": 0, "maximum": 4,
+             "desired": 2, "running": 1}  # fmt: skip
     return AutoscalerStatus(**(whole | fields))
 
 

@@ -16,7 +16,7 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 def beat(**fields: Any) -> Heartbeat:
     whole = {
-        "worker": "job-a", "boot": "b1", "seq": 5, "task_kind": TaskKind.JOB, "site": "local", "host": "a", "slots": 4,
+        "worker": "job-a", "instance_id": "b1", "seq": 5, "task_kind": TaskKind.JOB, "site": "local", "host": "a", "slots": 4,
         "free": 3,
     }  # fmt: skip
     return Heartbeat(**(whole | fields))
@@ -135,7 +135,7 @@ def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:
 
 def test_query_only_member_is_flagged() -> None:
     roll = WorkerDirectory()
-    seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"asks": "1"})]
+    seen = [MemberInfo(name="a", status="alive"), MemberInfo(name="find-b", status="alive", tags={"query-only": "1"})]
     roll.record_members(MembershipUpdate(members=seen, is_snapshot=True), NOW)
     assert [(member.name, member.is_query_only) for member in roll.list_members(NOW)] == [
         ("a", False),

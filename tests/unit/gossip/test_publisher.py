@@ -126,7 +126,7 @@ class GossipTestbed:
     async def call(self) -> None:
         body = encode(HeartbeatRequest())
         await self.broker.publish(
-            Message(CONTROL_EXCHANGE, "rollcall", HeartbeatRequest.KIND, body, "m1", mandatory=False)
+            Message(CONTROL_EXCHANGE, "heartbeat-request", HeartbeatRequest.KIND, body, "m1", mandatory=False)
         )
 
 
@@ -217,7 +217,7 @@ async def test_heartbeat_request_during_membership_outage_gets_no_stale_snapshot
     world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
     await wait_until(lambda: world.gossip.begun >= 2)
     await world.call()
-    (calls,) = world.broker.node.route(CONTROL_EXCHANGE, "rollcall")
+    (calls,) = world.broker.node.route(CONTROL_EXCHANGE, "heartbeat-request")
     await wait_until(lambda: not len(calls))
     world.emit_change(A, full=True)
     assert names(await world.next_message()) == {"a": "alive"}
@@ -285,7 +285,7 @@ async def test_broker_unavailable_at_startup_is_retried():
             await world.broker.refused.acquire()
         world.emit_change(A, full=True)
         await world.next_message()
-        await wait_until(lambda: world.broker.node.route(CONTROL_EXCHANGE, "rollcall"))
+        await wait_until(lambda: world.broker.node.route(CONTROL_EXCHANGE, "heartbeat-request"))
         await world.call()
         assert (await world.next_message()).is_snapshot
 

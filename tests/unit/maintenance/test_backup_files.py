@@ -25,8 +25,8 @@ def test_a_key_that_the_manifest_does_not_list_is_rejected(tmp_path: Path) -> No
     (tmp_path / "manifest.json").write_text(EMPTY_MANIFEST)
     (tmp_path / "keys").mkdir()
     verify_backup(tmp_path)
-    (tmp_path / "keys" / "orders.pub").write_text("00" * 32)
-    with pytest.raises(InvalidRequestError, match=r"orders\.pub is not in its manifest"):
+    (tmp_path / "keys" / "dispatch.pub").write_text("00" * 32)
+    with pytest.raises(InvalidRequestError, match=r"dispatch\.pub is not in its manifest"):
         verify_backup(tmp_path)
 
 

@@ -42,14 +42,14 @@ def part(**more: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
 
 TOKENS = st.from_regex(r"[0-9a-f]{32}", fullmatch=True)
 NUMBERS = st.integers(0, 2**40)
-SENDER = {"worker": NAMES, "boot": st.from_regex(r"[0-9a-z]{1,32}", fullmatch=True)}
+SENDER = {"worker": NAMES, "instance_id": st.from_regex(r"[0-9a-z]{1,32}", fullmatch=True)}
 KEYS = st.from_regex(r"[^\x00-\x1f\x7f\ud800-\udfff]{1,20}", fullmatch=True)
 REQUESTS = st.fixed_dictionaries(
     {"key": KEYS, "params": BODIES, "priority": st.none() | st.integers(0, 9), "logical_time": st.none() | MOMENTS}
 )
 ORDERS = part(
     task_name=TEXTS, workflow=TEXTS, task_kind=st.sampled_from(["env", "stage", "job", "call"]), body=BODIES,
-    priority=st.integers(0, 9), timeout_s=st.none() | st.floats(0, 1e6), weight=st.integers(1, 9),
+    priority=st.integers(0, 9), timeout_s=st.none() | st.floats(0, 1e6), slots=st.integers(1, 9),
     on_lost=st.sampled_from(["retry", "hold", "fail"]), token=st.none() | TOKENS,
 )  # fmt: skip
 REPORTS = part(
@@ -75,16 +75,16 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "results": some(st.fixed_dictionaries({"key": TEXTS, "run": st.none() | RUN_IDS, "new": st.booleans()}), 0)
     },
     "cancel/1": {"owner": NAMES, "runs": some(RUN_IDS)},
-    "orders/1": {
-        "issued_at": MOMENTS, "orders": some(ORDERS), "claim": st.booleans(), "home": st.none() | st.integers(0, 1023),
+    "dispatches/1": {
+        "issued_at": MOMENTS, "dispatches": some(ORDERS), "claim": st.booleans(), "report_shard": st.none() | st.integers(0, 1023),
     },
-    "answers/1": {
-        "boot": SENDER["boot"], "grants": some(part(token=TOKENS, seq=NUMBERS), 0),
-        "refusals": some(part(reason=TEXTS, seq=NUMBERS), 0), "receipts": some(part(applied=st.booleans()), 0),
-        "stops": some(part(reason=st.sampled_from(["cancelled", "not yours"])), 0),
+    "scheduler-reply/1": {
+        "instance_id": SENDER["instance_id"], "grants": some(part(token=TOKENS, seq=NUMBERS), 0),
+        "rejections": some(part(reason=TEXTS, seq=NUMBERS), 0), "receipts": some(part(applied=st.booleans()), 0),
+        "stops": some(part(reason=st.sampled_from(["cancelled", "revoked"])), 0),
         "extensions": some(st.fixed_dictionaries({"seq": NUMBERS, "attempts": some(part(), 0)}), 0),
     },
-    "rollcall/1": {},
+    "heartbeat-request/1": {},
     "claims/1": {**SENDER, "site": NAMES, "seq": NUMBERS, "claims": some(part(token=st.none() | TOKENS))},
     "reports/1": {**SENDER, "reports": some(REPORTS)},
     "logs/1": {
@@ -96,24 +96,24 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
             )
         ),
     },
-    "ask-whole-log/1": {
+    "full-log-request/1": {
         "run": RUN_IDS, "n": st.integers(0, 9), "attempt": st.integers(1, 9), "worker": SENDER["worker"],
         "start": COUNTS, "token": TOKENS,
     },
-    "whole-log/1": {
-        "kept": st.booleans(), "next": st.none() | COUNTS,
-        "pieces": some(st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0),
+    "full-log/1": {
+        "available": st.booleans(), "next": st.none() | COUNTS,
+        "chunks": some(st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0),
     },
-    "nametaken/1": {**SENDER, "host": TEXTS},
-    "ask-looks/1": {
-        "boot": TOKENS, "token": TOKENS,
-        "looks": some(st.fixed_dictionaries({"what": st.just("job"), "at": TEXTS, "job": JSON})),
+    "duplicate-worker/1": {**SENDER, "host": TEXTS},
+    "sensor-checks/1": {
+        "instance_id": TOKENS, "token": TOKENS,
+        "checks": some(st.fixed_dictionaries({"type": st.just("job"), "location": TEXTS, "job": JSON})),
     },
-    "sightings/1": {"sightings": some(st.fixed_dictionaries({"state": st.just("there"), "output": JSON}))},
-    "ask-ends/1": {"runs": some(RUN_IDS, 0), "token": TOKENS},
-    "ends/1": {
+    "sensor-results/1": {"results": some(st.fixed_dictionaries({"state": st.just("present"), "output": JSON}))},
+    "run-completion-request/1": {"runs": some(RUN_IDS, 0), "token": TOKENS},
+    "run-completions/1": {
         "token": TOKENS,
-        "ends": some(st.fixed_dictionaries({"run": RUN_IDS, "over_s": st.none() | st.floats(0, 1e9)}), 0),
+        "completions": some(st.fixed_dictionaries({"run": RUN_IDS, "finished_ago_s": st.none() | st.floats(0, 1e9)}), 0),
     },
     "heartbeat/1": {
         **SENDER, "seq": NUMBERS, "task_kind": st.just("call"), "apps": some(NAMES, 0), "site": NAMES, "host": TEXTS,
@@ -123,7 +123,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "wake/1": {"shards": some(st.integers(0, 1023), 0)},
     "demand/1": {
         "scheduler": NAMES, "used": few(NAMES, COUNTS),
-        "lanes": few(
+        "task_queues": few(
             TEXTS,
             st.fixed_dictionaries(
                 {"in_flight": COUNTS, "ready": COUNTS, "queued": COUNTS, "sites": few(NAMES, COUNTS)}
@@ -131,9 +131,9 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         ),
         "slots": few(TEXTS, COUNTS),
     },
-    "elastic/1": {
-        "who": TEXTS, "host": TEXTS, "pool": NAMES, "turn": TEXTS, "acting": st.booleans(), "lanes": some(TEXTS, 0),
-        "minimum": COUNTS, "maximum": COUNTS, "wanted": COUNTS, "running": COUNTS, "why": TEXTS,
+    "autoscaler/1": {
+        "autoscaler_id": TEXTS, "host": TEXTS, "pool": NAMES, "leader_lock": TEXTS, "is_leader": st.booleans(), "task_queues": some(TEXTS, 0),
+        "minimum": COUNTS, "maximum": COUNTS, "desired": COUNTS, "running": COUNTS, "reason": TEXTS,
         "action_at": st.none() | MOMENTS,
     },
     "members/1": {
@@ -143,7 +143,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
             ),
             0,
         ),
-        "full": st.booleans(),
+        "is_snapshot": st.booleans(),
     },
     "events/1": {
         "events": some(
@@ -154,7 +154,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     },
     "alert/1": {
         "alert_kind": NAMES, "subject": TEXTS.filter(bool), "text": TEXTS, "site": TEXTS, "owner": TEXTS,
-        "severity": st.none() | st.sampled_from(["critical", "info"]), "over": st.booleans(), "at": MOMENTS,
+        "severity": st.none() | st.sampled_from(["critical", "info"]), "resolved": st.booleans(), "at": MOMENTS,
     },
 }  # fmt: skip
 
@@ -219,7 +219,7 @@ def test_newer_message_version_error_suggests_upgrade() -> None:
         decode("submit/2", b"{}", SubmitMessage, ClaimBatch)
 
 
-@pytest.mark.parametrize(("kind", "named"), [("what/1", "what/1"), ("", r"\(none\)"), ("orders/1", "orders/1")])
+@pytest.mark.parametrize(("kind", "named"), [("what/1", "what/1"), ("", r"\(none\)"), ("dispatches/1", "dispatches/1")])
 def test_unexpected_kind_error_lists_expected_kinds(kind: str, named: str) -> None:
     with pytest.raises(InvalidMessageError, match=rf"unexpected message kind {named}; expected claims/1, submit/1"):
         decode(kind, b"{}", SubmitMessage, ClaimBatch)
@@ -234,7 +234,9 @@ def test_kind_in_body_must_match_message_kind() -> None:
 def test_integers_too_large_for_database_are_rejected(field: str) -> None:
     chunk = {"run": "0" * 16, "n": 0, "attempt": 1, "token": "0" * 32, "stream": "stdout", "offset": 0, "text": ""}
     LogChunk.model_validate(chunk)
-    raw = json.dumps({"kind": "logs/1", "worker": "w", "boot": "b", "chunks": [{**chunk, field: 2**31}]}).encode()
+    raw = json.dumps(
+        {"kind": "logs/1", "worker": "w", "instance_id": "b", "chunks": [{**chunk, field: 2**31}]}
+    ).encode()
     with pytest.raises(InvalidMessageError, match=rf"chunks\.0\.{field}: "):
         decode("logs/1", raw, LogBatch)
 
@@ -257,7 +259,7 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
     def write(tx: Any) -> tuple[DispatchBatch, DispatchBatch]:
         tick = Tick(harness.engine.state, harness.config, tx, harness.now)
         read = [
-            decode("orders/1", serialize_dispatches(tick, rows, claim=claim, task_queue="job"), DispatchBatch)
+            decode("dispatches/1", serialize_dispatches(tick, rows, claim=claim, task_queue="job"), DispatchBatch)
             for claim in (True, False)
         ]
         return read[0], read[1]
@@ -280,10 +282,10 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
     home = min(harness.engine.state.epochs)
     envelope: dict[str, Any] = {
         "to": "job", "expires_at": harness.now + harness.config.dispatch_timeout, "kid": harness.config.keys.signer.kid,
-        "issued_at": harness.now, "home": home,
+        "issued_at": harness.now, "report_shard": home,
     }  # fmt: skip
     assert claimed == DispatchBatch(**envelope, dispatches=expected, claim=True)
     proved = [one.model_copy(update={"token": token}) for one, token in zip(expected, tokens, strict=True)]
     assert direct == DispatchBatch(**envelope, dispatches=proved, claim=False)
-    assert decode("orders/1", encode(direct), DispatchBatch) == direct
+    assert decode("dispatches/1", encode(direct), DispatchBatch) == direct
     assert isinstance(claimed.issued_at, datetime)

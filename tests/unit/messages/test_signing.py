@@ -33,7 +33,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def test_keys_are_readable_only_by_owner(directory: Path) -> None:
-    names = {"submit.key", "claims.key", "orders.key", "orders.pub", "gossip.key"}
+    names = {"submit.key", "claims.key", "dispatch.key", "dispatch.pub", "gossip.key"}
     assert {path.name for path in directory.iterdir()} == names
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
     for path in directory.iterdir():
@@ -64,7 +64,7 @@ def test_world_readable_keys_are_accepted_in_mounted_secrets_directory(
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o644, 0o660])
-@pytest.mark.parametrize("name", ["submit.key", "claims.key", "orders.key"])
+@pytest.mark.parametrize("name", ["submit.key", "claims.key", "dispatch.key"])
 def test_secret_key_readable_by_others_is_rejected(directory: Path, name: str, mode: int) -> None:
     (directory / name).chmod(mode)
     with pytest.raises(InvalidSettingsError, match=rf"{name} can be read by others; run: chmod 600"):
@@ -72,7 +72,7 @@ def test_secret_key_readable_by_others_is_rejected(directory: Path, name: str, m
 
 
 def test_public_key_may_be_world_readable(directory: Path) -> None:
-    (directory / "orders.pub").chmod(0o644)
+    (directory / "dispatch.pub").chmod(0o644)
     read_verifier(directory)
 
 
@@ -111,7 +111,7 @@ def test_dispatch_signature_is_verified_with_public_key(directory: Path, tmp_pat
         (b"Body", signature), (b"body", ""), (b"body", "not hex"), (b"body", signature[:-2]),
         (b"body", read_keys(tmp_path / "other").signer.sign(b"body")),
     ):  # fmt: skip
-        with pytest.raises(ForgedMessageError, match=r"orders\.pub"):
+        with pytest.raises(ForgedMessageError, match=r"dispatch\.pub"):
             verifier.verify(body, wrong)
 
 

@@ -24,7 +24,7 @@ def test_attempt_from_before_restore_is_stopped_and_its_report_is_stale(
     past = harness.grant(worker, harness.last_dispatch())
     bring_back(harness, 7)
     harness.deliver(worker.heartbeat(past))
-    assert [stop.reason for stop in worker.stops] == ["not yours"]
+    assert [stop.reason for stop in worker.stops] == ["revoked"]
     harness.deliver(worker.report(past))
     assert [receipt.applied for receipt in worker.receipts] == [False]
     assert harness.list_stale_reasons(run) == ["its claim token is not valid for this attempt"]

@@ -32,7 +32,7 @@ ANY = st.text(st.characters(exclude_categories=()), max_size=2_000)
 
 @given(ANY, ANY, ANY)
 def test_single_line_fields_are_sanitized_for_any_input(subject: str, text: str, excerpt: str) -> None:
-    fields = {"site": subject, "owner": text, "cause": text, "look": text}
+    fields = {"site": subject, "owner": text, "cause": text, "suggested_command": text}
     alert = Alert(AlertKind.TASK_FAILED, subject, text, **fields, excerpt=excerpt)
 
     for line in (alert.subject, alert.text, alert.site, alert.owner, alert.cause, alert.suggested_command):

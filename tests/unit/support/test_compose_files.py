@@ -91,7 +91,7 @@ def test_only_gateway_port_is_published_and_only_on_loopback() -> None:
 def test_workers_have_no_database_access_or_signing_key(name: str) -> None:
     worker = SERVICES[name]
     assert not set(SERVICES["database"]["networks"]) & set(worker["networks"])
-    assert set(worker["secrets"]) == {"broker", "orders.pub", "gossip.key"}
+    assert set(worker["secrets"]) == {"broker", "dispatch.pub", "gossip.key"}
     assert any(volume.endswith(":/site") for volume in worker["volumes"])
 
 

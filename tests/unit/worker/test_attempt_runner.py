@@ -57,13 +57,13 @@ async def test_attempt_stopped_before_start_is_never_executed():
     assert work.result.outcome is AttemptOutcome.CANCELLED
 
 
-@pytest.mark.parametrize("reason", ["cancelled", "not yours"])
+@pytest.mark.parametrize("reason", ["cancelled", "revoked"])
 async def test_recovered_attempt_stopped_before_reattach_is_still_terminated(reason):
     executor, work = BlockingExecutor(), a_work(recovered=True)
     work.stop(reason)
     await AttemptRunner(executor).execute(work)
     assert (executor.begun, executor.ended_for) == (1, reason)
-    assert (work.result is None) == (reason == "not yours")
+    assert (work.result is None) == (reason == "revoked")
 
 
 def test_timeout_excludes_time_queued_at_target():

@@ -255,7 +255,7 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, EmailAddressApi):
             by: The user to record. The default is the current user.
         """
         return responses.parse_view(
-            LimitView, self._send(requests.build_set_limit(name, reason, by, most=maximum, rate=rate, burst=burst))
+            LimitView, self._send(requests.build_set_limit(name, reason, by, maximum=maximum, rate=rate, burst=burst))
         )
 
     def remove_limit(self, name: str) -> LimitView:
@@ -567,7 +567,7 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncEm
         """
         return responses.parse_view(
             LimitView,
-            await self._send(requests.build_set_limit(name, reason, by, most=maximum, rate=rate, burst=burst)),
+            await self._send(requests.build_set_limit(name, reason, by, maximum=maximum, rate=rate, burst=burst)),
         )
 
     async def remove_limit(self, name: str) -> LimitView:

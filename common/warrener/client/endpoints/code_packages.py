@@ -150,7 +150,7 @@ def _build_offer(package: CodePackage) -> tuple[HttpRequest, dict[str, memoryvie
     content = memoryview(package.content)
     chunks = [content[offset : offset + PACKAGE_CHUNK_BYTES] for offset in range(0, len(content), PACKAGE_CHUNK_BYTES)]
     digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
-    return HttpRequest("PUT", f"/code-packages/{package.digest}", body={"pieces": digests}), dict(
+    return HttpRequest("PUT", f"/code-packages/{package.digest}", body={"chunks": digests}), dict(
         zip(digests, chunks, strict=True)
     )
 

@@ -38,7 +38,7 @@ from warrener.scheduling.alerts import Alert, Severity
 _ALERT_FIELDS = tuple(field.name for field in fields(Alert))
 _SEVERITIES = frozenset(Severity)
 _ALERT_ROW_FIELDS = (
-    "id", "at", "episode", "sorted_at", "repeats", "over_at", "over_text", "acked_at", "acked_by", "note",
+    "id", "at", "incident", "processed_at", "repeats", "resolved_at", "resolution", "acked_at", "acked_by", "note",
 )  # fmt: skip
 
 
@@ -51,13 +51,19 @@ class SqlAlertQueries:
     def receive(self, alert: Alert, at: datetime, message_id: str) -> None:
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
         fields = {name: getattr(alert, name) for name in _ALERT_FIELDS}
-        row = {**fields, "episode": alert.incident, "severity": str(alert.severity), "at": at, "message_id": message_id}
+        row = {
+            **fields,
+            "incident": alert.incident,
+            "severity": str(alert.severity),
+            "at": at,
+            "message_id": message_id,
+        }
         self._connection.execute(insert(alerts).values(row).on_conflict_do_nothing(index_elements=["message_id"]))
 
     def list(self, criteria: AlertFilter) -> Sequence[AlertRow]:
         query = select(alerts).where(alerts.c.resolved == false())
         if criteria.open:
-            query = query.where(alerts.c.over_at.is_(None), alerts.c.acked_at.is_(None))
+            query = query.where(alerts.c.resolved_at.is_(None), alerts.c.acked_at.is_(None))
         if criteria.kinds:
             query = query.where(alerts.c.kind.in_(sorted(criteria.kinds)))
         if criteria.severities:
@@ -81,17 +87,22 @@ class SqlAlertQueries:
         self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
     def list_unprocessed(self, limit: int, only: int | None = None) -> Sequence[AlertRow]:
-        query = select(alerts).where(alerts.c.sorted_at.is_(None)).order_by(alerts.c.id).limit(limit)
+        query = select(alerts).where(alerts.c.processed_at.is_(None)).order_by(alerts.c.id).limit(limit)
         if only is not None:
             query = query.where(alerts.c.id == only)
         return [_to_alert_row(row) for row in self._connection.execute(query)]
 
     def list_unprocessed_ids(self, limit: int) -> Sequence[int]:
-        query = select(alerts.c.id).where(alerts.c.sorted_at.is_(None)).order_by(alerts.c.id).limit(limit)
+        query = select(alerts.c.id).where(alerts.c.processed_at.is_(None)).order_by(alerts.c.id).limit(limit)
         return list(self._connection.scalars(query))
 
     def mark_unreadable(self, alert_id: int, now: datetime) -> None:
-        values = {"sorted_at": now, "over_at": now, "over_text": "unreadable", "episode": f"unreadable:{alert_id}"}
+        values = {
+            "processed_at": now,
+            "resolved_at": now,
+            "resolution": "unreadable",
+            "incident": f"unreadable:{alert_id}",
+        }
         self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
     def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
@@ -99,24 +110,26 @@ class SqlAlertQueries:
             return {}
         last = (
             select(func.max(alerts.c.id))
-            .where(alerts.c.episode.in_(sorted(incidents)), alerts.c.sorted_at.is_not(None))
-            .group_by(alerts.c.episode)
+            .where(alerts.c.incident.in_(sorted(incidents)), alerts.c.processed_at.is_not(None))
+            .group_by(alerts.c.incident)
         )
         found = self._connection.execute(select(alerts).where(alerts.c.id.in_(last)))
-        return {row.episode: _to_alert_row(row) for row in found}
+        return {row.incident: _to_alert_row(row) for row in found}
 
     def list_unresolved(self, kind: str, limit: int, after: int = 0) -> Sequence[AlertRow]:
-        query = select(alerts).where(alerts.c.kind == kind, alerts.c.resolved == false(), alerts.c.over_at.is_(None))
+        query = select(alerts).where(
+            alerts.c.kind == kind, alerts.c.resolved == false(), alerts.c.resolved_at.is_(None)
+        )
         query = query.where(alerts.c.id > after)
         return [_to_alert_row(row) for row in self._connection.execute(query.order_by(alerts.c.id).limit(limit))]
 
     def save_processed(self, processed: ProcessedAlerts, now: datetime) -> None:
         changed = 0
         if processed.opened:
-            condition = alerts.c.id.in_(processed.opened) & alerts.c.sorted_at.is_(None)
-            changed += self._connection.execute(update(alerts).where(condition).values(sorted_at=now)).rowcount
+            condition = alerts.c.id.in_(processed.opened) & alerts.c.processed_at.is_(None)
+            changed += self._connection.execute(update(alerts).where(condition).values(processed_at=now)).rowcount
         if processed.dropped:
-            condition = alerts.c.id.in_(processed.dropped) & alerts.c.sorted_at.is_(None)
+            condition = alerts.c.id.in_(processed.dropped) & alerts.c.processed_at.is_(None)
             changed += self._connection.execute(delete(alerts).where(condition)).rowcount
         if changed != len(processed.opened) + len(processed.dropped):
             raise FencedError("another alert processor has already processed these alerts")
@@ -127,8 +140,8 @@ class SqlAlertQueries:
                 increment, [{"of": alert_id, "times": times} for alert_id, times in processed.repeated.items()]
             )
         if processed.resolved:
-            resolve = update(alerts).where(alerts.c.id == bindparam("of"), alerts.c.over_at.is_(None))
-            resolve = resolve.values(over_at=bindparam("ended_at"), over_text=bindparam("how"))
+            resolve = update(alerts).where(alerts.c.id == bindparam("of"), alerts.c.resolved_at.is_(None))
+            resolve = resolve.values(resolved_at=bindparam("ended_at"), resolution=bindparam("how"))
             self._connection.execute(
                 resolve,
                 [
@@ -193,7 +206,7 @@ class SqlOverdueQueries:
         self, after: tuple[datetime, str], before: datetime, limit: int
     ) -> Sequence[UnfinishedRun]:
         query = select(*_RUN_COLUMNS).where(runs.c.finished_at.is_(None), runs.c.accepted_at <= before)
-        query = query.where(runs.c.counts_from.is_(None) | (runs.c.counts_from <= before))
+        query = query.where(runs.c.deadline_base_at.is_(None) | (runs.c.deadline_base_at <= before))
         moment, run = after
         query = query.where(runs.c.accepted_at >= moment, (runs.c.accepted_at > moment) | (runs.c.id > run))
         page: list[Any] = []
@@ -212,7 +225,7 @@ class SqlOverdueQueries:
 
     def _add_last_activity(self, rows: Sequence[Any]) -> list[UnfinishedRun]:
         """Convert run rows to `UnfinishedRun` objects, adding the time of the latest activity of their tasks."""
-        steps = (tasks.c.ready_at, tasks.c.ordered_at, tasks.c.started_at, tasks.c.finished_at)
+        steps = (tasks.c.ready_at, tasks.c.dispatched_at, tasks.c.started_at, tasks.c.finished_at)
         query = select(tasks.c.run, *(func.max(step) for step in steps)).group_by(tasks.c.run)
         found = self._connection.execute(query.where(tasks.c.run.in_([row.id for row in rows]))) if rows else ()
         activity = {run: [moment for moment in moments if moment is not None] for run, *moments in found}
@@ -247,14 +260,14 @@ class SqlNotificationQueries:
     def get_latest(self, groups: Collection[tuple[str, str]]) -> dict[tuple[str, str], NotificationRow]:
         if not groups:
             return {}
-        key = (notifications.c.destination, notifications.c.fold)
+        key = (notifications.c.destination, notifications.c.group)
         last = select(func.max(notifications.c.id)).where(tuple_(*key).in_(sorted(groups))).group_by(*key)
         found = self._connection.execute(select(notifications).where(notifications.c.id.in_(last)))
-        return {(row.destination, row.fold): _to_notification_row(row) for row in found}
+        return {(row.destination, row.group): _to_notification_row(row) for row in found}
 
     def list_by_group(self, group: str) -> Sequence[NotificationRow]:
         found = self._connection.execute(
-            select(notifications).where(notifications.c.fold == group).order_by(notifications.c.id)
+            select(notifications).where(notifications.c.group == group).order_by(notifications.c.id)
         )
         return [_to_notification_row(row) for row in found]
 
@@ -276,18 +289,18 @@ class SqlNotificationQueries:
 
     def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
         query = select(_NOTIFICATIONS_TABLE).where(
-            _NOTIFICATIONS_TABLE.c.ended_at.is_(None), _NOTIFICATIONS_TABLE.c.try_at <= now
+            _NOTIFICATIONS_TABLE.c.ended_at.is_(None), _NOTIFICATIONS_TABLE.c.next_try_at <= now
         )
         return [
             _to_notification_row(row)
-            for row in self._connection.execute(query.order_by(_NOTIFICATIONS_TABLE.c.try_at).limit(limit))
+            for row in self._connection.execute(query.order_by(_NOTIFICATIONS_TABLE.c.next_try_at).limit(limit))
         ]
 
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
         holder = (
-            _NOTIFICATIONS_TABLE.c.taken_by.is_(None)
+            _NOTIFICATIONS_TABLE.c.claimed_by.is_(None)
             if seen.claimed_by is None
-            else _NOTIFICATIONS_TABLE.c.taken_by == seen.claimed_by
+            else _NOTIFICATIONS_TABLE.c.claimed_by == seen.claimed_by
         )
         unchanged = (
             (_NOTIFICATIONS_TABLE.c.id == seen.id)
@@ -295,7 +308,7 @@ class SqlNotificationQueries:
             & (_NOTIFICATIONS_TABLE.c.tries == seen.tries)
             & holder
         )
-        values = {"taken_by": by, "tries": seen.tries + 1, "sealed": True}
+        values = {"claimed_by": by, "tries": seen.tries + 1, "sealed": True}
         if self._connection.execute(update(_NOTIFICATIONS_TABLE).where(unchanged).values(values)).rowcount != 1:
             return None
         return _to_notification_row(
@@ -303,15 +316,15 @@ class SqlNotificationQueries:
         )
 
     def finish(self, claimed: NotificationRow, now: datetime, outcome: str) -> None:
-        self._update_claimed(claimed, ended_at=now, outcome=outcome, taken_by=None)
+        self._update_claimed(claimed, ended_at=now, outcome=outcome, claimed_by=None)
 
     def reschedule(self, claimed: NotificationRow, next_try_at: datetime, outcome: str, *, sealed: bool) -> None:
-        self._update_claimed(claimed, try_at=next_try_at, outcome=outcome, sealed=sealed, taken_by=None)
+        self._update_claimed(claimed, next_try_at=next_try_at, outcome=outcome, sealed=sealed, claimed_by=None)
 
     def _update_claimed(self, claimed: NotificationRow, **values: Any) -> None:
         condition = (
             (_NOTIFICATIONS_TABLE.c.id == claimed.id)
-            & (_NOTIFICATIONS_TABLE.c.taken_by == claimed.claimed_by)
+            & (_NOTIFICATIONS_TABLE.c.claimed_by == claimed.claimed_by)
             & (_NOTIFICATIONS_TABLE.c.tries == claimed.tries)
         )
         self._connection.execute(update(_NOTIFICATIONS_TABLE).where(condition).values(values))

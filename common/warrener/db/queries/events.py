@@ -207,11 +207,11 @@ _SELECT_NEXT_DUE = select(
 _RESTART_REQUESTED = exists().where(
     run_commands.c.shard == runs.c.shard,
     run_commands.c.run == runs.c.id,
-    run_commands.c.what.in_(sorted(REOPENING_ACTIONS)),
+    run_commands.c.action.in_(sorted(REOPENING_ACTIONS)),
 )
 _WAS_RESTARTED = exists().where(
     audit_entries.c.run == runs.c.id,
-    audit_entries.c.what.in_(sorted(REOPENING_ACTIONS)),
+    audit_entries.c.action.in_(sorted(REOPENING_ACTIONS)),
     audit_entries.c.problem.is_(None),
 )
 # A finished run is paused while a large restart is written in several transactions.
@@ -297,7 +297,7 @@ class SqlEventQueries:
             interests.c.key
         )
         query = query.select_from(
-            waiters.outerjoin(inherited_urgencies, inherited_urgencies.c.borrower == waits.c.root)
+            waiters.outerjoin(inherited_urgencies, inherited_urgencies.c.recipient == waits.c.root)
         )
         return {
             row[0]: combine_urgencies(Urgency(*one) for one in (row[1:4], row[4:]) if one[0] is not None)

@@ -11,9 +11,9 @@ from warrener.db.rows.host_restrictions import DrainRow, WorkerCrashRow
 from warrener.db.tables import drains, quarantines, tasks, worker_crashes
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
-_CRASH_COLUMNS = ("run", "n", "attempt", "shard", "worker", "boot", "at")
+_CRASH_COLUMNS = ("run", "n", "attempt", "shard", "worker", "instance_id", "at")
 # Schedulers poll with these queries, so they are built once.
-_DRAINS = select(drains).order_by(drains.c.what, drains.c.name)
+_DRAINS = select(drains).order_by(drains.c.scope, drains.c.name)
 _PENALTIES = select(quarantines).order_by(quarantines.c.host)
 
 
@@ -32,7 +32,7 @@ class SqlHostRestrictionQueries:
         self._connection.execute(insert(drains), asdict(drain))
 
     def delete_drain(self, scope: str, name: str) -> bool:
-        statement = delete(drains).where(drains.c.what == scope, drains.c.name == name)
+        statement = delete(drains).where(drains.c.scope == scope, drains.c.name == name)
         return bool(self._connection.execute(statement).rowcount)
 
     def list_quarantines(self) -> Sequence[HostQuarantine]:

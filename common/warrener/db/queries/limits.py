@@ -36,7 +36,7 @@ from warrener.db.tables import (
 from warrener.scheduling.limits import LimitAllocation, StartRate
 from warrener.scheduling.ordering import TaskSortKey
 
-_HAS_LIMITS = tasks.c.lane.contains("@")
+_HAS_LIMITS = tasks.c.task_queue.contains("@")
 _SELECT_LIMITS = select(limits).order_by(limits.c.name)
 _LOCK_LIMITS = select(installation).with_for_update()
 _DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
@@ -54,11 +54,11 @@ class SqlLimitQueries:
 
     def list_all(self) -> Sequence[LimitRow]:
         rows = self._connection.execute(_SELECT_LIMITS)
-        return [LimitRow(row.name, row.most, row.by, row.reason, row.at, _to_start_rate(row)) for row in rows]
+        return [LimitRow(row.name, row.maximum, row.by, row.reason, row.at, _to_start_rate(row)) for row in rows]
 
     def set(self, limit: LimitRow) -> None:
         self.remove(limit.name)
-        values = {"name": limit.name, "most": limit.maximum, "by": limit.by, "reason": limit.reason, "at": limit.at}
+        values = {"name": limit.name, "maximum": limit.maximum, "by": limit.by, "reason": limit.reason, "at": limit.at}
         self._connection.execute(insert(limits), values | (limit.rate._asdict() if limit.rate else {}))
 
     def remove(self, name: str) -> bool:
@@ -76,16 +76,16 @@ class SqlLimitQueries:
     def _count_by_ready_queue(
         self, *conditions: ColumnElement[bool] | TextClause, in_flight: bool
     ) -> Sequence[LimitedTaskCount]:
-        query = select(tasks.c.lane, func.count()).where(*conditions, _HAS_LIMITS).group_by(tasks.c.lane)
+        query = select(tasks.c.task_queue, func.count()).where(*conditions, _HAS_LIMITS).group_by(tasks.c.task_queue)
         return [
             LimitedTaskCount(ready_queue, in_flight, number) for ready_queue, number in self._connection.execute(query)
         ]
 
     def list_tasks(self, ready_queues: Collection[TaskQueue], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
-        since = tasks.c.ordered_at if in_flight else tasks.c.ready_at
+        since = tasks.c.dispatched_at if in_flight else tasks.c.ready_at
         order = (since,) if in_flight else tuple(tasks.c[name] for name in TaskSortKey._fields)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
-        condition, bound = build_in_texts_condition(self._connection, tasks.c.lane, ready_queues)
+        condition, bound = build_in_texts_condition(self._connection, tasks.c.task_queue, ready_queues)
         rows = self._connection.execute(query.where(condition).order_by(*order).limit(limit), bound)
         return [LimitHolder(*row) for row in rows]
 

@@ -216,9 +216,9 @@ class SqlRetentionQueries:
         known = stored is not None
         if stored is not None and any(stored[name] != run_row[name] for name in _RUN_IDENTITY_COLUMNS):
             return False  # The run has been retried or changed since, or these rows only reuse its ID.
-        run_row["brought_back_at"] = now
+        run_row["restored_at"] = now
         if known:  # Without this update, the deletion of the run would continue.
-            self._connection.execute(update(runs).where(runs.c.id == run).values(brought_back_at=now))
+            self._connection.execute(update(runs).where(runs.c.id == run).values(restored_at=now))
             if self._count_tasks(run) == run_row["tasks"]:
                 return False  # Tasks are deleted first, so no rows are missing.
         written = 0
@@ -345,7 +345,7 @@ class SqlRetentionQueries:
 
 def _is_not_recently_restored(before: datetime) -> ColumnElement[bool]:
     """Return the condition that a run has not been restored from the archive recently."""
-    return runs.c.brought_back_at.is_(None) | (runs.c.brought_back_at < before)
+    return runs.c.restored_at.is_(None) | (runs.c.restored_at < before)
 
 
 def _group_by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, list[dict[str, Any]]]:

@@ -188,7 +188,7 @@ class SqlRunQueries:
     def is_any_working(self, ids: Collection[RunId]) -> bool:
         is_working = (
             tasks.c.state.in_(sorted({TaskState.READY, *IN_FLIGHT_STATES}))
-            | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet == 0))
+            | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet_needs == 0))
             # A deferred task without a cause is a map or has a child run, so its work is recorded in other rows.
             | ((tasks.c.state == TaskState.DEFERRED) & (tasks.c.cause != "awaits"))
         )
@@ -396,38 +396,38 @@ class SqlCodePackageQueries:
 
     def register(self, digest: str, key: str, now: datetime) -> None:
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        new = insert(packages).values(digest=digest, key=key, pieces="", offered_at=now)
+        new = insert(packages).values(digest=digest, key=key, chunks="", offered_at=now)
         self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
 
     def add_chunk(self, package: str, content: bytes) -> None:
         insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
-        row = {"pack": package, "digest": hashlib.sha256(content).hexdigest(), "content": content}
+        row = {"package": package, "digest": hashlib.sha256(content).hexdigest(), "content": content}
         self._connection.execute(insert(package_chunks).on_conflict_do_nothing(), row)
 
     def list_chunks(self, package: str) -> Collection[str]:
-        return set(self._connection.scalars(select(package_chunks.c.digest).where(package_chunks.c.pack == package)))
+        return set(self._connection.scalars(select(package_chunks.c.digest).where(package_chunks.c.package == package)))
 
     def get_chunk(self, package: str, digest: str) -> bytes | None:
         query = select(package_chunks.c.content).where(
-            package_chunks.c.pack == package, package_chunks.c.digest == digest
+            package_chunks.c.package == package, package_chunks.c.digest == digest
         )
         content: bytes | None = self._connection.scalar(query)
         return content
 
     def mark_complete(self, digest: str, chunks: Sequence[str]) -> None:
-        unfinished = update(packages).where(packages.c.digest == digest, packages.c.pieces == "")
-        self._connection.execute(unfinished.values(pieces=" ".join(chunks)))
+        unfinished = update(packages).where(packages.c.digest == digest, packages.c.chunks == "")
+        self._connection.execute(unfinished.values(chunks=" ".join(chunks)))
 
     def get_complete(self, digest: str) -> CodePackageRow | None:
         row = self._connection.execute(
-            select(packages).where(packages.c.digest == digest, packages.c.pieces != "")
+            select(packages).where(packages.c.digest == digest, packages.c.chunks != "")
         ).first()
-        return None if row is None else CodePackageRow(digest, row.key, row.pieces.split())
+        return None if row is None else CodePackageRow(digest, row.key, row.chunks.split())
 
     def delete_unused(self, before: datetime) -> int:
-        unused = (packages.c.offered_at < before) & ~exists().where(workflows.c.pack == packages.c.digest)
+        unused = (packages.c.offered_at < before) & ~exists().where(workflows.c.package == packages.c.digest)
         digest = self._connection.scalar(select(packages.c.digest).where(unused).limit(1).with_for_update())
         if digest is None:
             return 0
-        self._connection.execute(delete(package_chunks).where(package_chunks.c.pack == digest))
+        self._connection.execute(delete(package_chunks).where(package_chunks.c.package == digest))
         return self._connection.execute(delete(packages).where(packages.c.digest == digest)).rowcount

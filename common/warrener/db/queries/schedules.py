@@ -332,7 +332,7 @@ class SqlScheduleQueries:
         self._connection.execute(insert(schedules), {"version": 1, **_get_values(row, _SCHEDULE_COLUMNS)})
 
     def set_paused(self, name: str, at: datetime | None, reason: str) -> None:
-        self._update(name, paused_at=at, paused_for=reason)
+        self._update(name, paused_at=at, pause_reason=reason)
 
     def _update(self, name: str, **values: Any) -> None:
         self._connection.execute(update(schedules).where(schedules.c.name == name).values(**values))
@@ -374,7 +374,9 @@ class SqlScheduleQueries:
         self._connection.execute(insert(backfills), values)
 
     def set_backfill_state(self, backfill_id: str, desired_state: BackfillDesiredState) -> None:
-        self._connection.execute(update(backfills).where(backfills.c.id == backfill_id).values(wish=desired_state))
+        self._connection.execute(
+            update(backfills).where(backfills.c.id == backfill_id).values(desired_state=desired_state)
+        )
 
 
 def _get_values(row: object, names: Iterable[str]) -> dict[str, Any]:

@@ -28,10 +28,10 @@ def build_shard_condition(column: ColumnElement[int], shards: tuple[int, ...]) -
 
 # Each scheduler runs these statements every second, so they are built only once.
 _IS_GIVEN_SHARD = shards.c.shard.in_(bindparam("ours", expanding=True))
-_SELECT_SHARDS = select(shards.c.shard, shards.c.owner, shards.c.epoch, shards.c.beat, shards.c.at).order_by(
+_SELECT_SHARDS = select(shards.c.shard, shards.c.leader, shards.c.epoch, shards.c.heartbeat, shards.c.at).order_by(
     shards.c.shard
 )
-_RENEW_SHARDS = update(shards).where(_IS_GIVEN_SHARD).values(beat=shards.c.beat + 1)
+_RENEW_SHARDS = update(shards).where(_IS_GIVEN_SHARD).values(heartbeat=shards.c.heartbeat + 1)
 _FENCE = (
     select(shards.c.shard, shards.c.epoch)
     .where(_IS_GIVEN_SHARD)
@@ -41,7 +41,9 @@ _FENCE = (
     .with_for_update(read=True, key_share=True)
 )
 _SELECT_SCHEDULERS = select(schedulers).order_by(schedulers.c.name)
-_RECORD_HEARTBEAT = update(schedulers).where(schedulers.c.name == bindparam("who")).values(beat=schedulers.c.beat + 1)
+_RECORD_HEARTBEAT = (
+    update(schedulers).where(schedulers.c.name == bindparam("scheduler")).values(heartbeat=schedulers.c.heartbeat + 1)
+)
 
 
 class SqlShardQueries:
@@ -68,8 +70,8 @@ class SqlShardQueries:
         for row in wanted.values():
             result = self._connection.execute(
                 update(shards)
-                .where(shards.c.shard == row.shard, shards.c.epoch == row.epoch, shards.c.beat == row.heartbeat)
-                .values(owner=leader, epoch=row.epoch + 1, beat=row.heartbeat + 1, at=None)
+                .where(shards.c.shard == row.shard, shards.c.epoch == row.epoch, shards.c.heartbeat == row.heartbeat)
+                .values(leader=leader, epoch=row.epoch + 1, heartbeat=row.heartbeat + 1, at=None)
             )
             if result.rowcount:
                 acquired[row.shard] = row.epoch + 1
@@ -82,7 +84,7 @@ class SqlShardQueries:
     def release(self, epochs: Mapping[int, int]) -> None:
         for shard, epoch in sorted(epochs.items()):
             self._connection.execute(
-                update(shards).where(shards.c.shard == shard, shards.c.epoch == epoch).values(owner=None)
+                update(shards).where(shards.c.shard == shard, shards.c.epoch == epoch).values(leader=None)
             )
 
     def fence(self, epochs: Mapping[int, int]) -> None:
@@ -96,7 +98,7 @@ class SqlShardQueries:
 class SqlSchedulerQueries:
     """The SQL implementation of `SchedulerQueries`.
 
-    As with shards, a `beat` counter that stops increasing marks a dead scheduler, so host clocks are never compared.
+    As with shards, a `heartbeat` counter that stops increasing marks a dead scheduler, so host clocks are never compared.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -104,18 +106,18 @@ class SqlSchedulerQueries:
 
     def list_all(self) -> Sequence[SchedulerRow]:
         rows = self._connection.execute(_SELECT_SCHEDULERS)
-        return [SchedulerRow(row.name, row.life, row.beat) for row in rows]
+        return [SchedulerRow(row.name, row.instance_id, row.heartbeat) for row in rows]
 
     def record_heartbeat(self, name: str, instance_id: str) -> None:
-        if not self._connection.execute(_RECORD_HEARTBEAT, {"who": name, "life": instance_id}).rowcount:
-            self._connection.execute(insert(schedulers), {"name": name, "life": instance_id, "beat": 1})
+        if not self._connection.execute(_RECORD_HEARTBEAT, {"scheduler": name, "instance_id": instance_id}).rowcount:
+            self._connection.execute(insert(schedulers), {"name": name, "instance_id": instance_id, "heartbeat": 1})
 
     def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
         for row in sorted(seen, key=lambda row: row.name):
             self._connection.execute(
                 delete(schedulers).where(
                     schedulers.c.name == row.name,
-                    schedulers.c.life == row.instance_id,
-                    schedulers.c.beat == row.heartbeat,
+                    schedulers.c.instance_id == row.instance_id,
+                    schedulers.c.heartbeat == row.heartbeat,
                 )
             )

@@ -67,7 +67,7 @@ from warrener.scheduling.ordering import TaskSortKey
 _COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
-_LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.section else one for one in _SMALL_COLUMNS), tasks.c.message)
+_LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.spec else one for one in _SMALL_COLUMNS), tasks.c.message)
 _GROUP_POLICY = literal_column("""CASE WHEN policy LIKE '%"group%' THEN policy END""", Text)
 """A task's policy, or NULL if it cannot name a group. A run has few distinct policies, and only those are read."""
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
@@ -191,7 +191,7 @@ class SqlTaskQueries:
             select(func.max(tasks.c.changed)).where(tasks.c.run == run),
             select(func.count()).where(tasks.c.run == run, tasks.c.parent.is_not(None), IS_REPLACED),
             select(func.max(restore_points.c.number)),
-            select(runs.c.brought_back_at).where(runs.c.id == run),
+            select(runs.c.restored_at).where(runs.c.id == run),
         )
         number, *era = self._connection.execute(select(*(one.scalar_subquery() for one in subqueries))).one()
         return ChangeCursor(number or 0, " ".join(map(str, (run, *era))))
@@ -213,7 +213,7 @@ class SqlTaskQueries:
     def list_held(
         self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
     ) -> Sequence[TaskRow]:
-        is_held = (tasks.c.state == TaskState.WAITING, tasks.c.unmet == 0, tasks.c.due_at.is_(None))
+        is_held = (tasks.c.state == TaskState.WAITING, tasks.c.unmet_needs == 0, tasks.c.due_at.is_(None))
         names = [json.dumps(group, ensure_ascii=False) for group in full_groups[:_MAX_EXCLUDED_GROUPS]]
         has_capacity = [~tasks.c.policy.contains(name, autoescape=True) for name in names]
         return self._select(
@@ -236,7 +236,7 @@ class SqlTaskQueries:
         return set(self._connection.scalars(done, bound.bind((run,) for run in runs)))
 
     def list_run_ready_queues(self, run: RunId) -> set[TaskQueue]:
-        return set(self._connection.scalars(select(tasks.c.lane).where(tasks.c.run == run).distinct()))
+        return set(self._connection.scalars(select(tasks.c.task_queue).where(tasks.c.run == run).distinct()))
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
         has_affinity = tasks.c.policy.contains('"together":{'), ~tasks.c.policy.contains('"together":{"with"')
@@ -287,14 +287,14 @@ class SqlTaskQueries:
         query = ready_queues.build_select_first_ready(
             self._connection.dialect.name, to_shard_tuple(shards), _SMALL_COLUMNS
         )
-        return self._parse_rows(self._connection.execute(query, {"lane": ready_queue, "limit": limit}))
+        return self._parse_rows(self._connection.execute(query, {"task_queue": ready_queue, "limit": limit}))
 
     def list_ahead_of(
         self, row: TaskRow, ready_queues: Collection[TaskQueue], limit: int
     ) -> Sequence[tuple[RunId, str]]:
         sort_columns = [tasks.c[name] for name in TaskSortKey._fields]
         is_before = tuple_(*sort_columns) < tuple(getattr(row, name) for name in TaskSortKey._fields)
-        in_queues, bound = build_in_texts_condition(self._connection, tasks.c.lane, ready_queues)
+        in_queues, bound = build_in_texts_condition(self._connection, tasks.c.task_queue, ready_queues)
         is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_queues
         some = select(*sort_columns, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
         query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in TaskSortKey._fields))

@@ -79,7 +79,7 @@ class NotificationRow:
 
 @dataclass(slots=True)
 class ProcessedAlerts:
-    """The result of processing alerts. Those in `kept` became incidents, and those in `dropped` added nothing new."""
+    """The result of processing alerts. Those in `opened` became incidents, and those in `dropped` added nothing new."""
 
     opened: list[int] = field(default_factory=list)
     dropped: list[int] = field(default_factory=list)
@@ -170,7 +170,7 @@ CONFIRMATION_GROUP_PREFIX = "code:"
 
 @dataclass(frozen=True, slots=True)
 class EmailAddressRow:
-    """An owner's confirmed email `address`, and a new address (`wanted`) that awaits its confirmation code."""
+    """An owner's confirmed email `address`, and a new address (`pending_address`) that awaits its confirmation code."""
 
     owner: str
     address: str | None

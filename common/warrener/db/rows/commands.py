@@ -12,7 +12,7 @@ from warrener.db.rows.runs import RunExclusion, RunRow
 
 CommandAction = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
-    "release", "reline", "lend", "admit",
+    "release", "rekey", "inherit_urgency", "admit",
 ]  # fmt: skip
 """The action of a run command. Schedulers issue `halt`, `release`, `reline`, `lend` and `admit` themselves."""
 
@@ -65,7 +65,7 @@ class NewRunCommand(NamedTuple):
 class AuditEntry:
     """The record of a run command that was executed or rejected. It is kept as long as its run.
 
-    `who` holds the caller as authenticated by the gateway, and the name that the caller gave.
+    `actor` holds the caller as authenticated by the gateway, and the name that the caller gave.
     """
 
     run: RunId

@@ -25,7 +25,7 @@ EVENT_PROCESSOR_SHARD = 0
 """The leader of this shard runs the event processor."""
 ANY_KEY = "*"
 """The key with which a wait registers its interest in all keys of a topic."""
-INHERITANCE_TOPIC = "loan"
+INHERITANCE_TOPIC = "inheritance"
 """The topic for priority inheritance. The key of such an interest is the run or task that inherits the wait's urgency.
 """
 
@@ -35,8 +35,8 @@ class InboxItemType(StrEnum):
 
     WAIT = "wait"  # A task has started to wait.
     STOP = "stop"  # A task was cancelled, and its external job must be stopped.
-    TASK_ENDED = "left"  # A task has ended or is restarting.
-    RESULT_COMPUTED = "made"  # A task has computed a result that other tasks are waiting for.
+    TASK_ENDED = "task_ended"  # A task has ended or is restarting.
+    RESULT_COMPUTED = "result_computed"  # A task has computed a result that other tasks are waiting for.
     RELEASED = "released"  # A task is no longer the leader for its cache key.
     PROMISE = "promise"  # A task will produce datasets.
     PRODUCED = "produced"  # A task has produced datasets.
@@ -185,10 +185,10 @@ class ConsumerRow(NamedTuple):
 class DeliveryOutcome(StrEnum):
     """The result of delivering a journal entry to a consumer."""
 
-    TAKEN = "taken"
+    TAKEN = "accepted"
     HELD = "held"
     FILTERED = "filtered"
-    DUPLICATE = "double"
+    DUPLICATE = "duplicate"
     DROPPED = "dropped"
     SUPERSEDED = "superseded"
     INCOMPLETE = "incomplete"
@@ -292,10 +292,10 @@ class CacheEntryRow(NamedTuple):
 
 
 class CacheStatsRow(NamedTuple):
-    """The counters of a project's result cache. `asked` is the sum of `returned`, `waited` and `executed`."""
+    """The counters of a project's result cache. `lookups` is the sum of `hits`, `waited` and `executed`."""
 
     project: str
-    requests: int = 0
+    lookups: int = 0
     hits: int = 0
     waited: int = 0
     executed: int = 0

@@ -17,7 +17,7 @@ class MapRow:
     Each item is a task in the map's run, and `first` is the task number of the first item.
 
     `size` is 0 if the map used to have items, but ran again and ended without any. It is also 0 while a reader task
-    reads the items from a file. In that case, `made` and `ended` count the reader task.
+    reads the items from a file. In that case, `created` and `ended` count the reader task.
     """
 
     run: RunId

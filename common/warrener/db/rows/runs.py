@@ -136,7 +136,7 @@ class DefinitionRow:
 class CodePackageRow:
     """A completely uploaded code package.
 
-    `pieces` lists the digests of its chunks in order. `key` signs download URLs, and only services with database access
+    `chunks` lists the digests of its chunks in order. `key` signs download URLs, and only services with database access
     know it.
     """
 

@@ -22,7 +22,7 @@ from warrener.core.timezones import SECOND, TZ_VERSION
 COMPACT_AFTER = timedelta(days=90)
 SCHEDULE_ORIGIN = ""
 """The origin of the occurrences that a schedule creates itself. A backfill uses its ID as the origin."""
-MANUAL_ORIGIN_PREFIX = "hand:"
+MANUAL_ORIGIN_PREFIX = "manual:"
 """The origin of a manually triggered occurrence is this prefix followed by the ID of its run."""
 BACKFILL_CLASS = "batch"
 

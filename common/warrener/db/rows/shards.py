@@ -12,7 +12,7 @@ from typing import Protocol
 class ShardRow:
     """A shard and its lease. `owner` is the name of the leading scheduler.
 
-    The leader increments `beat` for as long as it is alive. `at` is the time on the leader's clock at the last
+    The leader increments `heartbeat` for as long as it is alive. `at` is the time on the leader's clock at the last
     increment.
     """
 
@@ -25,7 +25,7 @@ class ShardRow:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerRow:
-    """A registered scheduler. `life` is its instance ID, and `beat` increases for as long as that instance runs."""
+    """A registered scheduler. `instance_id` is its instance ID, and `heartbeat` increases for as long as that instance runs."""
 
     name: str
     instance_id: str
@@ -58,9 +58,9 @@ class SchedulerQueries(Protocol):
 
     def list_all(self) -> Sequence[SchedulerRow]: ...
     def record_heartbeat(self, name: str, instance_id: str) -> None:
-        """Register a scheduler, or increment its `beat` if it is already registered."""
+        """Register a scheduler, or increment its `heartbeat` if it is already registered."""
         ...
 
     def delete_stale(self, seen: Iterable[SchedulerRow]) -> None:
-        """Delete the schedulers whose `beat` has not changed since the `seen` rows were read."""
+        """Delete the schedulers whose `heartbeat` has not changed since the `seen` rows were read."""
         ...

@@ -29,8 +29,8 @@ DependencyEdge = tuple[RunId, int, int, str | None]
 class TaskRow:
     """A stored task. `warrener.db.tables` explains the columns.
 
-    The constructor accepts the name of a ready queue as `lane`, and splits it into four fields. `lane` becomes the task
-    queue, `limits` the task's limits, `site` the task's own site, and `profile` the scheduling key that the task had
+    The constructor accepts the name of a ready queue as `task_queue`, and splits it into four fields. `task_queue` becomes the task
+    queue, `limits` the task's limits, `site` the task's own site, and `scheduling_key` the scheduling key that the task had
     when it was last ready.
     """
 
@@ -122,9 +122,9 @@ LARGE_COLUMNS = ("message", "output")
 
 @dataclass(slots=True)
 class TaskChange:
-    """An update of a task, which applies only if the stored row still has the state `was` and `was_attempt`.
+    """An update of a task, which applies only if the stored row still has the state `old_state` and `old_attempt`.
 
-    `rewritten` is true if the task spec has changed too, and `relined` is true if the scheduling key has.
+    `spec_changed` is true if the task spec has changed too, and `ready_queue_changed` is true if the scheduling key has.
     """
 
     row: TaskRow
@@ -168,7 +168,7 @@ class UsageRow:
     run: RunId
     n: int
     attempt: int
-    used: str | None = None
+    usage: str | None = None
     progress: str | None = None
 
 

@@ -103,10 +103,10 @@ def check_sensor(
         signature, checked_at = [result.state, result.fingerprint], pending.progress["seen_at"]
         since = progress["since"] if progress.get("mark") == signature else checked_at
         stable_for = datetime.fromisoformat(checked_at) - datetime.fromisoformat(since)
-        if result.state == "there" and (check.done_marker or stable_for >= condition["stable"] * SECOND):
+        if result.state == "present" and (check.done_marker or stable_for >= condition["stable"] * SECOND):
             return ConditionResult(WakeReason.MET, display_location, result.output)
         pending = pending._replace(progress={**pending.progress, "mark": signature, "since": since})
-    hint = "; not yet stable for long enough" * (pending.progress.get("mark", [""])[0] == "there")
+    hint = "; not yet stable for long enough" * (pending.progress.get("mark", [""])[0] == "present")
     return pending._replace(message=f"{display_location} ({pending.message}{hint})")
 
 

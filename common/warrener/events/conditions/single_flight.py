@@ -44,7 +44,7 @@ def check_cache(
         return _follow_leader(check_context, wait, condition, progress, result)
     is_missing = result is not None and result.ticket == condition.get("gone")
     if result is not None and not is_missing and wait.at - result.at < condition["ttl"] * SECOND:
-        progress = _update_stats(check_context, wait, counted, counted or "returned")
+        progress = _update_stats(check_context, wait, counted, counted or "hits")
         made_by = {"run": result.run, "n": result.n, "attempt": result.attempt}
         hit = {"output": result.output, "made_by": made_by, "ticket": result.ticket, **progress}
         return ConditionResult(WakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit, progress)
@@ -123,6 +123,6 @@ def _request_handover(journal: EventJournal, result: CacheEntryRow) -> None:
 def _update_stats(check_context: CheckContext, wait: WaitRow, previous: str | None, outcome: str) -> JsonObject:
     """Count a cache lookup under exactly one outcome, replacing the `previous` outcome if there is one."""
     stats = check_context.journal.cache_stats[wait.project]
-    stats.update({"asked": 1} if previous is None else {previous: -1})
+    stats.update({"lookups": 1} if previous is None else {previous: -1})
     stats[outcome] += 1
     return {"counted": outcome}

@@ -101,7 +101,7 @@ class BatchMember(NamedTuple):
     index_in_batch: int
 
 
-TerminationCause = Literal["", "time", "memory", "a person", "the site", "its node"]
+TerminationCause = Literal["", "time", "memory", "user", "preempted", "node_failure"]
 BatchJobPhase = Literal["waiting", "held", "never", "running", "ended"]
 PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", "never"})
 

@@ -57,10 +57,10 @@ def infer_final_state(
     row = rows[-1]
     if row.termination_cause in _KILLED_STATES:
         return _KILLED_STATES[row.termination_cause]
-    if row.termination_cause == "a person" and row.node and not has_started:
+    if row.termination_cause == "user" and row.node and not has_started:
         # Slurm itself cancels a job that a node cannot start.
         return JobLost(f"job {row.id} failed to start on node {row.node}", is_target_fault=True)
-    if row.termination_cause == "a person":
+    if row.termination_cause == "user":
         return JobFinished(
             -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
         )
@@ -73,7 +73,7 @@ def infer_final_state(
     where = f" on node {row.node}" if row.node else ""
     return JobLost(
         f"job {row.id} {how}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
-        row.termination_cause in ("the site", "its node"),
+        row.termination_cause in ("preempted", "node_failure"),
     )
 
 
@@ -83,7 +83,7 @@ def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
     `node` is the node on which the attempt started, if it did. It is needed because a requeued job no longer has a
     node.
     """
-    if rows and rows[-1].termination_cause == "the site":
+    if rows and rows[-1].termination_cause == "preempted":
         return ""
     found = node or (rows[-1].node if rows else "")
     return found if _NODE_NAME_PATTERN.fullmatch(found) else ""

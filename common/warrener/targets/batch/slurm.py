@@ -53,9 +53,9 @@ PHASE_BY_STATE: Final[dict[str, BatchJobPhase]] = {
 """The phase for each Slurm state. An unknown state from a newer Slurm version is never treated as finished."""
 
 TERMINATION_CAUSE_BY_STATE: Final[dict[str, TerminationCause]] = {
-    "TIMEOUT": "time", "DEADLINE": "time", "OUT_OF_MEMORY": "memory", "CANCELLED": "a person",
-    **dict.fromkeys(("PREEMPTED", "REVOKED", "RECONFIG_FAIL"), "the site"),
-    **dict.fromkeys(("NODE_FAIL", "BOOT_FAIL", "LAUNCH_FAILED"), "its node"),
+    "TIMEOUT": "time", "DEADLINE": "time", "OUT_OF_MEMORY": "memory", "CANCELLED": "user",
+    **dict.fromkeys(("PREEMPTED", "REVOKED", "RECONFIG_FAIL"), "preempted"),
+    **dict.fromkeys(("NODE_FAIL", "BOOT_FAIL", "LAUNCH_FAILED"), "node_failure"),
 }  # fmt: skip
 """The termination cause for each Slurm state. In all other final states, the job ended on its own."""
 
@@ -275,7 +275,7 @@ def _parse_status_line(line: str, intern_text: Callable[[str], str]) -> BatchJob
     state, _, by = state_text.partition(" by ")
     detail = f"by user {by}" if by else ("" if reason == "None" else reason)
     termination_cause: TerminationCause = (
-        "its node" if LAUNCH_FAILED_PATTERN.fullmatch(reason) else TERMINATION_CAUSE_BY_STATE.get(state, "")
+        "node_failure" if LAUNCH_FAILED_PATTERN.fullmatch(reason) else TERMINATION_CAUSE_BY_STATE.get(state, "")
     )
     phase = _get_phase(state, reason)
     name, batch_id, state, detail = map(intern_text, (name.rstrip(), match[1], state, detail))

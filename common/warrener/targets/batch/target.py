@@ -123,7 +123,7 @@ class BatchTarget:
     def open_output(self, job: JobHandle) -> JobOutputReader:
         return LocalOutputReader(self.get_attempt_dir(job.ref))
 
-    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
         if await self._starter.is_fenced():
             return
         await asyncio.to_thread(disk.write_stop_reason, self.get_attempt_dir(job.ref), reason)

@@ -52,7 +52,7 @@ class HostInspector:
 
     async def read_active_record(self, worker: str) -> Any:
         """Return the failover record of the active worker with this name."""
-        return await FailoverLeaseDirectory(self._root / "keepers" / worker).read_active_record("")
+        return await FailoverLeaseDirectory(self._root / "failover" / worker).read_active_record("")
 
 
 def _inspect_directory(directory: Path) -> HostDiagnostics:

@@ -123,7 +123,7 @@ class RemoteTarget:
     def open_output(self, job: JobHandle) -> JobOutputReader:
         return RemoteOutputReader(self._call_once, job.ref, asyncio.get_running_loop())
 
-    async def kill(self, job: JobHandle, reason: Literal["cancelled", "not yours"]) -> None:
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
         # Record this first, because the job may be cleaned up before the response arrives.
         self._stop_reasons[job.ref] = reason
         async with self._stop_semaphore:

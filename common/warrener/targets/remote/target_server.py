@@ -32,7 +32,7 @@ _PAGE_CHARACTERS = 4 * 1024 * 1024
 def main(options: dict[str, Any]) -> None:
     """Serve requests on the standard streams. `options` specifies the directory and, optionally, the batch system."""
     root, timeouts = Path(options["root"]), BatchTimeouts(**options["timeouts"])
-    lease_dir = FailoverLeaseDirectory(root / "keepers" / options["worker"], options["orphan_after_s"])
+    lease_dir = FailoverLeaseDirectory(root / "failover" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
         system = BATCH_SYSTEMS[options["batch_system"]](options["options"])

@@ -166,7 +166,7 @@ class PeriodicSiteCleaner:
         read = partial(self._parse_verified_reply, request.token)
         try:
             completions = await request_reply(
-                self._broker, self._worker, "ends", request, read, timeout_s=_REPLY_TIMEOUT_S
+                self._broker, self._worker, "run-completions", request, read, timeout_s=_REPLY_TIMEOUT_S
             )
         except TimeoutError:
             raise UnavailableError(

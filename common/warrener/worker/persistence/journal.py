@@ -134,7 +134,7 @@ def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
     try:
         instance_id, run, n, attempt, token, task_name = fields
         instance = EndedInstance.model_validate(
-            {"boot": instance_id, "run": run, "n": int(n), "attempt": int(attempt), "token": token}
+            {"instance_id": instance_id, "run": run, "n": int(n), "attempt": int(attempt), "token": token}
         )
     except (ValueError, ValidationError):
         return None
@@ -143,7 +143,7 @@ def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
 
 def get_journal_path(directory: Path) -> Path:
     """Return the path of the journal in a worker's spool directory."""
-    return directory / "in-hand"
+    return directory / "active-attempts"
 
 
 _pwrite = ctypes.PyDLL(None).pwrite

@@ -196,7 +196,7 @@ class DirectorySpool:
 
     def _list_instances(self) -> list[EndedInstance]:
         found = []
-        for path in sorted((self._directory / "lives").glob("*.json")):
+        for path in sorted((self._directory / "instances").glob("*.json")):
             try:
                 found.append(EndedInstance.model_validate_json(read_regular_file(path, _MAX_FILE_BYTES)))
             # Without the token, that instance's attempts end when their leases expire.
@@ -205,11 +205,11 @@ class DirectorySpool:
         return found
 
     def _save_instance(self, instance: EndedInstance) -> None:
-        _write_model(self._directory / "lives" / f"{instance.instance_id}.json", instance)
+        _write_model(self._directory / "instances" / f"{instance.instance_id}.json", instance)
 
     def _delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         for instance_id in instance_ids:
-            (self._directory / "lives" / f"{instance_id}.json").unlink(missing_ok=True)
+            (self._directory / "instances" / f"{instance_id}.json").unlink(missing_ok=True)
 
     def _load(self) -> list[SpoolEntry]:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -117,7 +117,7 @@ def show(alert_id: AlertIdArgument, *, as_json: JsonOption = False) -> None:
         ("message", alert.text),
         ("since", f"{alert.at:%Y-%m-%d %H:%M:%S} UTC ({format_age(alert.at)})"),
         ("repeated", f"{alert.repeats} more times" if alert.repeats else ""),
-        ("resolved", f"{format_age(alert.resolved_at)}: {alert.resolved_text}" if alert.resolved_at else ""),
+        ("resolved", f"{format_age(alert.resolved_at)}: {alert.resolution}" if alert.resolved_at else ""),
         ("acknowledged", f"by {alert.acked_by}, {format_age(alert.acked_at)}: {alert.note}" if alert.acked_at else ""),
         ("site", alert.site),
         ("owner", alert.owner),

@@ -57,7 +57,7 @@ def _print_pools(pools: list[PoolView]) -> None:
         ("POOL", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
         [
             (
-                pool.name, " ".join(pool.task_queues), pool.site, pool.host, str(pool.running), str(pool.leaving),
+                pool.name, " ".join(pool.task_queues), pool.site, pool.host, str(pool.running), str(pool.draining),
                 str(pool.desired), f"{pool.minimum}-{pool.maximum}",
                 f"silent, {format_age(pool.last_heartbeat_at)}" if pool.silent else format_age(pool.last_heartbeat_at),
             )

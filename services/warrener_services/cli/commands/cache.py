@@ -46,7 +46,7 @@ def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None
         print_json(totals)
         return
     print_line(
-        f"{totals.lookups:,} lookups = {totals.returned:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
+        f"{totals.lookups:,} lookups = {totals.hits:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
     )
     print_line(
         f"Keys: {totals.keys:,}. Failed executions: {totals.failed:,}. Lost attempts: {totals.lost:,}. "

@@ -57,7 +57,7 @@ def list_circuits(*, as_json: JsonOption = False) -> None:
             format_one_line(circuit.name),
             f"opened {format_age(circuit.opened_at)}" if circuit.opened_at else "closed",
             str(circuit.faults),
-            f"{circuit.try_at.astimezone():%H:%M:%S}" if circuit.try_at else "",
+            f"{circuit.next_try_at.astimezone():%H:%M:%S}" if circuit.next_try_at else "",
             format_one_line(circuit.reason),
         )
         for circuit in found

@@ -177,7 +177,7 @@ def show(
         if names:
             print_line(f"{title} {', '.join(names)}.")
     if view.lineage:
-        print_line("\n".join(["", *_format_lineage_tree(view, upstream=upstream), *["… and more"] * view.is_cut]))
+        print_line("\n".join(["", *_format_lineage_tree(view, upstream=upstream), *["… and more"] * view.truncated]))
     elif view.newest:
         rows = [
             (

@@ -18,7 +18,7 @@ _EPILOG = """
   warrener admin discover node1:7946    # query any cluster member
   warrener admin discover               # query the agent in WARRENER_GOSSIP
 
-WARRENER_KEYS must contain orders.pub and gossip.key. The addresses never include credentials. A service started with \
+WARRENER_KEYS must contain dispatch.pub and gossip.key. The addresses never include credentials. A service started with \
 WARRENER_JOIN=node1:7946 does the same lookup.
 """
 _DISCOVERY_TIMEOUT_S = 20.0
@@ -48,7 +48,7 @@ def discover(
     except TimeoutError:
         raise UnavailableError(
             f"no cluster member answered within {_DISCOVERY_TIMEOUT_S:g} s; check that this member is up, "
-            "and that `warrener serve gossip` is running in its cluster with orders.key"
+            "and that `warrener serve gossip` is running in its cluster with dispatch.key"
         ) from None
     if as_json:
         print_json(found.model_dump(mode="json", exclude={"kind"}))

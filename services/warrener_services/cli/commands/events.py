@@ -32,8 +32,8 @@ _DEFER_EPILOG = """
 _MAX_BATCH_EVENTS, _MAX_BATCH_CHARS = 500, 100_000
 _MAX_LINE_BYTES = 1024 * 1024
 _CALLBACK_MESSAGES = {
-    "taken": "The result was accepted.",
-    "double": "A result was already submitted, so this one was ignored.",
+    "accepted": "The result was accepted.",
+    "duplicate": "A result was already submitted, so this one was ignored.",
     "late": "The result arrived too late. It was recorded with the task, but not applied.",
 }
 

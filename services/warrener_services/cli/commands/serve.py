@@ -1,13 +1,11 @@
 """Commands that start services or prepare for them: `warrener up`, `warrener serve` and `warrener admin keys`."""
 
 from __future__ import annotations
-
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
-
+from typing import TYPE_CHECKING
+from typing import Annotated
 import typer
-
 from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 
@@ -59,7 +57,7 @@ _KEYS_EPILOG = """
   warrener admin keys /etc/warrener/keys
 
 Existing keys are kept. Set WARRENER_KEYS to this directory. Schedulers need all the keys. Worker hosts need only \
-orders.pub, plus gossip.key if they run a Serf agent. Clients that submit through the broker need only submit.key.
+dispatch.pub, plus gossip.key if they run a Serf agent. Clients that submit through the broker need only submit.key.
 """
 
 
@@ -166,13 +164,13 @@ def keys(
     print_line(f"The installation's keys are in {directory}:")
     for name, purpose in _KEY_FILES:
         print_line(f"  {name:<11} {purpose}")
-    print_line("Keep every file except orders.pub secret, and back them up: lost keys cannot be recovered.")
+    print_line("Keep every file except dispatch.pub secret, and back them up: lost keys cannot be recovered.")
 
 
 _KEY_FILES = (
     ("submit.key", "signs submissions; for schedulers, and clients that submit through the broker"),
     ("claims.key", "signs claim tokens; for schedulers"),
-    ("orders.key", "signs dispatches; for schedulers"),
-    ("orders.pub", "verifies dispatches; for every worker host"),
+    ("dispatch.key", "signs dispatches; for schedulers"),
+    ("dispatch.pub", "verifies dispatches; for every worker host"),
     ("gossip.key", "encrypts gossip; for every host that runs `warrener serve agent` or sets WARRENER_AGENT"),
 )

@@ -231,7 +231,7 @@ def _print_plan(found: PlanView) -> None:
 
     numbers = ("PRIORITY", "TRIES", "START", "END")
     print_table(("TASK", "CLASS", *numbers, "LIMITS", "BEST WORKER"), map(_format_plan_row, found.tasks), right=numbers)
-    print_line(f"… and {found.omitted:,} more tasks\n" if found.left_out else "")
+    print_line(f"… and {found.omitted:,} more tasks\n" if found.omitted else "")
     by_workers: dict[str, list[str]] = {}
     for task in (planned for planned in found.tasks if planned.workers):
         by_workers.setdefault(task.workers, []).append(task.name)

@@ -80,7 +80,7 @@ def set_subscription(
     """
     from warrener.client.sync_client import Client
 
-    lists = {"about": topic, "workflows": workflow, "owners": owner, "states": state, "datasets": dataset}
+    lists = {"topics": topic, "workflows": workflow, "owners": owner, "states": state, "datasets": dataset}
     with Client() as client:
         done = client.subscribe(
             name,

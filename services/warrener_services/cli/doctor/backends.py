@@ -153,7 +153,7 @@ def _evaluate_queues(diagnostics: BrokerDiagnostics) -> Iterator[Finding]:
             consumer = (
                 "a scheduler"
                 if name == SUBMISSIONS_QUEUE.name
-                else f"a worker for {name.removeprefix('orders.')} tasks"
+                else f"a worker for {name.removeprefix('dispatches.')} tasks"
             )
             yield warning("broker queues", f"{waiting} the queue {name}", f"start {consumer}")
 

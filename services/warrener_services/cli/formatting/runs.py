@@ -68,7 +68,7 @@ _MAX_MESSAGE_CHARS = 100
 _MAX_MESSAGE_LINES = 20
 _MAX_AUDIT_ENTRIES = 5
 _MAX_CHANGE_CHARS = 200
-_OPTION_LABELS = {"succeeded": "as succeeded", "alone": "without downstream tasks", "fresh_items": "with fresh items"}
+_OPTION_LABELS = {"succeeded": "as succeeded", "skip_downstream": "without downstream tasks", "fresh_items": "with fresh items"}
 _CONDITION_LABELS = {ON_EACH: "item by item", ON_FINISHED: "ended"}
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 
@@ -298,10 +298,10 @@ def print_task(task: TaskDetailView) -> None:
             f": {format_failure_line(attempt.message, get_max_width(_MAX_MESSAGE_CHARS))}" if attempt.message else ""
         )
         print_line(
-            f"attempt {attempt.attempt}{on} ended {format_age(attempt.ended_at)} ({attempt.ended}{how}){because}"
+            f"attempt {attempt.attempt}{on} ended {format_age(attempt.ended_at)} ({attempt.transition}{how}){because}"
         )
-        if attempt.used is not None:
-            print_line(f"         it used {format_usage(attempt.used)}")
+        if attempt.usage is not None:
+            print_line(f"         it used {format_usage(attempt.usage)}")
         if attempt.progress is not None:
             print_line(f"         it reached {format_attempt_progress(attempt.progress, running=False)}")
     for stale_report in task.stale_reports:
@@ -326,7 +326,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
         ("attempt", str(task.attempt) if task.attempt else ""),
         ("started", format_age(task.started_at)),
         ("took", format_elapsed(task.started_at, task.finished_at)),
-        ("used", format_usage(task.used) if task.used is not None else ""),
+        ("used", format_usage(task.usage) if task.usage is not None else ""),
         (
             "progress",
             format_attempt_progress(task.progress, running=task.state in LEASED_STATES)

@@ -43,7 +43,7 @@ def format_local_time(moment: datetime, zone: str) -> str:
 def describe_next_occurrence(view: ScheduleView) -> str:
     """Return a sentence that says when a workflow will run next."""
     if view.state == "paused":
-        return f"It was paused {format_age(view.paused_at)} by {format_one_line(view.paused_for)}"
+        return f"It was paused {format_age(view.paused_at)} by {format_one_line(view.pause_reason)}"
     if view.held_back_since:
         return (
             f"Its occurrences since {format_local_time(view.held_back_since, view.zone)} are held back by "

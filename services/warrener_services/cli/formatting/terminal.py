@@ -26,7 +26,7 @@ _MIN_WIDTH_FOR_NOTES = 110
 STATE_STYLES = {
     "waiting": "dim",
     "ready": "cyan",
-    "ordered": "cyan",
+    "dispatched": "cyan",
     "running": "bold blue",
     "deferred": "blue",
     "unreachable": "yellow",
@@ -55,7 +55,7 @@ STATE_STYLES = {
     "left": "dim",
 }
 STATE_SYMBOLS = {
-    "waiting": "·", "ready": "○", "ordered": "○", "running": "●", "deferred": "◐", "unreachable": "?",
+    "waiting": "·", "ready": "○", "dispatched": "○", "running": "●", "deferred": "◐", "unreachable": "?",
     "cancelling": "…",
     "succeeded": "✓", "failed": "✗", "cancelled": "–", "expired": "✗", "skipped": "–", "upstream_failed": "✗",
 }  # fmt: skip

@@ -61,12 +61,12 @@ def _store_callback(token: str, body: str, journal: EventJournal) -> CallbackRes
     row, is_current = _find_task_by_token(journal.tx, token)
     name, key = format_deferred_topic(row.ref), compute_short_digest(token)
     if journal.rows.entries.count(1, topic=name, key=key):
-        return CallbackResponse(result="double")
+        return CallbackResponse(result="duplicate")
     journal.append(name, key, body)
     journal.changed_keys.add((name, key))
     wait = journal.rows.waits.get_one(f"{format_task_key(row.ref)}/{DEFERRED_WAIT}")
     if is_current and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
-        return CallbackResponse(result="taken")
+        return CallbackResponse(result="accepted")
     journal.changes.stale_reports.append(
         StaleReportRow(
             row.run, row.n, row.attempt, "callback", "the callback arrived too late", body[:16_384], journal.now

@@ -74,7 +74,7 @@ def build_consumer_view(rows: EventQueries, row: ConsumerRow) -> ConsumerView:
             "name": get_display_name(row.name),
             "rule": json.loads(row.rule),
             "counts": counts,
-            "behind": lag,
+            "lag": lag,
         }
     )
 
@@ -135,7 +135,7 @@ def apply_sources(
     """Create or update event sources. Raise `ConflictError` if that would exceed the maximum number of sources."""
     old = {
         get_display_name(item.name): json.loads(item.rule)
-        for item in journal.rows.consumers.find(MAX_SOURCES, sort="source")
+        for item in journal.rows.consumers.find(MAX_SOURCES, type="source")
     }
     if len({*old, *rules}) > MAX_SOURCES:
         raise ConflictError(f"an installation can have at most {MAX_SOURCES} sources; remove some first")

@@ -39,7 +39,7 @@ async def supervise_event_streams(gateway: GatewayContext) -> None:
 
 def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
     sources, subscriptions = (
-        tx.events.consumers.find(MAX_SOURCES, sort="source"),
+        tx.events.consumers.find(MAX_SOURCES, type="source"),
         tx.events.subscriptions.find(MAX_SUBSCRIPTIONS),
     )
     pushed = (row for row in subscriptions if '"webhook":' in row.rule or '"amqp":' in row.rule)

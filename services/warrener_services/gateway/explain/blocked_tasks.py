@@ -263,7 +263,7 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunContext, now: datet
         return f"It is waiting for its child run {child}; see `warrener why {child}`."
     command = f"warrener tasks approve {task.run}/{task.name}"
     if task.kind == TaskKind.APPROVE:
-        answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.section))
+        answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.spec))
         return (
             "It is waiting for someone to provide input: "
             f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}."

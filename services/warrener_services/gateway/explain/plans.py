@@ -46,7 +46,7 @@ def build_plan_view(
     blockers = [
         [*_list_blockers(explainer, task, run, limits), *_describe_external_waits(task, "awaits")] for task in visible
     ]
-    stopped = {task.n for task in visible if blockers[task.n] or placed[task.n].get("best") == ""}
+    stopped = {task.n for task in visible if blockers[task.n] or placed[task.n].get("best_worker") == ""}
     # The longest path from the start to a task is the task's upward rank in the reversed graph.
     graph = build_successor_lists([task.needs for task in plan.tasks])
     ends_s = compute_upward_ranks(graph, [math.inf if n in stopped else item.added_s for n, item in enumerate(spans)])
@@ -202,7 +202,7 @@ def _describe_placement(
     )
     return {
         "workers": explainer.describe_candidates(task_queue, candidate),
-        "best": best,
+        "best_worker": best,
         "cost_s": {name: ms / 1000 for name, ms in cost_terms.items()},
     }
 

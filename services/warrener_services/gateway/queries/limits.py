@@ -39,7 +39,7 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
         fields: dict[str, Any] = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
         if (entry := find_limit_entry(name, rows)) is not None and entry.rate is not None:
             fields |= {"rate": str(entry.rate), "burst": entry.rate.burst}
-        fields |= {"used": used[name], "waiting": waiting[name], "too_heavy": oversized[name]}
+        fields |= {"used": used[name], "waiting": waiting[name], "oversized": oversized[name]}
         found.append(LimitView(name=name, maximum=get_limit_maximum(name, bounds), **fields))
     return found
 

@@ -174,7 +174,7 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
 
 
 def _build_audit_entry_view(entry: AuditEntry) -> AuditEntryView:
-    copied = {name: getattr(entry, name) for name in ("what", "at", "who", "reason", "problem")}
+    copied = {name: getattr(entry, name) for name in ("action", "at", "actor", "reason", "problem")}
     detail = _parse_stored_json(entry.detail) or {}
     ticket = detail.pop(TICKET_FIELD, None) if isinstance(detail, dict) else None
     return AuditEntryView(detail=detail, ticket=ticket, **copied)
@@ -224,7 +224,7 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
     output = list_item_outputs(tx, row) if items and length <= _MAX_INLINE_OUTPUT_CHARS else get_task_output(row)
     return TaskDetailView(
         **build_task_view(row, items, latest).model_dump(),
-        used=None if latest is None else parse_usage(latest.used),
+        usage=None if latest is None else parse_usage(latest.usage),
         run=row.run,
         needs=list(tx.tasks.list_upstream_names(row.ref)),
         output=output,
@@ -238,8 +238,8 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
 
 
 def _build_attempt_view(row: AttemptRow, usage: UsageRow | None) -> AttemptView:
-    used, progress = (None, None) if usage is None else (parse_usage(usage.used), parse_progress(usage.progress))
-    return AttemptView(**{name: getattr(row, name) for name in _ATTEMPT_FIELDS}, used=used, progress=progress)
+    used, progress = (None, None) if usage is None else (parse_usage(usage.usage), parse_progress(usage.progress))
+    return AttemptView(**{name: getattr(row, name) for name in _ATTEMPT_FIELDS}, usage=used, progress=progress)
 
 
 def get_task_output(row: TaskRow) -> object:

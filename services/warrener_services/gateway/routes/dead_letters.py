@@ -94,7 +94,10 @@ async def delete_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: Gateway
 
 async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, outcome: str) -> None:
     resolution = Alert(
-        AlertKind.MESSAGE_DEAD_LETTERED, "parked", f"The last dead letter, {message.id}, {outcome}.", resolved=True
+        AlertKind.MESSAGE_DEAD_LETTERED,
+        "dead-letters",
+        f"The last dead letter, {message.id}, {outcome}.",
+        resolved=True,
     )
     now = gateway.clock.now()
 

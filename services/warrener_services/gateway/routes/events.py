@@ -5,49 +5,41 @@ token.
 """
 
 from __future__ import annotations
+
 import asyncio
 from typing import Annotated
-from fastapi import APIRouter
-from fastapi import Depends
-from fastapi import Header
-from fastapi import Query
-from fastapi import Request
-from warrener.api.base import API_PREFIX
-from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.data import AffectedCountResponse
-from warrener.api.data import ApplySourcesRequest
-from warrener.api.data import ApplySourcesResponse
-from warrener.api.data import CallbackRequest
-from warrener.api.data import CallbackResponse
-from warrener.api.data import ConsumerAction
-from warrener.api.data import ConsumerActionRequest
-from warrener.api.data import ConsumerType
-from warrener.api.data import ConsumerView
-from warrener.api.data import DeliveryView
-from warrener.api.data import EventBatchRequest
-from warrener.api.data import SignalRequest
-from warrener.api.data import StoredEventsResponse
+
+from fastapi import APIRouter, Depends, Header, Query, Request
+
+from warrener.api.base import API_PREFIX, MAX_PAGE_SIZE
+from warrener.api.data import (
+    AffectedCountResponse,
+    ApplySourcesRequest,
+    ApplySourcesResponse,
+    CallbackRequest,
+    CallbackResponse,
+    ConsumerAction,
+    ConsumerActionRequest,
+    ConsumerType,
+    ConsumerView,
+    DeliveryView,
+    EventBatchRequest,
+    SignalRequest,
+    StoredEventsResponse,
+)
 from warrener.broker.topology import get_ingest_queue
-from warrener.core.errors import InvalidRequestError
-from warrener.core.errors import InvalidWorkflowError
-from warrener.core.errors import UnavailableError
-from warrener.core.field_types import SanitizeForStorage
-from warrener.core.field_types import SequenceNumber
-from warrener.core.validation import Problem
-from warrener.core.validation import format_problems
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnavailableError
+from warrener.core.field_types import SanitizeForStorage, SequenceNumber
+from warrener.core.validation import Problem, format_problems
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DeliveryOutcome
 from warrener.events import consumer_actions
 from warrener.messages.base import NameText
-from warrener.workflow.spec.triggers import MAX_SOURCES
-from warrener.workflow.spec.triggers import parse_sources
+from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.events import callbacks
-from warrener_services.gateway.events import consumers
-from warrener_services.gateway.events import ingestion
+from warrener_services.gateway.events import callbacks, consumers, ingestion
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
-from warrener_services.gateway.routes.dependencies import GatewayDep
-from warrener_services.gateway.routes.dependencies import ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
 router = APIRouter(tags=["events"])
 public_router = APIRouter(prefix=API_PREFIX, tags=["events"])
@@ -162,7 +154,7 @@ async def list_consumers(
     """List the triggers of a project or the sources of all projects, starting after the name `after`."""
 
     def read(tx: Transaction) -> list[ConsumerView]:
-        filters = {"sort": consumer_type, "project": project} if consumer_type == "trigger" else {"sort": consumer_type}
+        filters = {"type": consumer_type, "project": project} if consumer_type == "trigger" else {"type": consumer_type}
         rows = tx.events.consumers.find(
             MAX_SOURCES, after=consumers.build_consumer_name(consumer_type, project, after), backwards=False, **filters
         )

@@ -40,12 +40,12 @@ async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gatew
             )
         if request.skip_downstream or request.cancel:
             raise ConflictError(
-                "workflow: cannot be combined with `alone` or `cancel`; with an edited workflow, "
+                "workflow: cannot be combined with `skip_downstream` or `cancel`; with an edited workflow, "
                 "all downstream tasks run again and must have stopped first"
             )
         await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), request.tasks))
         return await rerun_with_definition(gateway, caller, run, request)
-    detail: dict[str, Json] = {"tasks": request.tasks, "alone": request.skip_downstream, "cancel": request.cancel}
+    detail: dict[str, Json] = {"tasks": request.tasks, "skip_downstream": request.skip_downstream, "cancel": request.cancel}
     if request.fresh_items:
         detail["fresh_items"] = True
     return await _submit_command(gateway, run, "rerun", request, detail, request.tasks)

@@ -283,11 +283,11 @@ def build_webhook_payload(notification: LoadedNotification) -> dict[str, Any]:
                 "owner": row.alert.owner,
                 "text": row.alert.text,
                 "cause": row.alert.cause,
-                "look": row.alert.suggested_command,
+                "suggested_command": row.alert.suggested_command,
                 "excerpt": _format_excerpt(notification, row),
                 "at": row.at.isoformat(),
-                "over_at": row.resolved_at.isoformat() if row.resolved_at else None,
-                "over_text": row.resolution,
+                "resolved_at": row.resolved_at.isoformat() if row.resolved_at else None,
+                "resolution": row.resolution,
             }
             for row in notification.alert_rows
         ],

@@ -125,9 +125,9 @@ def serialize_dispatches(
     expires_at = (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat()
     head = (
         f'"kind":"{DispatchBatch.KIND}","to":"{task_queue}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
-        f'"issued_at":"{issued_at}","claim":{flag},"home":{home}'
+        f'"issued_at":"{issued_at}","claim":{flag},"report_shard":{home}'
     )
-    return f'{{{head},"orders":[{dispatches}]}}'.encode()
+    return f'{{{head},"dispatches":[{dispatches}]}}'.encode()
 
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
@@ -160,12 +160,12 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
 
 
 def _serialize_package_address(tick: Tick, digest: str | None) -> str:
-    """Serialize the `code_at` field, which holds the signed download address of a job's code package."""
+    """Serialize the `code_address` field, which holds the signed download address of a job's code package."""
     if digest is None or (package := tick.tx.packages.get_complete(digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
-    address = CodePackageAddress(pieces=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
-    return f',"code_at":{address.model_dump_json()}'
+    address = CodePackageAddress(chunks=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
+    return f',"code_address":{address.model_dump_json()}'
 
 
 @lru_cache(maxsize=4096)
@@ -175,7 +175,7 @@ def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache ke
     """Serialize the dispatch fields that are the same for a given task in every run of a workflow."""
     parsed_policy = parse_policy(policy)
     fields = {
-        "task_name": name, "workflow": workflow, "task_kind": kind, "priority": priority, "weight": slots,
+        "task_name": name, "workflow": workflow, "task_kind": kind, "priority": priority, "slots": slots,
         "on_lost": parsed_policy.on_lost, "timeout_s": parsed_policy.timeout_s, "lease_s": lease.total_seconds(),
     }  # fmt: skip
     return dump_json(fields)[1:-1]

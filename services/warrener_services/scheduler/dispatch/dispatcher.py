@@ -318,7 +318,7 @@ class _QueueDispatcher:
         """
         is_misplaced = format_scheduling_key(scheduling_key) != row.scheduling_key
         if is_misplaced:
-            self._tick.update_task(row, profile=format_scheduling_key(scheduling_key))
+            self._tick.update_task(row, scheduling_key=format_scheduling_key(scheduling_key))
         return is_misplaced
 
     def _get_credit(self, row: TaskRow, seconds: float | None) -> int:
@@ -441,11 +441,11 @@ class _QueueDispatcher:
             Transition.DISPATCH,
             attempt=tick.config.get_next_attempt(row),
             worker=worker,
-            boot=None,
-            ordered_at=tick.now,
+            instance_id=None,
+            dispatched_at=tick.now,
             started_at=None,
             due_at=due_at,
-            profile=format_scheduling_key(scheduling_key),
+            scheduling_key=format_scheduling_key(scheduling_key),
         )
         if has_start_timeout:
             row.due_at = cap_to_start_deadline(tick, row, due_at)

@@ -198,7 +198,7 @@ def release_retained_limits(tick: Tick) -> None:
 
 def request_rekey(tick: Tick, run: RunId) -> None:
     """Request new scheduling keys for a run's ready tasks, because what blocks their queues no longer applies."""
-    tick.changes.forwarded_commands.append(NewRunCommand(run, "reline", tick.now))
+    tick.changes.forwarded_commands.append(NewRunCommand(run, "rekey", tick.now))
     tick.state.schedule_poll(tick.now)
 
 
@@ -211,9 +211,9 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             row.state is TaskState.READY
             and (scheduling_key := format_initial_key(tick.state, row)) != row.scheduling_key
         ):
-            tick.update_task(row, profile=scheduling_key)
+            tick.update_task(row, scheduling_key=scheduling_key)
     if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):
         tick.changes.forwarded_commands.append(
-            NewRunCommand(run.id, "reline", tick.now, detail=str(first + _REKEY_BATCH_SIZE))
+            NewRunCommand(run.id, "rekey", tick.now, detail=str(first + _REKEY_BATCH_SIZE))
         )
     return True

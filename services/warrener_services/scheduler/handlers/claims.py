@@ -116,7 +116,7 @@ def process_pending_claims(tick: Tick) -> None:
         *pending.take_heartbeat_requests(tick.now),
         *tick.state.fleet.duplicates.take_heartbeat_requests(tick.now),
     ]:
-        tick.outbox.send_hint("rollcall", HeartbeatRequest(describe=names))
+        tick.outbox.send_hint("heartbeat-request", HeartbeatRequest(describe=names))
 
 
 def _build_refusal(message: ClaimBatch, claim: Claim, reason: str, *, requeue: bool = False) -> ClaimRejection:
@@ -205,5 +205,10 @@ def _grant(tick: Tick, row: TaskRow, message: ClaimBatch) -> None:
     if outlives != has_flag(row.policy, "survives_worker"):
         tick.set_flag(row, "survives_worker", outlives)
     tick.transition(
-        row, Transition.GRANT, worker=message.worker, boot=message.instance_id, started_at=tick.now, due_at=due_at
+        row,
+        Transition.GRANT,
+        worker=message.worker,
+        instance_id=message.instance_id,
+        started_at=tick.now,
+        due_at=due_at,
     )

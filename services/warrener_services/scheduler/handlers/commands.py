@@ -206,7 +206,7 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     remove_outdated_tasks(tick, run)
     if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if command.action not in ("release", "reline", "lend", "admit"):
+    if command.action not in ("release", "rekey", "inherit_urgency", "admit"):
         _record_audit_entry(tick, command, problem)
     return True
 
@@ -382,7 +382,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         revise_run(tick, run, graph, detail, rerun=named or graph.retry_roots)
         return True
     reject_removed_items(tick, graph, named)
-    skip_downstream = bool(detail.get("alone"))
+    skip_downstream = bool(detail.get("skip_downstream"))
     rerun = named if skip_downstream else graph.collect_downstream(named or graph.retry_roots)
     rerun, partial_maps = (
         add_parent_maps(graph, rerun, skip_downstream=skip_downstream) if named else (rerun, set[int]())
@@ -613,8 +613,8 @@ _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "approve": _handle_approval,
     "reject": _handle_approval,
     "halt": _handle_halt,
-    "reline": rekey_ready_tasks,
-    "lend": apply_inherited_urgency,
+    "rekey": rekey_ready_tasks,
+    "inherit_urgency": apply_inherited_urgency,
     "admit": admission.handle_admit,
     "pause": lambda tick, run, _: pause_run(tick, run),
     "resume": lambda tick, run, _: resume_run(tick, run),

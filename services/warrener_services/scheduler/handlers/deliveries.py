@@ -51,7 +51,7 @@ def decode_deliveries(tick: Tick, deliveries: Sequence[Delivery]) -> list[tuple[
     """
     decoded: list[tuple[Delivery, MessageBody]] = []
     for delivery in deliveries:
-        if delivery.queue == "parked":
+        if delivery.queue == "dead-letters":
             tick.dead_letter(_build_foreign_dead_letter(delivery, tick.now))
             continue
         try:

@@ -240,10 +240,10 @@ def _save_subscription_events(tick: Tick, events: Sequence[tuple[str, RunId, str
         accepted = {
             (about, state)
             for about, state in {entry[::2] for entry in events}
-            if event_filter.matches(about=about, states=state)
+            if event_filter.matches(topics=about, states=state)
         }
         if lines := [
-            f'{prefixes[run]}"about":"{about}",{rest}'
+            f'{prefixes[run]}"topic":"{about}",{rest}'
             for about, run, state, rest in events
             if run in prefixes and (about, state) in accepted
         ]:

@@ -91,7 +91,7 @@ def _handle_duplicate_name(
             instance_id=heartbeat.instance_id,
             host=duplicate.hosts[duplicate.first],
         )
-        tick.outbox.send_hint("rollcall", taken, signed=True)
+        tick.outbox.send_hint("heartbeat-request", taken, signed=True)
 
 
 def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeldAttempt) -> None:
@@ -136,7 +136,7 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
 def request_worker_attributes(tick: Tick) -> None:
     """Request the attributes of workers whose heartbeats carry an unknown attribute digest."""
     if names := tick.state.fleet.take_attribute_requests(tick.now):
-        tick.outbox.send_hint("rollcall", HeartbeatRequest(describe=names))
+        tick.outbox.send_hint("heartbeat-request", HeartbeatRequest(describe=names))
 
 
 def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
@@ -199,4 +199,4 @@ def handle_members(tick: Tick, message: MembershipUpdate) -> None:
 
 
 def _build_unowned_stop(held: AttemptModel) -> StopCommand:
-    return StopCommand(run=held.run, n=held.n, attempt=held.attempt, reason="not yours")
+    return StopCommand(run=held.run, n=held.n, attempt=held.attempt, reason="revoked")

@@ -35,7 +35,7 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
     tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
     if used is not None:
-        tick.outbox.add_event_field(row, "used", used)
+        tick.outbox.add_event_field(row, "usage", used)
 
 
 def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:

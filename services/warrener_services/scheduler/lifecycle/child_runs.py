@@ -78,7 +78,7 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.transition(
         row, Transition.DEFER, cause=None, message=_format_child_message(child), due_at=due_at, attempt=row.attempt + 1,
-        ordered_at=tick.now, started_at=tick.now,
+        dispatched_at=tick.now, started_at=tick.now,
     )  # fmt: skip
 
 
@@ -203,7 +203,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     tick.runs.save_definition(definition)
     tick.runs.add(child)
     if parse_policy(row.policy).base_urgency is not None:
-        tick.changes.forwarded_commands.append(NewRunCommand(child.id, "lend", tick.now))
+        tick.changes.forwarded_commands.append(NewRunCommand(child.id, "inherit_urgency", tick.now))
     # This comes first, because the child's tasks share the slot that the parent task takes.
     _defer_to_child(tick, row, child)
     if is_large_plan(plan):

@@ -44,11 +44,11 @@ def apply_inherited_urgency(tick: Tick, run: RunRow, command: RunCommand) -> boo
     tick.state.maps.invalidate_templates(run.id)
     if not detail:
         tick.changes.forwarded_commands += [
-            NewRunCommand(child, "lend", tick.now) for child in tick.tx.runs.list_active_children(run.id)
+            NewRunCommand(child, "inherit_urgency", tick.now) for child in tick.tx.runs.list_active_children(run.id)
         ]
     if "only" not in detail and numbers[-1] < tick.tx.maps.get_last_task_number(run.id):
         tick.changes.forwarded_commands.append(
-            NewRunCommand(run.id, "lend", tick.now, detail=dump_json({"first": numbers[-1] + 1}))
+            NewRunCommand(run.id, "inherit_urgency", tick.now, detail=dump_json({"first": numbers[-1] + 1}))
         )
     return True
 
@@ -59,7 +59,7 @@ def refresh_inherited_urgency(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) 
     if any(
         has_flag(row.policy, "base_urgency") or has_flag(row.policy, "uses_events") for row in rows
     ) or tick.tx.events.inherited_urgencies.get(names):
-        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "lend", tick.now))
+        tick.changes.forwarded_commands.append(NewRunCommand(run.id, "inherit_urgency", tick.now))
         tick.state.schedule_poll(tick.now)
 
 
@@ -81,5 +81,5 @@ def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -
         ),
     )
     if row.state is TaskState.READY:
-        tick.update_task(row, profile=format_initial_key(tick.state, row))
+        tick.update_task(row, scheduling_key=format_initial_key(tick.state, row))
     tick.replace_spec(row, row.spec, templated=row.templated)

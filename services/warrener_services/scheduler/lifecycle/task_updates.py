@@ -29,7 +29,7 @@ from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state, is_blocked
 from warrener_services.scheduler.tick.tick import Tick
 
-_SCHEDULING_FIELDS = ("lane", "limits", "site", "priority", "weight", "deadline_at")
+_SCHEDULING_FIELDS = ("task_queue", "limits", "site", "priority", "slots", "deadline_at")
 _get_scheduling_fields = attrgetter(*_SCHEDULING_FIELDS)
 
 

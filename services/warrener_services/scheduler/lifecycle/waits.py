@@ -122,7 +122,7 @@ def start_wait(
         fields["at"] = unresolved_spec["waited"]["since"]
     update_wait_state(tick, row, unresolved_spec, ticket=ticket)
     tick.transition(
-        row, Transition.DEFER, cause=wait_type, message=describe_conditions(conditions), due_at=None, boot=None
+        row, Transition.DEFER, cause=wait_type, message=describe_conditions(conditions), due_at=None, instance_id=None
     )
     tick.add_inbox_item(InboxItemType.WAIT, f"{format_task_key(row.ref)}/{wait_type}", dump_json(fields))
 
@@ -310,6 +310,6 @@ def repeat_attempt(
     """End an attempt without counting it as a try, and schedule another one."""
     tick.record_attempt(row, Transition.REPEAT, cause, message)
     tick.transition(
-        row, Transition.REPEAT, due_at=tick.now + delay, worker=None, boot=None, ordered_at=None, started_at=None,
+        row, Transition.REPEAT, due_at=tick.now + delay, worker=None, instance_id=None, dispatched_at=None, started_at=None,
         cause=get_approval_cause(row), message=None, exit_code=None,
     )  # fmt: skip

@@ -309,7 +309,7 @@ class SchedulerService:
     def _build_heartbeat_request(self) -> Message:
         return Message(
             exchange=CONTROL_EXCHANGE,
-            routing_key="rollcall",
+            routing_key="heartbeat-request",
             kind=HeartbeatRequest.KIND,
             body=encode(HeartbeatRequest()),
             message_id=new_token(self._config.rng),
@@ -339,7 +339,7 @@ class SchedulerService:
         await consume_forever(self._broker, [queue], handle, rng=self._config.rng)
 
     async def _serve_run_ends(self) -> None:
-        queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "ends")
+        queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "run-completions")
         await serve_run_end_requests(self._broker, queue, self._store, self._clock, self._config)
 
     async def _purge_periodically(self) -> None:

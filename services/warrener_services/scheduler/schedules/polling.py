@@ -29,7 +29,7 @@ from warrener_services.scheduler.schedules.occurrences import OccurrenceBatch
 from warrener_services.scheduler.tick.tick import Tick
 
 _SCHEDULE_BATCH_SIZE = 500
-_get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
+_get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
 
 
 def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:

@@ -178,7 +178,7 @@ def build_dead_letter_alert(message: DeadLetterRow) -> Alert:
     """Return the alert for a dead letter. All dead letters share one incident, which counts them."""
     return Alert(
         AlertKind.MESSAGE_DEAD_LETTERED,
-        "parked",
+        "dead-letters",
         f"A message {message.kind or 'without a kind'} with routing key {message.routing_key or '(none)'} was "
         f"dead-lettered: {message.reason}",
         cause="A service has a different version or the wrong key, "

@@ -244,7 +244,9 @@ class TickOutbox:
                 last_heartbeat_seq=self._get_heartbeat_seq(worker),
                 instance_token=replies.proof,
             )
-            message = self._encode_message(REPORTS_EXCHANGE, f"answers.{worker}", body, priority=9, expires=_REPLY_TTL)
+            message = self._encode_message(
+                REPORTS_EXCHANGE, f"worker-replies.{worker}", body, priority=9, expires=_REPLY_TTL
+            )
             if len(message.body) <= MAX_BODY_BYTES or number <= 1:
                 self.best_effort.append(message)
                 return

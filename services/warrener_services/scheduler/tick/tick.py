@@ -189,7 +189,7 @@ class Tick:
             self.state.share_usage.charge_end(
                 self.state.ready_queues, row, self.now - (fields.get("started_at") or row.started_at or self.now)
             )
-        if fields.get("profile", row.scheduling_key) != row.scheduling_key and row.ref in self._changed:
+        if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key and row.ref in self._changed:
             self._changed[row.ref].ready_queue_changed = True
         row.state = new_state
         for name, value in fields.items():
@@ -234,7 +234,7 @@ class Tick:
         self.transition(
             row, transition, ready_at=ready_at, queued_at=queued_at, level=level,
             due_at=self.runs.get_start_deadline(row, ready_at),
-            worker=None, boot=None, ordered_at=None, started_at=None, profile=format_initial_key(self.state, row),
+            worker=None, instance_id=None, dispatched_at=None, started_at=None, scheduling_key=format_initial_key(self.state, row),
         )  # fmt: skip
         if is_requeued and row.ref in self._changed:
             # After a state reload, the scheduling key may differ from the stored one.
@@ -322,8 +322,8 @@ class Tick:
         self.record_attempt(row, Transition.RETRY, cause, message, exit_code, worker=worker)
         self.retried[row.ref] = self.changes.attempts[-1]
         self.transition(
-            row, Transition.RETRY, due_at=self.now + delay, tries=row.tries + 1, worker=None, boot=None,
-            ordered_at=None, started_at=None, cause=cause, message=message, exit_code=exit_code,
+            row, Transition.RETRY, due_at=self.now + delay, tries=row.tries + 1, worker=None, instance_id=None,
+            dispatched_at=None, started_at=None, cause=cause, message=message, exit_code=exit_code,
         )  # fmt: skip
 
     def reset_resume_point(self, row: TaskRow) -> None:

@@ -39,7 +39,7 @@ class Channel:
 
 def delivered(number: int) -> IncomingMessage:
     return IncomingMessage(
-        number, False, ("orders.job", "orders", "job"), MessageProperties("", "", 0, None, None, {}), b""
+        number, False, ("dispatches.job", "orders", "job"), MessageProperties("", "", 0, None, None, {}), b""
     )
 
 
@@ -71,7 +71,7 @@ async def subscription() -> AsyncIterator[AmqpSubscription]:
 def put_on(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
     channel = Channel(then)
     subscription._channel = cast("Any", channel)
-    subscription._consuming = {"orders.job"}
+    subscription._consuming = {"dispatches.job"}
     subscription._arrived.extend(delivered(number) for number in (1, 2, 3))
 
 

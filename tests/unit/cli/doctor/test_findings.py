@@ -50,12 +50,12 @@ def test_supported_broker_version_is_ok(version: str) -> None:
         (replace(BROKER, alarm="blocked: memory alarm"), CheckStatus.FAULT, "memory alarm"),
         (replace(BROKER, heartbeat_s=0), CheckStatus.WARNING, "detected late"),
         (
-            replace(BROKER, queues={"parked": QueueDiagnostics("parked", 3, 0)}),
+            replace(BROKER, queues={"dead-letters": QueueDiagnostics("dead-letters", 3, 0)}),
             CheckStatus.WARNING,
             "3 dead letters",
         ),
         (
-            replace(BROKER, queues={"orders.job": QueueDiagnostics("orders.job", 7, 0)}),
+            replace(BROKER, queues={"dispatches.job": QueueDiagnostics("dispatches.job", 7, 0)}),
             CheckStatus.WARNING,
             "7 messages are waiting",
         ),
@@ -148,7 +148,7 @@ def test_serf_cluster_problem_is_reported(members: list[Member], serf: dict[str,
 
 
 def test_killed_discovery_agent_is_not_reported_as_failed_host() -> None:
-    members = [*ALIVE, Member("find-a", MemberStatus.FAILED, tags={"asks": "1"})]
+    members = [*ALIVE, Member("find-a", MemberStatus.FAILED, tags={"query-only": "1"})]
     assert worst(membership.evaluate_membership(members, AGENT)).status is CheckStatus.OK
 
 
@@ -170,9 +170,9 @@ def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -
     keys, secrets = tmp_path / "keys", tmp_path / "secrets"
     create_keys(keys)
     assert "schedulers, workers, clients" in worst(host._evaluate_keys(keys)).message
-    (keys / "orders.key").chmod(0o644)
+    (keys / "dispatch.key").chmod(0o644)
     assert "chmod 600" in worst(host._evaluate_keys(keys)).message
-    (keys / "orders.key").unlink()
+    (keys / "dispatch.key").unlink()
     (keys / "claims.key").unlink()
     assert "workers, clients" in worst(host._evaluate_keys(keys)).message
     secrets.mkdir()

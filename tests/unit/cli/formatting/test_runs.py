@@ -59,7 +59,7 @@ def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytes
         ("change", {"must": ["plot"], "fields": {"timeout": 5}, "was": {}}, "change plot.timeout by ada"),
         ("add", {"digest": "d", "was": {"digest": "c"}}, "add by ada"),
         ("rerun", {"tasks": ["plot"]}, "rerun plot by ada"),
-        ("rerun", {"tasks": [], "alone": False, "fresh_items": True}, "rerun with fresh items by ada"),
+        ("rerun", {"tasks": [], "skip_downstream": False, "fresh_items": True}, "rerun with fresh items by ada"),
         ("skip", {"tasks": ["plot"], "succeeded": True}, "skip plot as succeeded by ada"),
         ("rescue", {"done": {"a": 1, "b": None}}, "rescue of 2 done tasks by ada"),
     ],

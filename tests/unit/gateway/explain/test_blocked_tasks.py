@@ -30,22 +30,22 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
         (
             {"a": call(group="disk"), "b": call(group="disk")},
             DISK,
-            "its group disk has `max: 1`, in use by a (ordered)",
+            "its group disk has `max: 1`, in use by a (dispatched)",
         ),
         (
             {"b": call(group="disk")},
             {**DISK, "max_parallel": 1},
-            "its run has `max_parallel: 1`, in use by a (ordered)",
+            "its run has `max_parallel: 1`, in use by a (dispatched)",
         ),
         ({"b": call()}, {"finally": ["b"]}, "`finally` task and is waiting for the rest of the run: 1 task has not"),
-        ({"b": call(cleanup={"of": "a"})}, {}, "It is a cleanup task and is waiting for a (ordered)"),
+        ({"b": call(cleanup={"of": "a"})}, {}, "It is a cleanup task and is waiting for a (dispatched)"),
         ({"b": call(delay="5m")}, {}, "when its delay of 5 min ends"),
-        ({"c": call(), "b": call(needs=["a", "c"], join="any")}, {}, "one of a (ordered) and c (ordered)"),
+        ({"c": call(), "b": call(needs=["a", "c"], join="any")}, {}, "one of a (dispatched) and c (dispatched)"),
         ({"b": call(approve={"timeout": "1h"})}, {}, "if nobody responds, it fails at 13:00"),
         ({"b": {"workflow": "inner", "approve": {"timeout": "1h"}}}, INNER, "is waiting for approval"),
         ({"b": {"workflow": "inner", "for_each": THREE}}, INNER, "It is waiting for its items: 3 of 3 created"),
         ({"b": call(for_each=SINGLY)}, {}, "its `for_each` has `max_parallel: 1`"),
-        ({"b": call(for_each=THREE, group="disk")}, DISK, "in use by b[0] (ordered)"),
+        ({"b": call(for_each=THREE, group="disk")}, DISK, "in use by b[0] (dispatched)"),
         (
             {"m": call(for_each=THREE, needs=["a"]), "b": FOLLOWS},
             {},
@@ -92,7 +92,9 @@ async def test_map_item_not_yet_created_is_explained_by_its_map(
     run = submit_run(harness, {"a": call(), "m": call(for_each=SINGLY), "whole": call(for_each=THREE)})
     harness.advance(seconds=1)
     reported = await explain_task(run, "m[2]", gateway)
-    assert reported.explanation.startswith("m has not created this item yet. It is waiting for its items: 1 of 3 created")
+    assert reported.explanation.startswith(
+        "m has not created this item yet. It is waiting for its items: 1 of 3 created"
+    )
     for name in ("a[0]", "whole[3]", "other[0]"):
         with pytest.raises(NotFoundError):
             await explain_task(run, name, gateway)

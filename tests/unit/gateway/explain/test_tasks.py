@@ -31,15 +31,15 @@ def run(**fields: Any) -> RunRow:
 
 def task(name: str = "plot", **fields: Any) -> TaskRow:
     whole = {
-        "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "lane": "job", "workflow": "plots",
-        "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NOW,
-        "fanout": 0, "state": TaskState.WAITING, "unmet": 0, "level": 5,
+        "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "task_queue": "job", "workflow": "plots",
+        "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NOW,
+        "fanout": 0, "state": TaskState.WAITING, "unmet_needs": 0, "level": 5,
     }  # fmt: skip
     return TaskRow(**(whole | fields))
 
 
 def worker(name: str = "job-a", **fields: Any) -> WorkerView:
-    whole = {"name": name, "kind": "job", "site": "local", "host": "a", "slots": 4, "free": 0, "heard_at": NOW}
+    whole = {"name": name, "kind": "job", "site": "local", "host": "a", "slots": 4, "free": 0, "last_heartbeat_at": NOW}
     return WorkerView(**(whole | fields))
 
 
@@ -65,7 +65,8 @@ def test_waiting_task_lists_unfinished_dependencies_with_states() -> None:
         task("build", state=TaskState.READY),
     ]
     assert (
-        get_explanation(task(unmet_needs=2), needs=needs) == "It is waiting for fetch (running) and build (ready) to finish."
+        get_explanation(task(unmet_needs=2), needs=needs)
+        == "It is waiting for fetch (running) and build (ready) to finish."
     )
 
 
@@ -79,8 +80,8 @@ def test_long_dependency_list_is_truncated() -> None:
     [
         ({}, "It is waiting for its items"),
         ({"kind": "workflow", "message": "run d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
-        ({"kind": "approve", "section": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
-        ({"kind": "approve", "section": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
+        ({"kind": "approve", "spec": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
+        ({"kind": "approve", "spec": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
         ({"policy": '{"approve":{}}', "message": "it waits"}, f"`warrener tasks approve {RUN_ID}/plot`"),
     ],
 )
@@ -147,7 +148,7 @@ def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("weight", "free", "sentence"),
+    ("slots", "free", "sentence"),
     [
         (8, 4, "it needs 8 slots on one worker, and the largest worker, job-a, has only 4"),
         (1, 2, "other tasks for kind job go first"),
@@ -280,7 +281,7 @@ def test_explanation_names_slots_withheld_for_host_load() -> None:
     assert "(job-a: 4 slots withheld because of high host load)" in get_explanation(row, workers=[loaded])
 
 
-@pytest.mark.parametrize("gone", [{"heard_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])
+@pytest.mark.parametrize("gone", [{"last_heartbeat_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])
 def test_task_on_dead_worker_is_not_reported_as_running(gone: dict[str, Any]) -> None:
     row = task(state=TaskState.RUNNING, worker=WorkerName("job-a"), started_at=NOW, due_at=NOW + timedelta(seconds=20))
     assert get_explanation(row, workers=[worker()]).startswith("It has been running on job-a")

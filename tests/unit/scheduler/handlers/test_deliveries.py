@@ -56,11 +56,17 @@ def test_oversized_submission_becomes_truncated_dead_letter(harness: SchedulerHa
 
 
 def test_dead_letter_from_another_service_is_stored_with_its_origin(harness: SchedulerHarness) -> None:
-    headers = {"reason": "no", "origin_exchange": "x", "origin_routing_key": "y", "origin_kind": "orders/1", "z": "1"}
-    harness.deliver(harness.make_delivery(b"body", kind="parked/1", queue="parked", headers=headers))
+    headers = {
+        "reason": "no",
+        "origin_exchange": "x",
+        "origin_routing_key": "y",
+        "origin_kind": "dispatches/1",
+        "z": "1",
+    }
+    harness.deliver(harness.make_delivery(b"body", kind="dead-letter/1", queue="dead-letters", headers=headers))
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
     assert dead_letters.reason == 'rejected by another service: "no"; unverified origin: "x y"'
-    assert (dead_letters.exchange, dead_letters.headers) == ("warrener.parked", headers)
+    assert (dead_letters.exchange, dead_letters.headers) == ("warrener.dead-letters", headers)
 
 
 def test_unprocessable_report_is_dead_lettered_individually_and_acknowledged(

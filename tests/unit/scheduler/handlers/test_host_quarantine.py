@@ -37,7 +37,7 @@ def test_full_disk_quarantines_host_and_successful_probe_releases_it(harness: Sc
     harness.advance(seconds=1)
     assert 0 in one.slot_limits
     assert one.limits[-1].reason == "host quarantine: no space left on device"
-    assert [(alert.subject, alert.site) for alert in harness.alerts if alert.kind == "host-set-aside"] == [
+    assert [(alert.subject, alert.site) for alert in harness.alerts if alert.kind == "host-quarantined"] == [
         ("one", "local")
     ]
     harness.advance(seconds=INITIAL_QUARANTINE.total_seconds())
@@ -50,7 +50,7 @@ def test_full_disk_quarantines_host_and_successful_probe_releases_it(harness: Sc
     harness.deliver(one.heartbeat(limit=1))
     harness.advance(seconds=1)
     assert one.slot_limits[-1] is None
-    assert [alert.resolved for alert in harness.alerts if alert.kind == "host-set-aside"] == [False, True]
+    assert [alert.resolved for alert in harness.alerts if alert.kind == "host-quarantined"] == [False, True]
 
 
 def test_exit_code_of_user_command_does_not_count_against_host(harness: SchedulerHarness) -> None:
@@ -110,7 +110,7 @@ def come_back(harness: SchedulerHarness, name: str, instance_id: str, ended: str
     worker.host = "meadow"
     harness.now += timedelta(seconds=0.05)
     instance = EndedInstance(instance_id=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
-    harness.deliver(worker.heartbeat(ended=[instance]))
+    harness.deliver(worker.heartbeat(ended_instances=[instance]))
 
 
 @pytest.mark.parametrize("with_its_scheduler", [False, True])
@@ -169,7 +169,7 @@ def test_restart_counts_once_when_old_and_new_heartbeats_arrive_together(harness
         _, held = harness.start_job(old)
         instance = EndedInstance(instance_id=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
         before.append(old.heartbeat(held))
-        after.append(new.heartbeat(ended=[instance]))
+        after.append(new.heartbeat(ended_instances=[instance]))
     harness.now += timedelta(seconds=8)
     harness.deliver(*before, *after)
     assert [

@@ -26,7 +26,7 @@ def test_heartbeats_keep_attempt_alive_until_they_stop(harness: SchedulerHarness
     harness.advance(seconds=36)
     assert (harness.get_task(run).state, harness.get_task(run).tries) == (TaskState.READY, 0)
     harness.deliver(worker.heartbeat(grant))
-    assert [(stop.ref, stop.reason) for stop in worker.stops] == [(grant.ref, "not yours")]
+    assert [(stop.ref, stop.reason) for stop in worker.stops] == [(grant.ref, "revoked")]
 
 
 def test_forged_heartbeat_does_not_extend_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
@@ -170,7 +170,7 @@ def test_success_reported_while_unreachable_is_applied(harness: SchedulerHarness
 
 
 def test_batch_system_job_continues_without_its_worker(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    harness.deliver(worker.heartbeat(outlives=True))
+    harness.deliver(worker.heartbeat(detached_jobs=True))
     run, grant = harness.start_job(worker)
     other = FakeWorker("job-b", TaskKind.JOB)
     harness.add_workers(other)
@@ -185,14 +185,14 @@ def test_batch_system_job_continues_without_its_worker(harness: SchedulerHarness
     row = harness.get_task(run)
     assert (row.state, row.attempt, row.due_at) == (TaskState.UNREACHABLE, 1, None)
     assert "its job continues on its target" in (row.message or "")
-    harness.deliver(worker.heartbeat(grant, outlives=True))
+    harness.deliver(worker.heartbeat(grant, detached_jobs=True))
     assert (harness.get_task(run).state, worker.extended) == (TaskState.RUNNING, [grant.ref])
     harness.deliver(worker.report(grant))
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_retry_outside_batch_system_has_normal_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    harness.deliver(worker.heartbeat(outlives=True))
+    harness.deliver(worker.heartbeat(detached_jobs=True))
     run, grant = harness.start_job(worker, retry=1)
     harness.deliver(
         worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=1, message="no"),

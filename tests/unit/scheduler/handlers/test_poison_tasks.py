@@ -88,7 +88,7 @@ def test_crash_reported_by_next_worker_instance_counts_immediately(harness: Sche
     run = harness.submit({"a": job()})
     for number in range(1, 4):
         _, instance = start_instance_with(harness, "a", number)
-        harness.deliver(make_job_worker("one", instance_id=f"b{number + 1}").heartbeat(ended=[instance]))
+        harness.deliver(make_job_worker("one", instance_id=f"b{number + 1}").heartbeat(ended_instances=[instance]))
     assert harness.get_task(run).cause == FailureCause.POISON
 
 
@@ -104,8 +104,8 @@ def test_direct_call_that_crashed_worker_is_retried_unbatched_with_claim(harness
         run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b1", token=dispatch.token
     )
     again = FakeWorker("one", instance_id="b2")
-    harness.deliver(again.heartbeat(ended=[instance]))
-    harness.deliver(again.heartbeat(ended=[instance]))
+    harness.deliver(again.heartbeat(ended_instances=[instance]))
+    harness.deliver(again.heartbeat(ended_instances=[instance]))
     harness.advance(seconds=1)
     assert sorted(harness.routes) == [("call.demo", ["near"], False), ("worker.one", ["die"], True)]
     assert [death.instance_id for death in harness.engine.state.worker_crashes[TaskRef(run, dispatch.n)]] == ["b1"]
@@ -120,7 +120,7 @@ def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
     instance = EndedInstance(
         run=grant.run, n=grant.n, attempt=grant.attempt, instance_id=worker.instance_id, token=grant.token
     )
-    harness.deliver(FakeWorker("one", instance_id=f"b{number + 1}").heartbeat(ended=[instance], **more))
+    harness.deliver(FakeWorker("one", instance_id=f"b{number + 1}").heartbeat(ended_instances=[instance], **more))
 
 
 def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarness) -> None:
@@ -239,7 +239,7 @@ def test_crash_report_requires_token_of_dispatch(harness: SchedulerHarness) -> N
     harness.add_workers(worker)
     [dispatch] = harness.dispatches
     instance = EndedInstance(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, instance_id="b0", token="0" * 32)
-    harness.deliver(worker.heartbeat(ended=[instance]))
+    harness.deliver(worker.heartbeat(ended_instances=[instance]))
     assert not harness.engine.state.worker_crashes
 
 
@@ -248,7 +248,7 @@ def test_graceful_worker_shutdown_is_not_a_crash(harness: SchedulerHarness) -> N
     run = harness.submit({"a": job()})
     for number in range(1, 6):
         worker, instance = start_instance_with(harness, "a", number)
-        harness.deliver(worker.heartbeat(ended=[instance], state="leaving"))
+        harness.deliver(worker.heartbeat(ended_instances=[instance], state="leaving"))
     assert harness.get_states(run) == {"a": TaskState.READY}
 
 
@@ -380,6 +380,6 @@ def test_attempt_ended_by_graceful_shutdown_is_not_a_crash(harness: SchedulerHar
             token=grant.token,
             graceful=True,
         )
-        harness.deliver(make_job_worker("one", instance_id=f"b{number}x").heartbeat(ended=[instance]))
+        harness.deliver(make_job_worker("one", instance_id=f"b{number}x").heartbeat(ended_instances=[instance]))
     assert harness.get_states(run) != {"a": TaskState.FAILED}
     assert not harness.engine.state.worker_crashes

@@ -203,7 +203,7 @@ def test_attempt_not_started_because_of_late_grant_is_requeued_without_penalty(
 ) -> None:
     run = harness.submit({"a": job(on_lost="fail")})
     grant = harness.grant(worker, harness.last_dispatch())
-    harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST, begun=False))
+    harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.LOST, started=False))
     assert (harness.get_task(run).state, harness.get_task(run).attempt, harness.get_task(run).tries) == (
         TaskState.DISPATCHED,
         2,

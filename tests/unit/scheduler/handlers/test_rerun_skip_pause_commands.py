@@ -94,7 +94,7 @@ def test_single_task_rerun_leaves_downstream_tasks_unchanged(
 ) -> None:
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a", "b", "c", "d", output=1)
-    assert send_command(harness, run, "rerun", tasks=["a"], alone=True) is None
+    assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED,
         "b": TaskState.SUCCEEDED,
@@ -111,7 +111,7 @@ def test_single_task_rerun_repeats_cleanup_and_finally_tasks(
     tasks = {"a": call(), "b": call(needs=["a"]), "drop": call(cleanup={"of": "a"}), "last": call()}
     run = submit_run(harness, tasks, **{"finally": ["last"]})
     end(harness, call_worker, "a", "b", "drop", "last")
-    assert send_command(harness, run, "rerun", tasks=["a"], alone=True) is None
+    assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
     end(harness, call_worker, "a", "drop", "last")
     assert [dispatch.task_name for dispatch in harness.dispatches[4:]] == ["a", "drop", "last"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -157,7 +157,7 @@ def test_rerun_with_active_downstream_task_requires_cancel(harness: SchedulerHar
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a", output=1)
     assert send_command(harness, run, "rerun", tasks=["a"]) == (
-        "b is ordered, and would run twice; wait for it to finish, or stop it first with `--cancel`"
+        "b is dispatched, and would run twice; wait for it to finish, or stop it first with `--cancel`"
     )
     harness.transact(
         lambda tx: tx.write(
@@ -214,7 +214,8 @@ def test_failed_task_cannot_be_skipped_while_its_handler_is_active(
     run = harness.submit({"a": call(), "mend": call(needs=[{"task": "a", "on": "failed"}])})
     fail(harness, call_worker, "a")
     assert (
-        send_command(harness, run, "skip", tasks=["a"]) == "mend is ordered, and would run twice; wait for it to finish"
+        send_command(harness, run, "skip", tasks=["a"])
+        == "mend is dispatched, and would run twice; wait for it to finish"
     )
 
 
@@ -301,7 +302,7 @@ def test_single_item_rerun_recomputes_result_of_its_map(harness: SchedulerHarnes
     fail(harness, call_worker, "m[1]")
     end(harness, call_worker, "m[2]", "n[2]")
     assert (harness.get_states(run)["m"], harness.get_run(run).state) == (TaskState.FAILED, RunState.FAILED)
-    assert send_command(harness, run, "rerun", tasks=["m[0]"], alone=True) is None
+    assert send_command(harness, run, "rerun", tasks=["m[0]"], skip_downstream=True) is None
     end(harness, call_worker, "m[0]")
     states = harness.get_states(run)
     assert (states["m"], states["m[1]"], states["z"]) == (
@@ -452,7 +453,9 @@ def test_task_cannot_be_skipped_while_downstream_task_is_active(
 ) -> None:
     run = harness.submit({"a": call(), "b": call(needs=[{"task": "a", "on": "failed"}])})
     fail(harness, call_worker, "a")
-    assert send_command(harness, run, "skip", tasks=["a"]) == "b is ordered, and would run twice; wait for it to finish"
+    assert (
+        send_command(harness, run, "skip", tasks=["a"]) == "b is dispatched, and would run twice; wait for it to finish"
+    )
     end(harness, call_worker, "b")
 
 
@@ -508,7 +511,7 @@ def test_paused_task_with_corrupt_row_fails_on_resume(harness: SchedulerHarness,
     run = harness.submit(CHAIN)
     assert send_command(harness, run, "pause") is None
     end(harness, call_worker, "a", "d")
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '{' WHERE n = 1"))
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '{' WHERE n = 1"))
     assert send_command(harness, run, "resume") is None
     assert harness.get_run(run).state == RunState.FAILED
 
@@ -570,7 +573,7 @@ def test_upstream_failed_task_runs_after_its_dependency_was_rerun_alone(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = recovered(harness, call_worker, "any")
-    assert send_command(harness, run, "rerun", tasks=["a"], alone=True) is None
+    assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
     end(harness, call_worker, "a")
     assert send_command(harness, run, "rerun") is None
     assert harness.get_states(run)["next"] is TaskState.DISPATCHED
@@ -582,7 +585,7 @@ def test_single_task_rerun_is_refused_while_downstream_task_is_active(
 ) -> None:
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a")
-    assert (send_command(harness, run, "rerun", tasks=["a"], alone=True, cancel=cancel) or "").startswith(
-        "b is ordered, and comes"
+    assert (send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True, cancel=cancel) or "").startswith(
+        "b is dispatched, and comes"
     )
     assert harness.get_states(run)["a"] is TaskState.SUCCEEDED

@@ -162,22 +162,22 @@ def test_lost_report_queue_requeues_dispatched_but_not_running_tasks(
 
 def test_many_lost_dispatches_are_requeued_in_batches() -> None:
     lost, rows = LostQueueTracker(), [lost_row(n) for n in range(1_200)]
-    lost.add("orders.job", NOW + timedelta(seconds=1))
+    lost.add("dispatches.job", NOW + timedelta(seconds=1))
     assert [len(lost.take(rows, NOW + timedelta(seconds=2), 500)) for _ in range(3)] == [500, 500, 200]
     assert not lost
 
 
 def test_dispatch_with_future_timestamp_counts_as_sent_before_queue_loss() -> None:
     lost = LostQueueTracker()
-    lost.add("orders.job", NOW - timedelta(minutes=1))
+    lost.add("dispatches.job", NOW - timedelta(minutes=1))
     assert len(lost.take([lost_row(1)], NOW - timedelta(seconds=59), 10)) == 1
-    lost.add("orders.job", NOW - timedelta(minutes=1))
+    lost.add("dispatches.job", NOW - timedelta(minutes=1))
     assert lost.take([lost_row(1)], NOW, 10) == []
 
 
 def lost_row(n: int) -> TaskRow:
     return cast("TaskRow", SimpleNamespace(
-        ref=(f"r{n}", 0), attempt=1, state=TaskState.DISPATCHED, ordered_at=NOW, lane="job", worker=None, shard=0
+        ref=(f"r{n}", 0), attempt=1, state=TaskState.DISPATCHED, dispatched_at=NOW, task_queue="job", worker=None, shard=0
     ))  # fmt: skip
 
 
@@ -195,7 +195,7 @@ def test_uncommitted_requeue_of_lost_dispatches_is_repeated(harness: SchedulerHa
     harness.add_workers(FakeWorker("call-a"))
     run = harness.submit({"t": call()})
     harness.advance(seconds=1)
-    harness.engine.record_lost_queue(f"orders.{harness.get_task(run).task_queue}", harness.now)
+    harness.engine.record_lost_queue(f"dispatches.{harness.get_task(run).task_queue}", harness.now)
     harness.engine.state.lost_queues.take(
         harness.engine.state.in_flight.values(), harness.now, 10
     )  # Simulate a tick that was not committed.
@@ -207,13 +207,13 @@ def test_uncommitted_requeue_of_lost_dispatches_is_repeated(harness: SchedulerHa
 def test_attempt_is_requeued_if_instance_died_before_receiving_first_grant(harness: SchedulerHarness) -> None:
     old, new = FakeWorker("job-a", TaskKind.JOB, instance_id="b1"), FakeWorker("job-a", TaskKind.JOB, instance_id="b2")
     harness.add_workers(old)
-    harness.deliver(old.heartbeat(outlives=True, unproved=True))
+    harness.deliver(old.heartbeat(detached_jobs=True, needs_instance_token=True))
     run, _ = harness.start_job(old)
     assert old.proof is not None
     over = EndedInstance(**NO_ATTEMPT._asdict(), instance_id=old.instance_id, token=old.proof)
-    harness.deliver(new.heartbeat(outlives=True, ended=[over.model_copy(update={"token": "0" * 32})]))
+    harness.deliver(new.heartbeat(detached_jobs=True, ended_instances=[over.model_copy(update={"token": "0" * 32})]))
     assert harness.get_task(run).attempt == 1
-    harness.deliver(new.heartbeat(outlives=True, ended=[over]))
+    harness.deliver(new.heartbeat(detached_jobs=True, ended_instances=[over]))
     assert (harness.get_task(run).attempt, harness.get_task(run).tries) == (2, 0)
 
 
@@ -224,7 +224,7 @@ def test_worker_crashes_do_not_make_batch_system_job_poison(harness: SchedulerHa
     for number in range(1, 6):
         instance = FakeWorker("hpc", TaskKind.JOB, instance_id=f"b{number}")
         harness.add_workers(instance)
-        harness.deliver(instance.heartbeat(outlives=True, unproved=True, ended=ended))
+        harness.deliver(instance.heartbeat(detached_jobs=True, needs_instance_token=True, ended_instances=ended))
         harness.grant(instance, harness.last_dispatch("a"))
         ended = [EndedInstance(**NO_ATTEMPT._asdict(), instance_id=instance.instance_id, token=instance.proof)]
     assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 5)

@@ -110,7 +110,7 @@ def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
 
 COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
     ("retry", {}), ("rerun", {}), ("rerun", {"tasks": ["a"]}), ("rerun", {"tasks": ["each", "make"]}),
-    ("rerun", {"tasks": ["b"], "alone": True}), ("rerun", {"tasks": ["tell"]}), ("rerun", {"tasks": ["each[1]"]}),
+    ("rerun", {"tasks": ["b"], "skip_downstream": True}), ("rerun", {"tasks": ["tell"]}), ("rerun", {"tasks": ["each[1]"]}),
     ("skip", {"tasks": ["a"]}), ("skip", {"tasks": ["c"], "succeeded": True, "output": 1}),
 ]  # fmt: skip
 

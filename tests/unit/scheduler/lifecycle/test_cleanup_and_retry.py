@@ -53,7 +53,7 @@ def test_single_task_rerun_between_cleanup_attempts_recreates_resource(
 ) -> None:
     run = submit_run(harness, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
     end(harness, call_worker, {"make": 0, "use": 1, "back": 1})
-    send_command(harness, run, "rerun", tasks=["use"], alone=True)
+    send_command(harness, run, "rerun", tasks=["use"], skip_downstream=True)
     assert harness.get_states(run) == {
         "make": TaskState.DISPATCHED,
         "use": TaskState.WAITING,

@@ -37,16 +37,16 @@ def test_resources_are_cleaned_up_in_reverse_order_of_creation(cancel: bool) -> 
 def test_rerun_recreates_nested_resources_in_order(alone: bool) -> None:
     driver = RunDriver(NESTED)
     driver.finish()
-    driver.command("rerun", tasks=["work"], alone=alone)
+    driver.command("rerun", tasks=["work"], skip_downstream=alone)
     assert (driver.finish(), driver.state) == (IN_ORDER, RunState.SUCCEEDED)
 
 
 def test_single_task_rerun_does_not_repeat_other_users_of_resource() -> None:
     driver = RunDriver({**CLUSTER, "compare": call(needs=["start"]), "publish": call(needs=["train"])})
     driver.finish()
-    driver.command("rerun", tasks=["train"], alone=True)
+    driver.command("rerun", tasks=["train"], skip_downstream=True)
     assert driver.finish() == ["start", "train", "stop"]
-    driver.command("rerun", tasks=["publish"], alone=True)
+    driver.command("rerun", tasks=["publish"], skip_downstream=True)
     assert driver.finish() == ["publish"]
 
 

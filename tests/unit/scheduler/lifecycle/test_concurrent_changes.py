@@ -85,9 +85,9 @@ def test_finally_map_gets_fresh_items_in_same_tick_as_item_failure(
 ) -> None:
     run = start(harness, {"a": call(), "z": call(for_each="{{ [run.state, 1] }}")}, "z")
     finish_all(harness, call_worker)
-    assert not want(harness, run, "rerun", tasks=["z[0]"], alone=True)
+    assert not want(harness, run, "rerun", tasks=["z[0]"], skip_downstream=True)
     failure = call_worker.report(harness.dispatches.pop(), AttemptOutcome.FAILED, cause=FailureCause.ERROR)
-    assert not want(harness, run, "rerun", failure, tasks=["z"], alone=True, fresh_items=True)
+    assert not want(harness, run, "rerun", failure, tasks=["z"], skip_downstream=True, fresh_items=True)
     assert finish_all(harness, call_worker) == ["z[0]", "z[1]"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
 

@@ -277,7 +277,9 @@ def test_fresh_items_apply_only_to_whole_maps_of_any_source(
     reading.begin("", {"over": over})
     reading.succeeds_with("each[0]")
     assert "name its map, each" in str(reading.send_command("rerun", tasks=["each[0]"], fresh_items=True))
-    assert "no map would be rerun" in str(reading.send_command("rerun", tasks=["list"], alone=True, fresh_items=True))
+    assert "no map would be rerun" in str(
+        reading.send_command("rerun", tasks=["list"], skip_downstream=True, fresh_items=True)
+    )
     assert reading.send_command("rerun", tasks=["each"], fresh_items=True) is None
     assert (harness.last_dispatch().n, harness.last_dispatch().body["args"]) == (3, {"x": "na"})
     reading.succeeds_with("each[0]")

@@ -29,7 +29,10 @@ def worker(harness: SchedulerHarness) -> FakeWorker:
 def lose(harness: SchedulerHarness, worker: FakeWorker, *, begun: bool = True) -> None:
     harness.deliver(
         worker.report(
-            harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.LOST, begun=begun
+            harness.grant(worker, harness.last_dispatch()),
+            AttemptOutcome.FAILED,
+            cause=FailureCause.LOST,
+            started=begun,
         )
     )
 
@@ -62,10 +65,10 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requeue, "MAX_REQUEUES", 12)
-    run, ordered_at = harness.submit({"a": job()}), []
-    while harness.get_task(run).state is TaskState.DISPATCHED and len(ordered_at) < 20:
+    run, dispatched_at = harness.submit({"a": job()}), []
+    while harness.get_task(run).state is TaskState.DISPATCHED and len(dispatched_at) < 20:
         assert harness.get_task(run).ready_at == START, "it keeps its age"
-        ordered_at.append(harness.get_task(run).dispatched_at)
+        dispatched_at.append(harness.get_task(run).dispatched_at)
         fault(harness, worker)
         sit_out_backoff(harness, worker, run)
     row = harness.get_task(run)
@@ -75,7 +78,7 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
         MAX_LOST_ATTEMPTS if fault is lose else 12,
         0,
     )
-    gaps_s = [(after - before).total_seconds() for before, after in pairwise(ordered_at)]
+    gaps_s = [(after - before).total_seconds() for before, after in pairwise(dispatched_at)]
     assert all(gap_s >= min_s for gap_s, min_s in zip(gaps_s[3:9], (1, 2, 4, 8, 16, 32), strict=True))
 
 

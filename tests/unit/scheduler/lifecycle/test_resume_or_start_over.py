@@ -16,11 +16,11 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 
 INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
-PROGRESS = {"progress": {"share": 0.5, "words": "half"}}
+PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}
 
 
 def rerun_source_alone_then_retry(driver: RunDriver) -> None:
-    driver.command("rerun", tasks=["source"], alone=True)
+    driver.command("rerun", tasks=["source"], skip_downstream=True)
     driver.succeed("source")
     driver.command("retry")
 
@@ -38,7 +38,7 @@ COMMANDS: dict[str, tuple[Callable[[RunDriver], None], bool]] = {
     "rerun": (lambda driver: driver.command("rerun"), True),
     "rerun --from source": (lambda driver: driver.command("rerun", tasks=["source"]), False),
     "rerun --from work": (lambda driver: driver.command("rerun", tasks=["work"]), False),
-    "rerun --only work": (lambda driver: driver.command("rerun", tasks=["work"], alone=True), False),
+    "rerun --only work": (lambda driver: driver.command("rerun", tasks=["work"], skip_downstream=True), False),
     "rerun --only source, retry": (rerun_source_alone_then_retry, False),
     "rerun --with": (rerun_with_another_source, False),
 }

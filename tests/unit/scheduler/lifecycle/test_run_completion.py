@@ -44,7 +44,7 @@ def test_finally_tasks_start_after_all_other_tasks_finish(
     harness.check_invariants()
 
 
-@pytest.mark.parametrize(("column", "value"), [("section", "{"), ("policy", "broken")])
+@pytest.mark.parametrize(("column", "value"), [("spec", "{"), ("policy", "broken")])
 def test_finally_task_with_corrupt_row_fails_and_run_finishes(
     harness: SchedulerHarness, call_worker: FakeWorker, column: str, value: str
 ) -> None:
@@ -61,7 +61,7 @@ def test_finally_task_with_corrupt_row_fails_and_run_finishes(
     assert harness.get_run(run).state == RunState.FAILED
 
 
-@pytest.mark.parametrize("column", ["section", "policy"])
+@pytest.mark.parametrize("column", ["spec", "policy"])
 @pytest.mark.parametrize("damaged_before", ["first", "other"])
 def test_repaired_finally_task_can_be_retried(
     harness: SchedulerHarness, call_worker: FakeWorker, column: str, damaged_before: str

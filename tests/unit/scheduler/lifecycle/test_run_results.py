@@ -71,7 +71,7 @@ def test_finally_task_reads_current_states_after_single_task_rerun(
     run = submit_run(harness, {"a": call(), "last": call(args=READS, sets_result=True)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     finish_call(harness, call_worker, "last", code=1)
-    send_command(harness, run, "rerun", tasks=["a"], alone=True)
+    send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True)
     finish_call(harness, call_worker, "a")
     assert finish_and_get_args(harness, call_worker) == WELL
     send_command(harness, run, "rerun", tasks=["last"])

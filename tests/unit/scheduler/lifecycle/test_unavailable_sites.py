@@ -103,7 +103,7 @@ def test_site_lost_timer_restarts_after_interruption(harness: SchedulerHarness, 
 
 def test_job_that_outlives_its_worker_does_not_fail_with_its_site(harness: SchedulerHarness, sites: Sites) -> None:
     run = sites.begin({**PAIR, "long": job()}, "a")
-    harness.deliver(sites.north[0].heartbeat(outlives=True))
+    harness.deliver(sites.north[0].heartbeat(detached_jobs=True))
     harness.grant(sites.north[0], harness.last_dispatch("long"))
     sites.heartbeat_only(sites.south)
     assert harness.get_states(run)["b"] is TaskState.FAILED

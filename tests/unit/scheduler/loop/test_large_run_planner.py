@@ -31,7 +31,7 @@ async def test_alert_for_dead_planning_process_does_not_blame_database(harness: 
     thinking.cancel()
     harness.advance(seconds=1)
     [alert] = harness.alerts
-    assert (alert.kind, alert.subject) == ("row-aside", run)
+    assert (alert.kind, alert.subject) == ("row-quarantined", run)
     assert "it was killed" in alert.text
     assert "process" in alert.cause
     assert "database" not in alert.text + alert.cause

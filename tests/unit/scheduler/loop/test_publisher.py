@@ -35,7 +35,7 @@ class BlockedBroker(MemoryBroker):
 
 
 def order(size_bytes: int = 1) -> Message:
-    return Message(DISPATCH_EXCHANGE, "job", "orders/1", b"x" * size_bytes, f"m{next(_numbers)}")
+    return Message(DISPATCH_EXCHANGE, "job", "dispatches/1", b"x" * size_bytes, f"m{next(_numbers)}")
 
 
 async def test_tick_loop_waits_on_full_backlog_until_broker_recovers() -> None:

@@ -202,7 +202,7 @@ def test_full_queue_raises_one_alert_that_resolves_when_schedule_is_removed(
     schedules_harness.deploy(None)
     schedules_harness.advance_to("12:20")
     assert "01 waiting" not in schedules_harness.format_history("%d")
-    assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"] == [False, True]
+    assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-lagging"] == [False, True]
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ def test_invalid_parameters_are_rejected_at_deploy_or_raise_alert_when_due(
     schedules_harness.deploy(dividing(1), params={"n": 0})
     schedules_harness.advance_to("12:02")
     assert schedules_harness.format_history() == ["12:00 started", "12:01 refused", "12:02 started"]
-    assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"] == [False, True]
+    assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-lagging"] == [False, True]
 
 
 def test_scheduler_that_lost_shard_writes_no_occurrence(schedules_harness: SchedulesHarness) -> None:
@@ -394,7 +394,7 @@ def test_schedule_held_back_too_long_by_max_waiting_raises_one_alert() -> None:
     schedules_harness.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "misfire_after": "3m"})
 
     def alerts() -> list[bool]:
-        return [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-trouble"]
+        return [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-lagging"]
 
     for moment in ("12:00", "12:01", "12:05"):  # The occurrence at 12:02 is the first one that is held back.
         schedules_harness.advance_to(moment)

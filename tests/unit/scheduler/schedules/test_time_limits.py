@@ -91,7 +91,12 @@ def test_start_timeout_spans_all_dispatches_until_one_starts(is_claimed: bool) -
 
 @pytest.mark.parametrize(
     ("origin", "ended", "state"),
-    [("ready", "50", "ordered"), ("run", "50", "expired"), ("run", "30", "ordered"), ("logical", "30", "expired")],
+    [
+        ("ready", "50", "dispatched"),
+        ("run", "50", "expired"),
+        ("run", "30", "dispatched"),
+        ("logical", "30", "expired"),
+    ],
 )
 def test_task_expires_and_names_upstream_task_that_finished_too_late(origin: str, ended: str, state: str) -> None:
     schedules_harness = SchedulesHarness()
@@ -107,7 +112,7 @@ def test_task_expires_and_names_upstream_task_that_finished_too_late(origin: str
     if state == "expired":
         assert schedules_harness.get_task(run, 1).message == "parent finished too late for its start timeout of 25 s"
         send_command(schedules_harness, run, "retry")
-        assert schedules_harness.get_states(run)["child"] == "ordered"
+        assert schedules_harness.get_states(run)["child"] == "dispatched"
 
 
 @pytest.mark.parametrize(("wall", "due"), [("6:00", "29 04:00"), ("02:30", "29 01:00"), ("22:00 UTC", "29 22:00")])

@@ -32,7 +32,7 @@ def test_corrupt_row_is_quarantined_without_blocking_others(harness: SchedulerHa
     harness.advance(seconds=3)
     assert (harness.get_task(bad).state, harness.get_task(good).state) == (TaskState.WAITING, TaskState.DISPATCHED)
     harness.advance(seconds=1)
-    assert [alert.subject for alert in harness.alerts if alert.kind == "row-aside"] == [f"{bad}/0"]
+    assert [alert.subject for alert in harness.alerts if alert.kind == "row-quarantined"] == [f"{bad}/0"]
     harness.transact(
         lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET policy = '{{}}' WHERE run = '{bad}'")
     )
@@ -115,7 +115,7 @@ def test_corrupt_task_fails_on_approval_instead_of_being_dispatched(
 ) -> None:
     run = submit_run(harness, {"a": call(approve=True)})
     harness.advance(seconds=1)
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '{'"))
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '{'"))
     harness.transact(
         lambda tx: tx.write(
             ChangeSet(forwarded_commands=[NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["a"]}')])

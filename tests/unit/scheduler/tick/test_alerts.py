@@ -85,4 +85,4 @@ def test_dead_letter_raises_alert(harness: SchedulerHarness) -> None:
     harness.deliver(harness.make_delivery(b"rubbish", kind="nonsense/1", message_id="m1\r\nx"))
 
     ((kind, subject, _),) = list_alerts(harness)
-    assert (kind, subject) == (AlertKind.MESSAGE_DEAD_LETTERED, "parked")
+    assert (kind, subject) == (AlertKind.MESSAGE_DEAD_LETTERED, "dead-letters")

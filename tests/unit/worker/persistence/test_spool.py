@@ -48,11 +48,11 @@ async def test_special_files_in_spool_do_not_block_it(tmp_path: Path) -> None:
     instance = EndedInstance(run=make_spooled_report(0).report.run, n=0, attempt=1, instance_id="b", token="0" * 32)  # type: ignore[arg-type]
     spool = DirectorySpool(tmp_path)
     await spool.put([make_spooled_report(0), make_spooled_report(1)])
-    for directory in ("limit", "lives"):
+    for directory in ("limit", "instances"):
         (tmp_path / directory).mkdir()
-    for name in ("x.json", f".{min(tmp_path.glob('*.json')).name}.draft", "limit/limit.draft", "lives/.b.draft"):
+    for name in ("x.json", f".{min(tmp_path.glob('*.json')).name}.draft", "limit/limit.draft", "instances/.b.draft"):
         os.mkfifo(tmp_path / name)
-    for name in (".y.json.draft", "limit/limit.json", "lives/c.json"):
+    for name in (".y.json.draft", "limit/limit.json", "instances/c.json"):
         (tmp_path / name).mkdir()
     async with asyncio.timeout(10):
         assert await spool.load_limit() is None

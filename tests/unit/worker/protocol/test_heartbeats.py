@@ -113,5 +113,5 @@ async def test_short_lease_is_renewed_and_stopped_on_time_alongside_long_one() -
         await dispatch_and_grant(owner, 0, lease_s=30)
         await dispatch_and_grant(owner, 1, lease_s=1)
         await asyncio.sleep(0.6)
-        assert [(ref.n, why) for ref, why in executor.stopped] == [(1, "not yours")]
+        assert [(ref.n, why) for ref, why in executor.stopped] == [(1, "revoked")]
         assert len(owner.received[Heartbeat].get_nowait().attempts) == 2

@@ -17,7 +17,7 @@ _SERIAL = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
 
 def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_table(
-        "deployment",
+        "installation",
         sa.Column("id", sa.SmallInteger, nullable=False, autoincrement=False),
         sa.Column("shards", sa.SmallInteger, nullable=False),
         sa.Column("changes", sa.BigInteger),
@@ -25,7 +25,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "incarnations",
+        "restore_points",
         sa.Column("number", sa.Integer, nullable=False, autoincrement=False),
         sa.Column("last_run", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
@@ -35,9 +35,9 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_table(
         "shards",
         sa.Column("shard", sa.SmallInteger, nullable=False, autoincrement=False),
-        sa.Column("owner", sa.Text),
+        sa.Column("leader", sa.Text),
         sa.Column("epoch", sa.BigInteger, nullable=False),
-        sa.Column("beat", sa.BigInteger, nullable=False),
+        sa.Column("heartbeat", sa.BigInteger, nullable=False),
         sa.Column("at", sa.BigInteger),
         sa.PrimaryKeyConstraint("shard"),
     )
@@ -45,8 +45,8 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_table(
         "schedulers",
         sa.Column("name", sa.Text, nullable=False),
-        sa.Column("life", sa.Text, nullable=False),
-        sa.Column("beat", sa.BigInteger, nullable=False),
+        sa.Column("instance_id", sa.Text, nullable=False),
+        sa.Column("heartbeat", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("name"),
     )
 
@@ -57,26 +57,26 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("version", sa.Text, nullable=False),
         sa.Column("definition", sa.Text, nullable=False),
         sa.Column("created_at", sa.BigInteger, nullable=False),
-        sa.Column("pack", sa.Text),
+        sa.Column("package", sa.Text),
         sa.PrimaryKeyConstraint("digest"),
     )
-    _create_partial_index("workflows_pack", "workflows", ["pack"], "pack IS NOT NULL")
+    _create_partial_index("workflows_package", "workflows", ["package"], "package IS NOT NULL")
 
     op.create_table(
-        "packs",
+        "packages",
         sa.Column("digest", sa.Text, nullable=False),
         sa.Column("key", sa.Text, nullable=False),
-        sa.Column("pieces", sa.Text, nullable=False),
+        sa.Column("chunks", sa.Text, nullable=False),
         sa.Column("offered_at", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("digest"),
     )
 
     op.create_table(
-        "pack_pieces",
-        sa.Column("pack", sa.Text, nullable=False),
+        "package_chunks",
+        sa.Column("package", sa.Text, nullable=False),
         sa.Column("digest", sa.Text, nullable=False),
         sa.Column("content", sa.LargeBinary, nullable=False),
-        sa.PrimaryKeyConstraint("pack", "digest"),
+        sa.PrimaryKeyConstraint("package", "digest"),
     )
 
     op.create_table(
@@ -98,10 +98,10 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("site", sa.Text),
         sa.Column("accepted_at", sa.BigInteger, nullable=False),
         sa.Column("finished_at", sa.BigInteger),
-        sa.Column("brought_back_at", sa.BigInteger),
+        sa.Column("restored_at", sa.BigInteger),
         sa.Column("project", sa.Text, nullable=False, server_default=sa.text("'default'")),
         sa.Column("paused_at", sa.BigInteger),
-        sa.Column("closing", sa.Integer),
+        sa.Column("final_task_count", sa.Integer),
         sa.Column("on_failure", sa.Text),
         sa.Column("outcome", sa.Text),
         sa.Column("groups", sa.Text),
@@ -109,12 +109,12 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("parent_n", sa.Integer),
         sa.Column("task_class", sa.Text),
         sa.Column("concurrency", sa.Text),
-        sa.Column("most_runs", sa.Integer),
+        sa.Column("max_runs", sa.Integer),
         sa.Column("when_full", sa.Text),
         sa.Column("notify", sa.Text),
         sa.Column("blocked", sa.Boolean),
         sa.Column("origin", sa.Text),
-        sa.Column("counts_from", sa.BigInteger),
+        sa.Column("deadline_base_at", sa.BigInteger),
         sa.Column("not_before", sa.BigInteger),
         sa.Column("expires_at", sa.BigInteger),
         sa.Column("cancelled_by_operator", sa.Boolean),
@@ -140,7 +140,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
     _create_partial_index("runs_expires_at", "runs", ["expires_at"], "expires_at IS NOT NULL")
     _create_partial_index(
-        "runs_fired",
+        "runs_origin_slots",
         "runs",
         ["project", "workflow"],
         "origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)",
@@ -153,7 +153,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
     _create_partial_index("runs_not_before", "runs", ["not_before"], "not_before IS NOT NULL")
     _create_partial_index("runs_open", "runs", ["accepted_at", "id"], "finished_at IS NULL")
-    _create_partial_index("runs_over", "runs", ["shard", "finished_at", "id"], "finished_at IS NOT NULL")
+    _create_partial_index("runs_finished", "runs", ["shard", "finished_at", "id"], "finished_at IS NOT NULL")
     _create_partial_index("runs_paused", "runs", ["shard"], "paused_at IS NOT NULL")
     _create_partial_index(
         "runs_queued",
@@ -161,7 +161,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         ["id"],
         "blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)",
     )
-    _create_partial_index("runs_sited", "runs", ["shard"], "finished_at IS NULL AND site IS NOT NULL")
+    _create_partial_index("runs_with_site", "runs", ["shard"], "finished_at IS NULL AND site IS NOT NULL")
     op.create_index("runs_times", "runs", ["workflow", "logical_time", "accepted_at"])
 
     op.create_table(
@@ -171,17 +171,17 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("shard", sa.SmallInteger, nullable=False),
         sa.Column("name", sa.Text, nullable=False),
         sa.Column("kind", sa.Text, nullable=False),
-        sa.Column("lane", sa.Text, nullable=False),
+        sa.Column("task_queue", sa.Text, nullable=False),
         sa.Column("workflow", sa.Text, nullable=False),
-        sa.Column("section", sa.Text, nullable=False),
+        sa.Column("spec", sa.Text, nullable=False),
         sa.Column("templated", sa.Boolean, nullable=False),
         sa.Column("policy", sa.Text, nullable=False),
         sa.Column("priority", sa.SmallInteger, nullable=False),
-        sa.Column("weight", sa.Integer, nullable=False),
+        sa.Column("slots", sa.Integer, nullable=False),
         sa.Column("deadline_at", sa.BigInteger, nullable=False),
         sa.Column("fanout", sa.Integer, nullable=False),
         sa.Column("state", sa.Text, nullable=False),
-        sa.Column("unmet", sa.Integer, nullable=False),
+        sa.Column("unmet_needs", sa.Integer, nullable=False),
         sa.Column("level", sa.SmallInteger, nullable=False),
         sa.Column("minus_path_s", sa.Double, nullable=False),
         sa.Column("ready_at", sa.BigInteger),
@@ -191,8 +191,8 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("tries", sa.Integer, nullable=False),
         sa.Column("requeues", sa.Integer, nullable=False),
         sa.Column("worker", sa.Text),
-        sa.Column("boot", sa.Text),
-        sa.Column("ordered_at", sa.BigInteger),
+        sa.Column("instance_id", sa.Text),
+        sa.Column("dispatched_at", sa.BigInteger),
         sa.Column("started_at", sa.BigInteger),
         sa.Column("finished_at", sa.BigInteger),
         sa.Column("cause", sa.Text),
@@ -200,7 +200,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("exit_code", sa.Integer),
         sa.Column("output", sa.Text),
         sa.Column("project", sa.Text, nullable=False, server_default=sa.text("'default'")),
-        sa.Column("joined", sa.SmallInteger),
+        sa.Column("join_verdicts", sa.SmallInteger),
         sa.Column("excused", sa.Boolean),
         sa.Column("first_attempt", sa.Integer),
         sa.Column("parent", sa.Integer),
@@ -216,7 +216,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
     _create_partial_index("tasks_due", "tasks", ["due_at"], "due_at IS NOT NULL")
     _create_partial_index(
-        "tasks_in_flight", "tasks", ["shard"], "state IN ('ordered', 'running', 'unreachable', 'cancelling')"
+        "tasks_in_flight", "tasks", ["shard"], "state IN ('dispatched', 'running', 'unreachable', 'cancelling')"
     )
     _create_partial_index(
         "tasks_late", "tasks", ["deadline_at"], "deadline_at < 253370764800000000 AND finished_at IS NULL"
@@ -224,18 +224,18 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     _create_partial_index(
         "tasks_ready",
         "tasks",
-        ["shard", "lane", "level", "deadline_at", "queued_at", "minus_path_s", "ready_at", "run", "n"],
+        ["shard", "task_queue", "level", "deadline_at", "queued_at", "minus_path_s", "ready_at", "run", "n"],
         "state = 'ready'",
     )
 
     op.create_table(
-        "marks",
+        "run_annotations",
         sa.Column("run", sa.Text, nullable=False),
         sa.Column("n", sa.Integer, nullable=False),
         sa.Column("text", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("run", "n"),
     )
-    _create_partial_index("marks_tag", "marks", ["text", "run"], "n > 0")
+    _create_partial_index("run_annotations_tag", "run_annotations", ["text", "run"], "n > 0")
 
     op.create_table(
         "needs",
@@ -253,7 +253,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("shard", sa.SmallInteger, nullable=False),
         sa.Column("first", sa.Integer, nullable=False),
         sa.Column("size", sa.Integer, nullable=False),
-        sa.Column("made", sa.Integer, nullable=False),
+        sa.Column("created", sa.Integer, nullable=False),
         sa.Column("ended", sa.Integer, nullable=False),
         sa.Column("failed", sa.Integer, nullable=False),
         sa.Column("is_open", sa.Boolean, nullable=False),
@@ -275,9 +275,9 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("run", sa.Text, nullable=False),
         sa.Column("n", sa.Integer, nullable=False),
         sa.Column("attempt", sa.Integer, nullable=False),
-        sa.Column("ended", sa.Text, nullable=False),
+        sa.Column("transition", sa.Text, nullable=False),
         sa.Column("worker", sa.Text),
-        sa.Column("ordered_at", sa.BigInteger),
+        sa.Column("dispatched_at", sa.BigInteger),
         sa.Column("started_at", sa.BigInteger),
         sa.Column("ended_at", sa.BigInteger, nullable=False),
         sa.Column("cause", sa.Text),
@@ -291,7 +291,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("run", sa.Text, nullable=False),
         sa.Column("n", sa.Integer, nullable=False),
         sa.Column("attempt", sa.Integer, nullable=False),
-        sa.Column("used", sa.Text),
+        sa.Column("usage", sa.Text),
         sa.Column("progress", sa.Text),
         sa.PrimaryKeyConstraint("run", "n", "attempt"),
     )
@@ -336,20 +336,20 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
 
     op.create_table(
         "drains",
-        sa.Column("what", sa.Text, nullable=False),
+        sa.Column("scope", sa.Text, nullable=False),
         sa.Column("name", sa.Text, nullable=False),
         sa.Column("begins_at", sa.BigInteger),
         sa.Column("ends_at", sa.BigInteger),
         sa.Column("by", sa.Text, nullable=False),
         sa.Column("reason", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
-        sa.PrimaryKeyConstraint("what", "name"),
+        sa.PrimaryKeyConstraint("scope", "name"),
     )
 
     op.create_table(
         "limits",
         sa.Column("name", sa.Text, nullable=False),
-        sa.Column("most", sa.Integer, nullable=False),
+        sa.Column("maximum", sa.Integer, nullable=False),
         sa.Column("starts", sa.Integer),
         sa.Column("per_s", sa.Double),
         sa.Column("burst", sa.Integer),
@@ -369,7 +369,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "kept_limits",
+        "retained_limits",
         sa.Column("run", sa.Text, nullable=False),
         sa.Column("n", sa.Integer, nullable=False),
         sa.Column("name", sa.Text, nullable=False),
@@ -392,17 +392,17 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "charges",
-        sa.Column("lane", sa.Text, nullable=False),
+        "share_usage",
+        sa.Column("task_queue", sa.Text, nullable=False),
         sa.Column("key", sa.Text, nullable=False),
         sa.Column("scheduler", sa.Text, nullable=False),
         sa.Column("slot_s", sa.Double, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
-        sa.PrimaryKeyConstraint("lane", "key", "scheduler"),
+        sa.PrimaryKeyConstraint("task_queue", "key", "scheduler"),
     )
 
     op.create_table(
-        "portions",
+        "limit_allocations",
         sa.Column("name", sa.Text, nullable=False),
         sa.Column("scheduler", sa.Text, nullable=False),
         sa.Column("size", sa.Integer, nullable=False),
@@ -414,7 +414,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "penalties",
+        "quarantines",
         sa.Column("host", sa.Text, nullable=False),
         sa.Column("failure_count", sa.Integer, nullable=False),
         sa.Column("quarantine_count", sa.Integer, nullable=False),
@@ -425,18 +425,18 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "deaths",
+        "worker_crashes",
         sa.Column("run", sa.Text, nullable=False),
         sa.Column("n", sa.Integer, nullable=False),
         sa.Column("attempt", sa.Integer, nullable=False),
         sa.Column("shard", sa.SmallInteger, nullable=False),
         sa.Column("worker", sa.Text, nullable=False),
-        sa.Column("boot", sa.Text, nullable=False),
+        sa.Column("instance_id", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("run", "n", "attempt"),
     )
-    op.create_index("deaths_boot", "deaths", ["boot"])
-    op.create_index("deaths_shard", "deaths", ["shard"])
+    op.create_index("worker_crashes_instance_id", "worker_crashes", ["instance_id"])
+    op.create_index("worker_crashes_shard", "worker_crashes", ["shard"])
 
     op.create_table(
         "outbox",
@@ -462,35 +462,35 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_index("inbox_at", "inbox", ["at"])
 
     op.create_table(
-        "intents",
+        "run_commands",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("shard", sa.SmallInteger, nullable=False),
         sa.Column("run", sa.Text, nullable=False),
-        sa.Column("what", sa.Text, nullable=False),
+        sa.Column("action", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.Column("reason", sa.Text),
         sa.Column("detail", sa.Text),
-        sa.Column("who", sa.Text),
+        sa.Column("actor", sa.Text),
         sa.Column("deferred", sa.Boolean),
         sa.PrimaryKeyConstraint("id"),
     )
-    _create_partial_index("intents_grants", "intents", ["id"], "what = 'admit'")
-    op.create_index("intents_run", "intents", ["run", "id"])
-    _create_partial_index("intents_shard", "intents", ["shard", "id"], "deferred IS NOT TRUE")
+    _create_partial_index("run_commands_grants", "run_commands", ["id"], "action = 'admit'")
+    op.create_index("run_commands_run", "run_commands", ["run", "id"])
+    _create_partial_index("run_commands_shard", "run_commands", ["shard", "id"], "deferred IS NOT TRUE")
 
     op.create_table(
-        "interventions",
+        "audit_entries",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("run", sa.Text, nullable=False),
-        sa.Column("what", sa.Text, nullable=False),
+        sa.Column("action", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
-        sa.Column("who", sa.Text),
+        sa.Column("actor", sa.Text),
         sa.Column("reason", sa.Text),
         sa.Column("detail", sa.Text),
         sa.Column("problem", sa.Text),
         sa.PrimaryKeyConstraint("id"),
     )
-    op.create_index("interventions_run", "interventions", ["run"])
+    op.create_index("audit_entries_run", "audit_entries", ["run"])
 
     op.create_table(
         "logs",
@@ -505,7 +505,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "strays",
+        "stale_reports",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("run", sa.Text, nullable=False),
         sa.Column("n", sa.Integer, nullable=False),
@@ -516,10 +516,10 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("id"),
     )
-    op.create_index("strays_run", "strays", ["run", "n"])
+    op.create_index("stale_reports_run", "stale_reports", ["run", "n"])
 
     op.create_table(
-        "parked",
+        "dead_letters",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("message_id", sa.Text, nullable=False),
         sa.Column("reason", sa.Text, nullable=False),
@@ -531,14 +531,14 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.Column("project", sa.Text, nullable=False, server_default=sa.text("'default'")),
         sa.PrimaryKeyConstraint("id"),
-        sa.UniqueConstraint("message_id", name="parked_message"),
+        sa.UniqueConstraint("message_id", name="dead_letters_message"),
     )
 
     op.create_table(
         "alerts",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("message_id", sa.Text),
-        sa.Column("episode", sa.Text, nullable=False),
+        sa.Column("incident", sa.Text, nullable=False),
         sa.Column("kind", sa.Text, nullable=False),
         sa.Column("subject", sa.Text, nullable=False),
         sa.Column("severity", sa.Text, nullable=False),
@@ -550,10 +550,10 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("excerpt", sa.Text, nullable=False),
         sa.Column("resolved", sa.Boolean, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
-        sa.Column("sorted_at", sa.BigInteger),
+        sa.Column("processed_at", sa.BigInteger),
         sa.Column("repeats", sa.Integer, nullable=False, server_default=sa.text("0")),
-        sa.Column("over_at", sa.BigInteger),
-        sa.Column("over_text", sa.Text),
+        sa.Column("resolved_at", sa.BigInteger),
+        sa.Column("resolution", sa.Text),
         sa.Column("acked_at", sa.BigInteger),
         sa.Column("acked_by", sa.Text),
         sa.Column("note", sa.Text),
@@ -561,36 +561,36 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.PrimaryKeyConstraint("id"),
         sa.UniqueConstraint("message_id", name="alerts_message"),
     )
-    op.create_index("alerts_episode", "alerts", ["episode", "id"])
-    _create_partial_index("alerts_unsorted", "alerts", ["id"], "sorted_at IS NULL")
+    op.create_index("alerts_incident", "alerts", ["incident", "id"])
+    _create_partial_index("alerts_unprocessed", "alerts", ["id"], "processed_at IS NULL")
 
     op.create_table(
-        "letters",
+        "notifications",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("token", sa.Text, nullable=False),
         sa.Column("destination", sa.Text, nullable=False),
-        sa.Column("fold", sa.Text, nullable=False),
+        sa.Column("group", sa.Text, nullable=False),
         sa.Column("content", sa.Text, nullable=False),
         sa.Column("opened_at", sa.BigInteger, nullable=False),
         sa.Column("due_at", sa.BigInteger, nullable=False),
-        sa.Column("span_s", sa.Double, nullable=False),
-        sa.Column("try_at", sa.BigInteger, nullable=False),
+        sa.Column("window_s", sa.Double, nullable=False),
+        sa.Column("next_try_at", sa.BigInteger, nullable=False),
         sa.Column("tries", sa.Integer, nullable=False),
         sa.Column("sealed", sa.Boolean, nullable=False),
-        sa.Column("taken_by", sa.Text),
+        sa.Column("claimed_by", sa.Text),
         sa.Column("ended_at", sa.BigInteger),
         sa.Column("outcome", sa.Text),
         sa.PrimaryKeyConstraint("id"),
-        sa.UniqueConstraint("token", name="letters_token"),
+        sa.UniqueConstraint("token", name="notifications_token"),
     )
-    op.create_index("letters_fold", "letters", ["destination", "fold", "id"])
-    _create_partial_index("letters_waiting", "letters", ["try_at"], "ended_at IS NULL")
+    op.create_index("notifications_group", "notifications", ["destination", "group", "id"])
+    _create_partial_index("notifications_waiting", "notifications", ["next_try_at"], "ended_at IS NULL")
 
     op.create_table(
-        "mailboxes",
+        "email_addresses",
         sa.Column("owner", sa.Text, nullable=False),
         sa.Column("address", sa.Text),
-        sa.Column("wanted", sa.Text),
+        sa.Column("pending_address", sa.Text),
         sa.Column("code_digest", sa.Text),
         sa.Column("set_at", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("owner"),
@@ -616,19 +616,19 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("shard", sa.SmallInteger, nullable=False),
         sa.Column("version", sa.Integer, nullable=False),
         sa.Column("paused_at", sa.BigInteger),
-        sa.Column("paused_for", sa.Text, nullable=False),
+        sa.Column("pause_reason", sa.Text, nullable=False),
         sa.Column("cursor", sa.BigInteger, nullable=False),
         sa.Column("next_at", sa.BigInteger),
         sa.Column("due_at", sa.BigInteger),
         sa.Column("waiting", sa.Integer, nullable=False),
-        sa.Column("filled_to", sa.BigInteger),
-        sa.Column("is_troubled", sa.Boolean, nullable=False),
+        sa.Column("backfilled_until", sa.BigInteger),
+        sa.Column("is_lagging", sa.Boolean, nullable=False),
         sa.PrimaryKeyConstraint("name"),
     )
     _create_partial_index("schedules_due", "schedules", ["due_at"], "due_at IS NOT NULL")
 
     op.create_table(
-        "stirs",
+        "schedule_refreshes",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
         sa.Column("shard", sa.SmallInteger, nullable=False),
         sa.Column("schedule", sa.Text, nullable=False),
@@ -636,7 +636,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     )
 
     op.create_table(
-        "fires",
+        "occurrences",
         sa.Column("schedule", sa.Text, nullable=False),
         sa.Column("logical_time", sa.BigInteger, nullable=False),
         sa.Column("origin", sa.Text, nullable=False),
@@ -652,11 +652,11 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("run_finished_at", sa.BigInteger),
         sa.PrimaryKeyConstraint("schedule", "logical_time", "origin"),
     )
-    op.create_index("fires_at", "fires", ["at"])
-    _create_partial_index("fires_waiting", "fires", ["schedule", "logical_time"], "state = 'waiting'")
+    op.create_index("occurrences_at", "occurrences", ["at"])
+    _create_partial_index("occurrences_waiting", "occurrences", ["schedule", "logical_time"], "state = 'waiting'")
 
     op.create_table(
-        "folded_fires",
+        "compacted_occurrences",
         sa.Column("schedule", sa.Text, nullable=False),
         sa.Column("day", sa.BigInteger, nullable=False),
         sa.Column("started", sa.Integer, nullable=False),
@@ -687,13 +687,13 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("ends_at", sa.BigInteger, nullable=False),
         sa.Column("parallel", sa.Integer, nullable=False),
         sa.Column("newest_first", sa.Boolean, nullable=False),
-        sa.Column("again", sa.Boolean, nullable=False),
+        sa.Column("force", sa.Boolean, nullable=False),
         sa.Column("only_failed", sa.Boolean, nullable=False, server_default=sa.text("false")),
         sa.Column("task_class", sa.Text),
         sa.Column("total", sa.Integer, nullable=False),
         sa.Column("by", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
-        sa.Column("wish", sa.Text, nullable=False),
+        sa.Column("desired_state", sa.Text, nullable=False),
         sa.Column("cursor", sa.BigInteger, nullable=False),
         sa.Column("started", sa.Integer, nullable=False),
         sa.Column("existing", sa.Integer, nullable=False),
@@ -713,7 +713,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_table(
         "inbox_items",
         sa.Column("id", _SERIAL, nullable=False, autoincrement=True),
-        sa.Column("about", sa.Text, nullable=False),
+        sa.Column("type", sa.Text, nullable=False),
         sa.Column("subject", sa.Text, nullable=False),
         sa.Column("body", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
@@ -728,7 +728,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("n", sa.BigInteger, nullable=False),
         sa.Column("ticket", sa.Text, nullable=False),
         sa.Column("reason", sa.Text, nullable=False),
-        sa.Column("says", sa.Text, nullable=False),
+        sa.Column("message", sa.Text, nullable=False),
         sa.Column("value", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("id"),
     )
@@ -807,7 +807,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_table(
         "consumers",
         sa.Column("name", sa.Text, nullable=False),
-        sa.Column("sort", sa.Text, nullable=False),
+        sa.Column("type", sa.Text, nullable=False),
         sa.Column("project", sa.Text, nullable=False),
         sa.Column("owner", sa.Text, nullable=False),
         sa.Column("rule", sa.Text, nullable=False),
@@ -868,7 +868,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("due_at", sa.BigInteger),
         sa.Column("progress", sa.Text, nullable=False),
         sa.Column("interests", sa.Text, nullable=False),
-        sa.Column("says", sa.Text, nullable=False),
+        sa.Column("message", sa.Text, nullable=False),
         sa.Column("is_open", sa.Boolean, nullable=False),
         sa.Column("is_stuck", sa.Boolean, nullable=False),
         sa.Column("owner", sa.Text, nullable=False),
@@ -888,11 +888,11 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
 
     op.create_table(
         "inherited_urgencies",
-        sa.Column("borrower", sa.Text, nullable=False),
+        sa.Column("recipient", sa.Text, nullable=False),
         sa.Column("priority", sa.BigInteger, nullable=False),
         sa.Column("deadline_at", sa.BigInteger, nullable=False),
         sa.Column("path_s", sa.Double, nullable=False),
-        sa.PrimaryKeyConstraint("borrower"),
+        sa.PrimaryKeyConstraint("recipient"),
     )
 
     op.create_table(
@@ -908,7 +908,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.Column("output", sa.Text),
         sa.Column("due_at", sa.BigInteger),
-        sa.Column("is_void", sa.Boolean, nullable=False),
+        sa.Column("is_invalidated", sa.Boolean, nullable=False),
         sa.Column("attempt", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("key"),
     )
@@ -918,8 +918,8 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     op.create_table(
         "cache_stats",
         sa.Column("project", sa.Text, nullable=False),
-        sa.Column("asked", sa.BigInteger, nullable=False),
-        sa.Column("returned", sa.BigInteger, nullable=False),
+        sa.Column("lookups", sa.BigInteger, nullable=False),
+        sa.Column("hits", sa.BigInteger, nullable=False),
         sa.Column("waited", sa.BigInteger, nullable=False),
         sa.Column("executed", sa.BigInteger, nullable=False),
         sa.Column("failed", sa.BigInteger, nullable=False),
@@ -951,7 +951,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("holder", sa.Text, nullable=False),
         sa.Column("due_at", sa.BigInteger),
         sa.Column("faults", sa.BigInteger, nullable=False),
-        sa.Column("says", sa.Text, nullable=False),
+        sa.Column("message", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("name"),
     )
 

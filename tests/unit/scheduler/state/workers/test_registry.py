@@ -17,7 +17,7 @@ LATER = NOW + timedelta(seconds=1)
 
 
 def beat(name: str = "w", kind: TaskKind = TaskKind.JOB, **more: Any) -> Heartbeat:
-    fields = {"boot": "b1", "seq": 1, "site": "local", "host": "h", "member": "m", "slots": 4, "free": 4}
+    fields = {"instance_id": "b1", "seq": 1, "site": "local", "host": "h", "member": "m", "slots": 4, "free": 4}
     return Heartbeat(worker=name, task_kind=kind, **{**fields, **more})
 
 

@@ -37,7 +37,7 @@ def test_run_stays_on_hosts_that_share_its_files(harness: SchedulerHarness) -> N
     assert harness.routes[-1][:2] == ("worker.two", ["b"])
     harness.deliver(one.claim(harness.last_dispatch("b")))
     assert one.refusals
-    (alert,) = [alert for alert in harness.alerts if alert.kind == "site-torn"]
+    (alert,) = [alert for alert in harness.alerts if alert.kind == "site-split"]
     assert "two and one do not share their files" in alert.text
     assert "WARRENER_SITE" in alert.text
 
@@ -96,7 +96,7 @@ def test_hosts_that_share_directory_share_runs(harness: SchedulerHarness) -> Non
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("a"))))
     harness.deliver(one.report(harness.grant(one, harness.last_dispatch("b"))))
     assert harness.get_run(run).state == "succeeded"
-    assert not [alert for alert in harness.alerts if alert.kind == "site-torn"]
+    assert not [alert for alert in harness.alerts if alert.kind == "site-split"]
 
 
 def test_run_is_pinned_to_directory_of_just_restarted_worker(harness: SchedulerHarness) -> None:
