@@ -239,7 +239,9 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     second = await client.submit({"workflow": "second", "tasks": tasks})
     await state_of(client, second.id, "job", "ready")
     why = await client.explain_run(second.id)
-    assert "no worker for kind job is accepting tasks (job-submission is draining: drained by" in why.tasks[0].explanation
+    assert (
+        "no worker for kind job is accepting tasks (job-submission is draining: drained by" in why.tasks[0].explanation
+    )
     go.touch()
     await state_of(client, first.id, "job", "succeeded")
     assert (await waiting).returncode == 0

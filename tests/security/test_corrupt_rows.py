@@ -17,13 +17,33 @@ from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 
 DAMAGES = (
-    "policy = 'broken'", "policy = '[]'", """policy = '{"lease_s": "long"}'""", "spec = '{'", "spec = '[1]'",
-    "spec = ''", "state = 'lost in thought'", "kind = 'nothing'", "priority = -3", "slots = -1", "slots = 0",
-    "attempt = -7", "tries = -1", "minus_path_s = 'x'", "ready_at = 'yesterday'", "deadline_at = -9000000000000000000",
-    "due_at = 9223372036854775807", "name = CAST(x'ff41' AS TEXT)", "priority = 'high'", "attempt = 0.5",
-    "slots = 1.5", "task_queue = printf('%.300c', 'x')", "name = printf('%.300c', 'x')", "workflow = printf('%.300c', 'x')",
-    "instance_id = NULL", "worker = NULL",
-)  # fmt: skip
+    "policy = 'broken'",
+    "policy = '[]'",
+    """policy = '{"lease_s": "long"}'""",
+    "spec = '{'",
+    "spec = '[1]'",
+    "spec = ''",
+    "state = 'lost in thought'",
+    "kind = 'nothing'",
+    "priority = -3",
+    "slots = -1",
+    "slots = 0",
+    "attempt = -7",
+    "tries = -1",
+    "minus_path_s = 'x'",
+    "ready_at = 'yesterday'",
+    "deadline_at = -9000000000000000000",
+    "due_at = 9223372036854775807",
+    "name = CAST(x'ff41' AS TEXT)",
+    "priority = 'high'",
+    "attempt = 0.5",
+    "slots = 1.5",
+    "task_queue = printf('%.300c', 'x')",
+    "name = printf('%.300c', 'x')",
+    "workflow = printf('%.300c', 'x')",
+    "instance_id = NULL",
+    "worker = NULL",
+)
 
 
 @pytest.mark.parametrize("damage", [*DAMAGES, "name = name"])

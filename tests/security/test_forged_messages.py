@@ -231,13 +231,13 @@ def test_lost_queue_reports_are_limited_to_its_workers_and_throttled(
         harness.now += timedelta(seconds=0.1)
         harness.deliver(
             stranger.heartbeat(
-                lost=[LostQueue(task_queue="job", ago_s=0), LostQueue(task_queue="worker.job-a", ago_s=0)]
+                lost_queues=[LostQueue(task_queue="job", ago_s=0), LostQueue(task_queue="worker.job-a", ago_s=0)]
             )
         )
     assert harness.get_task(run).attempt == 1
     for _ in range(100):
         harness.now += timedelta(seconds=0.1)
-        harness.deliver(victim.heartbeat(lost=[LostQueue(task_queue="job", ago_s=0)]))
+        harness.deliver(victim.heartbeat(lost_queues=[LostQueue(task_queue="job", ago_s=0)]))
     assert 2 <= harness.get_task(run).attempt <= 4
 
 
@@ -282,13 +282,15 @@ def test_site_directories_and_instances_from_one_worker_are_bounded(
     fleet = harness.engine.state.fleet
     for number in range(300):
         fleet.record_heartbeat(
-            FakeWorker("evil", TaskKind.ENV, instance_id=f"b{number}").heartbeat(folder=f"{999 - number:013}"),
+            FakeWorker("evil", TaskKind.ENV, instance_id=f"b{number}").heartbeat(site_dir_id=f"{999 - number:013}"),
             harness.now,
         )
     assert len(fleet.site_directories._seen["local"]) == 100
     assert len(fleet.duplicates._known["evil"].hosts) == 100
     for number in range(5_100):
-        fleet.record_heartbeat(FakeWorker("evil", TaskKind.ENV, site=f"s{number}").heartbeat(folder="0"), harness.now)
+        fleet.record_heartbeat(
+            FakeWorker("evil", TaskKind.ENV, site=f"s{number}").heartbeat(site_dir_id="0"), harness.now
+        )
     assert len(fleet.site_directories._seen) == 5_000
     run = harness.submit({"a": job()})
     harness.deliver(victim.report(harness.grant(victim, harness.last_dispatch())))

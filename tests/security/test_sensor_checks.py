@@ -36,7 +36,7 @@ async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) 
         requester = asyncio.create_task(dispatching._request_checks(worker, wanted))
         (query,) = await own.receive(1)
         token = decode(query.kind, query.body, SensorCheckRequest).token
-        await broker.publish(Message(CONTROL_EXCHANGE, f"look.honest.{token}", seen.KIND, encode(seen), "m"))
+        await broker.publish(Message(CONTROL_EXCHANGE, f"sensor-results.honest.{token}", seen.KIND, encode(seen), "m"))
         await requester
         assert [one.kind for one in await spy.receive(1)] == [seen.KIND]
     assert [*dispatching._results] == ["/small"]

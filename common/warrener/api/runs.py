@@ -1,27 +1,18 @@
 """REST models for submitting and reading runs, and for run commands such as rerun, skip and approve."""
 
 from __future__ import annotations
+
 from typing import Annotated
-from pydantic import ConfigDict
-from pydantic import Field
-from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.base import RequestModel
-from warrener.api.base import ResponseModel
+
+from pydantic import ConfigDict, Field
+
+from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseModel
 from warrener.api.tasks import TaskView
-from warrener.core.field_types import MAX_RESPONSE_ITEMS
-from warrener.core.field_types import Int64
-from warrener.core.field_types import LongString
-from warrener.core.field_types import SanitizeForStorage
-from warrener.core.field_types import UtcDatetime
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.messages.base import MAX_TAGS
-from warrener.messages.base import KeyText
-from warrener.messages.base import NameText
-from warrener.messages.base import NoteText
-from warrener.messages.base import ProjectText
-from warrener.messages.base import TagText
+from warrener.messages.base import MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 
 TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForStorage]
 

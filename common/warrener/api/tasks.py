@@ -1,17 +1,15 @@
 """REST models for tasks and their attempts, logs, dependencies and explanations."""
 
 from __future__ import annotations
+
 from pydantic import Field
+
 from warrener.api.base import ResponseModel
-from warrener.core.field_types import MAX_RESPONSE_ITEMS
-from warrener.core.field_types import Int64
-from warrener.core.field_types import LongString
-from warrener.core.field_types import UtcDatetime
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.messages.usage import ProgressSnapshot
-from warrener.messages.usage import ResourceUsage
+from warrener.messages.usage import ProgressSnapshot, ResourceUsage
 
 
 class MapItemsView(ResponseModel):

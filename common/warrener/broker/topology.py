@@ -1,18 +1,20 @@
 """The broker's exchanges, queues and routing keys. Their names are part of the public AMQP interface.
 
-exchange          type    routing key                              queue
-warrener.in       direct  <source>                                 ingest.<source>
-warrener.dispatches   direct  <kind>, call.<app>, worker.<worker>      dispatches.<routing key>
-warrener.reports  direct  <shard>                                  reports.<shard>
-                          submissions, worker-replies.<worker>, alerts    <routing key>
-warrener.events   topic   runs, tasks                              any queue that a subscriber binds
-                          watch.<project>.<subscription>           <routing key>
-warrener.control  topic   heartbeat, heartbeat-request, wake, demand,       the control queue of each scheduler, worker,
-                          member, elastic, whole, whole.<token>,   gossip service, gateway and autoscaler
-                          ends, ends.<token>,
-                          look.<worker>.<token>
-warrener.dead-letters   fanout                                           dead-letters
-(default)         direct  control.<worker>.<instance ID>           <routing key> (for sensor checks)
+exchange               type    routing key                                queue
+warrener.in            direct  <source>                                   ingest.<source>
+warrener.dispatches    direct  <kind>, call.<app>, worker.<worker>        dispatches.<routing key>
+warrener.reports       direct  <shard>                                    reports.<shard>
+                               submissions, alerts,                       <routing key>
+                               worker-replies.<worker>
+warrener.events        topic   runs, tasks                                any queue that a subscriber binds
+                               watch.<project>.<subscription>             <routing key>
+warrener.control       topic   heartbeat, heartbeat-request, wake,        the control queue of each scheduler, worker,
+                               demand, member, autoscaler,                gossip service, gateway and autoscaler
+                               full-log, full-log.<token>,
+                               run-completions, run-completions.<token>,
+                               sensor-results.<worker>.<token>
+warrener.dead-letters  fanout                                             dead-letters
+(default)              direct  control.<worker>.<instance ID>             <routing key> (for sensor checks)
 """
 
 from __future__ import annotations

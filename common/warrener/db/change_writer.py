@@ -127,10 +127,28 @@ _RUN_CHANGES = (
     *_CONCURRENCY_COLUMNS,
 )
 _TASK_CHANGES = (
-    "state", "unmet_needs", "level", "ready_at", "due_at", "attempt", "tries", "worker", "instance_id", "dispatched_at", "started_at",
-    "finished_at", "cause", "message", "exit_code", "output", "join_verdicts", "excused", "queued_at", "first_attempt",
+    "state",
+    "unmet_needs",
+    "level",
+    "ready_at",
+    "due_at",
+    "attempt",
+    "tries",
+    "worker",
+    "instance_id",
+    "dispatched_at",
+    "started_at",
+    "finished_at",
+    "cause",
+    "message",
+    "exit_code",
+    "output",
+    "join_verdicts",
+    "excused",
+    "queued_at",
+    "first_attempt",
     "requeues",
-)  # fmt: skip
+)
 
 
 _WORKER_COLUMNS = ("worker", "instance_id")

@@ -5,38 +5,29 @@ are held in pending batches.
 """
 
 from __future__ import annotations
+
 import json
-from collections import Counter
-from collections import defaultdict
-from collections import deque
-from collections.abc import Iterable
-from collections.abc import Sequence
-from datetime import datetime
-from datetime import timedelta
-from heapq import heappop
-from heapq import heappush
-from warrener.core.errors import InvalidWorkflowError
-from warrener.core.errors import TaskFailedError
-from warrener.core.field_types import MAX_DATETIME
-from warrener.core.field_types import MIN_DATETIME
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from heapq import heappop, heappush
+
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import ConsumerRow
-from warrener.db.rows.events import DeliveryOutcome
-from warrener.db.rows.events import DeliveryRow
-from warrener.db.rows.events import JournalEntryRow
-from warrener.db.rows.events import PendingBatchRow
-from warrener.events.consumer_actions import BLOCKED_BY_LAST_RUN
-from warrener.events.consumer_actions import ConsumerActions
-from warrener.events.consumer_actions import ParsedEntry
-from warrener.events.consumer_actions import RunFactoryState
-from warrener.events.consumer_actions import parse_entry
+from warrener.db.rows.events import ConsumerRow, DeliveryOutcome, DeliveryRow, JournalEntryRow, PendingBatchRow
+from warrener.events.consumer_actions import (
+    BLOCKED_BY_LAST_RUN,
+    ConsumerActions,
+    ParsedEntry,
+    RunFactoryState,
+    parse_entry,
+)
 from warrener.events.journal import EventJournal
 from warrener.events.topics import get_display_name
-from warrener.scheduling.alerts import Alert
-from warrener.scheduling.alerts import AlertKind
-from warrener.scheduling.alerts import to_single_line
+from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.scheduling.partitions import rank_version_state
 from warrener.workflow.spec.triggers import get_quorum
 

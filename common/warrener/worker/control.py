@@ -114,7 +114,7 @@ class ControlMessageHandler:
             response = SensorCheckResponse(
                 results=await asyncio.gather(*(run_sensor_check(executor, check) for check in request.checks))
             )
-            topic = f"look.{self._instance.identity.name}.{request.token}"
+            topic = f"sensor-results.{self._instance.identity.name}.{request.token}"
             await self._instance.publisher.send(
                 topology.CONTROL_EXCHANGE, topic, response, durable=False, mandatory=False
             )

@@ -281,7 +281,7 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
         origin = (
             "clock"
             if occurrence.origin == SCHEDULE_ORIGIN
-            else "hand"
+            else "manual"
             if occurrence.origin.startswith(MANUAL_ORIGIN_PREFIX)
             else None
         )

@@ -109,7 +109,8 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
     """Return forged messages about running tasks, in the names of both real and invented workers."""
     rng = campaign.rng
     running = await campaign.inspector.fetch_rows(
-        "SELECT run, n, attempt, shard, worker, instance_id FROM tasks WHERE state = 'running' AND worker IS NOT NULL LIMIT 8"
+        "SELECT run, n, attempt, shard, worker, "
+        "instance_id FROM tasks WHERE state = 'running' AND worker IS NOT NULL LIMIT 8"
     )
     messages: list[tuple[str, str, str, dict[str, object]]] = []
     for row in running or []:
@@ -132,9 +133,16 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
             ),
         ]
     ghost: dict[str, object] = {
-        "worker": f"ghost-{rng.randrange(10_000)}", "instance_id": _NOBODY, "seq": 1, "task_kind": "job", "site": "nowhere",
-        "host": "nowhere", "slots": 0, "free": 0, "lost_queues": [{"task_queue": "job", "ago_s": 1}],
-    }  # fmt: skip
+        "worker": f"ghost-{rng.randrange(10_000)}",
+        "instance_id": _NOBODY,
+        "seq": 1,
+        "task_kind": "job",
+        "site": "nowhere",
+        "host": "nowhere",
+        "slots": 0,
+        "free": 0,
+        "lost_queues": [{"task_queue": "job", "ago_s": 1}],
+    }
     alert: dict[str, object] = {
         "alert_kind": "member-failed",
         "subject": "x",

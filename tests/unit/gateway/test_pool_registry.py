@@ -12,8 +12,17 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 
 def make_status(**fields: Any) -> AutoscalerStatus:
-    whole = {"autoscaler_id": "a", "host": "h", "pool": "jobs", "leader_lock": "jobs.h", "is_leader": True, "minimum": 0, "maximum": 4,
-             "desired": 2, "running": 1}  # fmt: skip
+    whole = {
+        "autoscaler_id": "a",
+        "host": "h",
+        "pool": "jobs",
+        "leader_lock": "jobs.h",
+        "is_leader": True,
+        "minimum": 0,
+        "maximum": 4,
+        "desired": 2,
+        "running": 1,
+    }
     return AutoscalerStatus(**(whole | fields))
 
 

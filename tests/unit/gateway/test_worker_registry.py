@@ -16,9 +16,15 @@ NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
 def beat(**fields: Any) -> Heartbeat:
     whole = {
-        "worker": "job-a", "instance_id": "b1", "seq": 5, "task_kind": TaskKind.JOB, "site": "local", "host": "a", "slots": 4,
+        "worker": "job-a",
+        "instance_id": "b1",
+        "seq": 5,
+        "task_kind": TaskKind.JOB,
+        "site": "local",
+        "host": "a",
+        "slots": 4,
         "free": 3,
-    }  # fmt: skip
+    }
     return Heartbeat(**(whole | fields))
 
 

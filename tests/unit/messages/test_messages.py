@@ -76,11 +76,16 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     },
     "cancel/1": {"owner": NAMES, "runs": some(RUN_IDS)},
     "dispatches/1": {
-        "issued_at": MOMENTS, "dispatches": some(ORDERS), "claim": st.booleans(), "report_shard": st.none() | st.integers(0, 1023),
+        "issued_at": MOMENTS,
+        "dispatches": some(ORDERS),
+        "claim": st.booleans(),
+        "report_shard": st.none() | st.integers(0, 1023),
     },
     "scheduler-reply/1": {
-        "instance_id": SENDER["instance_id"], "grants": some(part(token=TOKENS, seq=NUMBERS), 0),
-        "rejections": some(part(reason=TEXTS, seq=NUMBERS), 0), "receipts": some(part(applied=st.booleans()), 0),
+        "instance_id": SENDER["instance_id"],
+        "grants": some(part(token=TOKENS, seq=NUMBERS), 0),
+        "rejections": some(part(reason=TEXTS, seq=NUMBERS), 0),
+        "receipts": some(part(applied=st.booleans()), 0),
         "stops": some(part(reason=st.sampled_from(["cancelled", "revoked"])), 0),
         "extensions": some(st.fixed_dictionaries({"seq": NUMBERS, "attempts": some(part(), 0)}), 0),
     },
@@ -91,38 +96,59 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         **SENDER,
         "chunks": some(
             part(
-                token=TOKENS, stream=st.sampled_from(["stdout", "stderr"]), offset=st.integers(0, 9), text=TEXTS,
+                token=TOKENS,
+                stream=st.sampled_from(["stdout", "stderr"]),
+                offset=st.integers(0, 9),
+                text=TEXTS,
                 at=st.none() | st.integers(0, 9),
             )
         ),
     },
     "full-log-request/1": {
-        "run": RUN_IDS, "n": st.integers(0, 9), "attempt": st.integers(1, 9), "worker": SENDER["worker"],
-        "start": COUNTS, "token": TOKENS,
+        "run": RUN_IDS,
+        "n": st.integers(0, 9),
+        "attempt": st.integers(1, 9),
+        "worker": SENDER["worker"],
+        "start": COUNTS,
+        "token": TOKENS,
     },
     "full-log/1": {
-        "available": st.booleans(), "next": st.none() | COUNTS,
+        "available": st.booleans(),
+        "next": st.none() | COUNTS,
         "chunks": some(st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0),
     },
     "duplicate-worker/1": {**SENDER, "host": TEXTS},
     "sensor-checks/1": {
-        "instance_id": TOKENS, "token": TOKENS,
+        "instance_id": TOKENS,
+        "token": TOKENS,
         "checks": some(st.fixed_dictionaries({"type": st.just("job"), "location": TEXTS, "job": JSON})),
     },
     "sensor-results/1": {"results": some(st.fixed_dictionaries({"state": st.just("present"), "output": JSON}))},
     "run-completion-request/1": {"runs": some(RUN_IDS, 0), "token": TOKENS},
     "run-completions/1": {
         "token": TOKENS,
-        "completions": some(st.fixed_dictionaries({"run": RUN_IDS, "finished_ago_s": st.none() | st.floats(0, 1e9)}), 0),
+        "completions": some(
+            st.fixed_dictionaries({"run": RUN_IDS, "finished_ago_s": st.none() | st.floats(0, 1e9)}), 0
+        ),
     },
     "heartbeat/1": {
-        **SENDER, "seq": NUMBERS, "task_kind": st.just("call"), "apps": some(NAMES, 0), "site": NAMES, "host": TEXTS,
-        "member": st.none() | TEXTS, "slots": st.integers(0, 99), "free": st.integers(0, 99),
-        "load": st.floats(0, 99), "state": st.sampled_from(["up", "draining"]), "attempts": some(part(token=TOKENS), 0),
+        **SENDER,
+        "seq": NUMBERS,
+        "task_kind": st.just("call"),
+        "apps": some(NAMES, 0),
+        "site": NAMES,
+        "host": TEXTS,
+        "member": st.none() | TEXTS,
+        "slots": st.integers(0, 99),
+        "free": st.integers(0, 99),
+        "load": st.floats(0, 99),
+        "state": st.sampled_from(["up", "draining"]),
+        "attempts": some(part(token=TOKENS), 0),
     },
     "wake/1": {"shards": some(st.integers(0, 1023), 0)},
     "demand/1": {
-        "scheduler": NAMES, "used": few(NAMES, COUNTS),
+        "scheduler": NAMES,
+        "used": few(NAMES, COUNTS),
         "task_queues": few(
             TEXTS,
             st.fixed_dictionaries(
@@ -132,8 +158,17 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "slots": few(TEXTS, COUNTS),
     },
     "autoscaler/1": {
-        "autoscaler_id": TEXTS, "host": TEXTS, "pool": NAMES, "leader_lock": TEXTS, "is_leader": st.booleans(), "task_queues": some(TEXTS, 0),
-        "minimum": COUNTS, "maximum": COUNTS, "desired": COUNTS, "running": COUNTS, "reason": TEXTS,
+        "autoscaler_id": TEXTS,
+        "host": TEXTS,
+        "pool": NAMES,
+        "leader_lock": TEXTS,
+        "is_leader": st.booleans(),
+        "task_queues": some(TEXTS, 0),
+        "minimum": COUNTS,
+        "maximum": COUNTS,
+        "desired": COUNTS,
+        "running": COUNTS,
+        "reason": TEXTS,
         "action_at": st.none() | MOMENTS,
     },
     "members/1": {
@@ -153,10 +188,16 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         )
     },
     "alert/1": {
-        "alert_kind": NAMES, "subject": TEXTS.filter(bool), "text": TEXTS, "site": TEXTS, "owner": TEXTS,
-        "severity": st.none() | st.sampled_from(["critical", "info"]), "resolved": st.booleans(), "at": MOMENTS,
+        "alert_kind": NAMES,
+        "subject": TEXTS.filter(bool),
+        "text": TEXTS,
+        "site": TEXTS,
+        "owner": TEXTS,
+        "severity": st.none() | st.sampled_from(["critical", "info"]),
+        "resolved": st.booleans(),
+        "at": MOMENTS,
     },
-}  # fmt: skip
+}
 
 
 def bodies(kind: str) -> st.SearchStrategy[MessageBody]:

@@ -91,7 +91,8 @@ def build_select_ready_queues(shards: tuple[int, ...]) -> TextualSelect:
         f"WITH RECURSIVE owned(shard) AS (VALUES {owned}), found(shard, task_queue) AS ("
         f"SELECT shard, ({next_queue.format('owned', '')}) FROM owned"
         f" UNION ALL "
-        f"SELECT shard, ({next_queue.format('found', ' AND task_queue > found.task_queue')}) FROM found WHERE task_queue IS NOT NULL"
+        f"SELECT shard, ({next_queue.format('found', ' AND task_queue > found.task_queue')}) FROM found WHERE "
+        "task_queue IS NOT NULL"
         f") SELECT DISTINCT task_queue FROM found WHERE task_queue IS NOT NULL"
     )
     return query.columns(task_queue=Text())

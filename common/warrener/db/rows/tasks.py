@@ -29,9 +29,8 @@ DependencyEdge = tuple[RunId, int, int, str | None]
 class TaskRow:
     """A stored task. `warrener.db.tables` explains the columns.
 
-    The constructor accepts the name of a ready queue as `task_queue`, and splits it into four fields. `task_queue` becomes the task
-    queue, `limits` the task's limits, `site` the task's own site, and `scheduling_key` the scheduling key that the task had
-    when it was last ready.
+    The constructor accepts the name of a ready queue as `task_queue`, and splits it into four fields: `task_queue`
+    itself, the task's `limits`, its own `site`, and the `scheduling_key` that it had when it was last ready.
     """
 
     run: RunId

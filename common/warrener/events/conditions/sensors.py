@@ -27,7 +27,7 @@ from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
 from warrener.scheduling.retries import format_duration
 
-SENSOR_TOPIC = "look"
+SENSOR_TOPIC = "sensor"
 """The topic through which waits are notified of sensor results."""
 _REQUEST_RETRY_INTERVAL = timedelta(seconds=10)
 _MIN_FAILURES_TO_BLOCK = 2

@@ -1,10 +1,12 @@
 """`warrener admin emails`: manage the addresses to which owners' notifications are sent."""
 
 from __future__ import annotations
+
 from typing import Annotated
+
 import typer
-from warrener_services.cli.groups import CommandGroups
-from warrener_services.cli.groups import create_group
+
+from warrener_services.cli.groups import CommandGroups, create_group
 from warrener_services.cli.options import JsonOption
 
 _EPILOG = r"""
@@ -40,7 +42,9 @@ def list_addresses(*, as_json: JsonOption = False) -> None:
     if as_json:
         print_json(found)
     elif found:
-        rows = [(mailbox.owner, mailbox.address or "", mailbox.pending_address or "", mailbox.outcome) for mailbox in found]
+        rows = [
+            (mailbox.owner, mailbox.address or "", mailbox.pending_address or "", mailbox.outcome) for mailbox in found
+        ]
         print_table(("OWNER", "ADDRESS", "PENDING ADDRESS", "CODE DELIVERY"), rows)
     else:
         print_line("No email addresses are registered. To add one: warrener admin emails set ADDRESS --owner NAME")

@@ -1,11 +1,13 @@
 """`warrener admin health`: report the health of this host's services, for users and process supervisors."""
 
 from __future__ import annotations
+
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
+
 import typer
+
 from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 

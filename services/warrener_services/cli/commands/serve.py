@@ -1,11 +1,13 @@
 """Commands that start services or prepare for them: `warrener up`, `warrener serve` and `warrener admin keys`."""
 
 from __future__ import annotations
+
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
+
 import typer
+
 from warrener_services.cli.groups import CommandGroups
 from warrener_services.cli.options import JsonOption
 

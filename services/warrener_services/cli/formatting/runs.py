@@ -68,7 +68,11 @@ _MAX_MESSAGE_CHARS = 100
 _MAX_MESSAGE_LINES = 20
 _MAX_AUDIT_ENTRIES = 5
 _MAX_CHANGE_CHARS = 200
-_OPTION_LABELS = {"succeeded": "as succeeded", "skip_downstream": "without downstream tasks", "fresh_items": "with fresh items"}
+_OPTION_LABELS = {
+    "succeeded": "as succeeded",
+    "skip_downstream": "without downstream tasks",
+    "fresh_items": "with fresh items",
+}
 _CONDITION_LABELS = {ON_EACH: "item by item", ON_FINISHED: "ended"}
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 

@@ -1,13 +1,14 @@
 """Routes for the circuit breakers of targets, external systems and hosts."""
 
 from __future__ import annotations
+
 import asyncio
 import re
+
 from fastapi import APIRouter
+
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.data import AffectedCountResponse
-from warrener.api.data import CircuitActionRequest
-from warrener.api.data import CircuitView
+from warrener.api.data import AffectedCountResponse, CircuitActionRequest, CircuitView
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation import format_name
 from warrener.events import circuits

@@ -45,7 +45,11 @@ async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gatew
             )
         await gateway.read(lambda tx: _check_task_names(tx, find_run(tx, run), request.tasks))
         return await rerun_with_definition(gateway, caller, run, request)
-    detail: dict[str, Json] = {"tasks": request.tasks, "skip_downstream": request.skip_downstream, "cancel": request.cancel}
+    detail: dict[str, Json] = {
+        "tasks": request.tasks,
+        "skip_downstream": request.skip_downstream,
+        "cancel": request.cancel,
+    }
     if request.fresh_items:
         detail["fresh_items"] = True
     return await _submit_command(gateway, run, "rerun", request, detail, request.tasks)

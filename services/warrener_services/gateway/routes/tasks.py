@@ -95,7 +95,9 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
         )
         if parent_map is not None:
             return TaskExplanationView(
-                task=name, state=TaskState.WAITING, explanation=f"{parent_map} has not created this item yet. {explanation}"
+                task=name,
+                state=TaskState.WAITING,
+                explanation=f"{parent_map} has not created this item yet. {explanation}",
             )
         return TaskExplanationView(task=task.name, state=task.state, explanation=explanation)
 

@@ -628,7 +628,18 @@ _END_TRANSITIONS = {
 }
 _INITIAL_FIELDS = dict.fromkeys(
     (
-        "cause", "message", "exit_code", "output", "worker", "instance_id", "dispatched_at", "started_at", "finished_at",
-        "ready_at", "due_at", "join_verdicts", "excused",
+        "cause",
+        "message",
+        "exit_code",
+        "output",
+        "worker",
+        "instance_id",
+        "dispatched_at",
+        "started_at",
+        "finished_at",
+        "ready_at",
+        "due_at",
+        "join_verdicts",
+        "excused",
     )
-) | {"tries": 0, "requeues": 0}  # fmt: skip
+) | {"tries": 0, "requeues": 0}

@@ -310,6 +310,14 @@ def repeat_attempt(
     """End an attempt without counting it as a try, and schedule another one."""
     tick.record_attempt(row, Transition.REPEAT, cause, message)
     tick.transition(
-        row, Transition.REPEAT, due_at=tick.now + delay, worker=None, instance_id=None, dispatched_at=None, started_at=None,
-        cause=get_approval_cause(row), message=None, exit_code=None,
-    )  # fmt: skip
+        row,
+        Transition.REPEAT,
+        due_at=tick.now + delay,
+        worker=None,
+        instance_id=None,
+        dispatched_at=None,
+        started_at=None,
+        cause=get_approval_cause(row),
+        message=None,
+        exit_code=None,
+    )

@@ -129,7 +129,7 @@ class EventProcessorLoop:
             response = await request_reply(
                 self._broker,
                 config.name,
-                f"look.{worker.name}",
+                f"sensor-results.{worker.name}",
                 request,
                 lambda entry: decode(entry.kind, entry.body, SensorCheckResponse),
                 timeout_s=SENSOR_CHECK_TIMEOUT_S + 5,

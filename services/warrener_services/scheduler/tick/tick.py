@@ -232,10 +232,18 @@ class Tick:
             ready_at, queued_at = self.now, self._assign_queue_time(row)
         level = get_aged_level(row.priority, self.now - ready_at)
         self.transition(
-            row, transition, ready_at=ready_at, queued_at=queued_at, level=level,
+            row,
+            transition,
+            ready_at=ready_at,
+            queued_at=queued_at,
+            level=level,
             due_at=self.runs.get_start_deadline(row, ready_at),
-            worker=None, instance_id=None, dispatched_at=None, started_at=None, scheduling_key=format_initial_key(self.state, row),
-        )  # fmt: skip
+            worker=None,
+            instance_id=None,
+            dispatched_at=None,
+            started_at=None,
+            scheduling_key=format_initial_key(self.state, row),
+        )
         if is_requeued and row.ref in self._changed:
             # After a state reload, the scheduling key may differ from the stored one.
             self._changed[row.ref].ready_queue_changed = True

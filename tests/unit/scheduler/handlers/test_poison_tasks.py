@@ -126,7 +126,7 @@ def dies_of(harness: SchedulerHarness, number: int, **more: Any) -> None:
 def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(once=True)})
     for number in range(1, 4):
-        dies_of(harness, number, isolates=True)
+        dies_of(harness, number, supports_isolation=True)
     dispatch = harness.last_dispatch("a")
     assert (dispatch.attempt, dispatch.isolated) == (4, True)
     worker = harness.workers["one"] = FakeWorker("one", instance_id="b4")
@@ -144,7 +144,7 @@ def test_call_is_retried_in_isolation_before_it_is_poison(harness: SchedulerHarn
 def test_worker_restarts_during_long_call_do_not_fail_it(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(once=True)})
     for number in range(1, 10):
-        dies_of(harness, number, isolates=True)
+        dies_of(harness, number, supports_isolation=True)
     worker = harness.workers["one"] = FakeWorker("one", instance_id="b10")
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("a"))))
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED}
@@ -229,7 +229,7 @@ def test_isolated_retry_is_skipped_after_ten_crashes_or_if_unsupported(harness: 
         run = harness.submit({"a": call(once=True)})
         for number in range(1, deaths + 1):
             assert harness.get_states(run) != {"a": TaskState.FAILED}
-            dies_of(harness, 100 * deaths + number, isolates=isolates)
+            dies_of(harness, 100 * deaths + number, supports_isolation=isolates)
         assert harness.get_task(run).cause == FailureCause.POISON
 
 

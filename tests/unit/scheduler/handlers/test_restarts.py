@@ -176,9 +176,18 @@ def test_dispatch_with_future_timestamp_counts_as_sent_before_queue_loss() -> No
 
 
 def lost_row(n: int) -> TaskRow:
-    return cast("TaskRow", SimpleNamespace(
-        ref=(f"r{n}", 0), attempt=1, state=TaskState.DISPATCHED, dispatched_at=NOW, task_queue="job", worker=None, shard=0
-    ))  # fmt: skip
+    return cast(
+        "TaskRow",
+        SimpleNamespace(
+            ref=(f"r{n}", 0),
+            attempt=1,
+            state=TaskState.DISPATCHED,
+            dispatched_at=NOW,
+            task_queue="job",
+            worker=None,
+            shard=0,
+        ),
+    )
 
 
 def test_repeated_state_reloads_do_not_postpone_dispatch_timeout_forever(harness: SchedulerHarness) -> None:

@@ -41,10 +41,10 @@ def get_task_view(harness: SchedulerHarness, run: str):
 def test_resource_usage_is_stored_with_each_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
     first = harness.grant(worker, harness.last_dispatch())
-    harness.deliver(worker.report(first, AttemptOutcome.FAILED, cause=FailureCause.EXIT, used=USED))
+    harness.deliver(worker.report(first, AttemptOutcome.FAILED, cause=FailureCause.EXIT, usage=USED))
     harness.advance(seconds=3)
     harness.deliver(
-        worker.report(harness.grant(worker, harness.last_dispatch()), used=USED.model_copy(update={"cpu_s": 9.0}))
+        worker.report(harness.grant(worker, harness.last_dispatch()), usage=USED.model_copy(update={"cpu_s": 9.0}))
     )
     task = get_task_view(harness, run)
     assert (task.state, task.attempts[0].used, task.used.cpu_s) == (TaskState.SUCCEEDED, USED, 9.0)

@@ -109,10 +109,16 @@ def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
 
 
 COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
-    ("retry", {}), ("rerun", {}), ("rerun", {"tasks": ["a"]}), ("rerun", {"tasks": ["each", "make"]}),
-    ("rerun", {"tasks": ["b"], "skip_downstream": True}), ("rerun", {"tasks": ["tell"]}), ("rerun", {"tasks": ["each[1]"]}),
-    ("skip", {"tasks": ["a"]}), ("skip", {"tasks": ["c"], "succeeded": True, "output": 1}),
-]  # fmt: skip
+    ("retry", {}),
+    ("rerun", {}),
+    ("rerun", {"tasks": ["a"]}),
+    ("rerun", {"tasks": ["each", "make"]}),
+    ("rerun", {"tasks": ["b"], "skip_downstream": True}),
+    ("rerun", {"tasks": ["tell"]}),
+    ("rerun", {"tasks": ["each[1]"]}),
+    ("skip", {"tasks": ["a"]}),
+    ("skip", {"tasks": ["c"], "succeeded": True, "output": 1}),
+]
 
 
 @pytest.mark.parametrize("seed", sample(range(400), case_count(40)))

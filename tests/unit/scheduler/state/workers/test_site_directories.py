@@ -30,7 +30,7 @@ def test_unusable_directory_has_empty_id(tmp_path: Path) -> None:
 def test_run_stays_on_hosts_that_share_its_files(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
-    harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("a"))))
     assert harness.get_run(run).site == "local~b2"
@@ -45,19 +45,19 @@ def test_run_stays_on_hosts_that_share_its_files(harness: SchedulerHarness) -> N
 def test_run_stays_in_its_directory_when_another_appears_later(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
-    harness.deliver(two.heartbeat(folder="b2"))
+    harness.deliver(two.heartbeat(site_dir_id="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     grant = harness.grant(two, harness.last_dispatch("a"))
     # An older directory with the same site name, which the scheduler has not seen before.
-    harness.deliver(one.heartbeat(folder="a1"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"))
     harness.deliver(two.report(grant))
     assert harness.routes[-1][:2] == ("worker.two", ["b"])
     harness.deliver(one.claim(harness.last_dispatch("b")))
     assert one.refusals
     harness.crash()
-    harness.deliver(one.heartbeat(folder="a1"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"))
     assert harness.get_task(run, 1).worker in (None, "two")
-    harness.deliver(two.heartbeat(folder="b2"))
+    harness.deliver(two.heartbeat(site_dir_id="b2"))
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("b"))))
     assert harness.get_run(run).state == "succeeded"
 
@@ -65,7 +65,7 @@ def test_run_stays_in_its_directory_when_another_appears_later(harness: Schedule
 def test_demand_uses_plain_site_name_when_site_has_several_directories(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=1) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
-    harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
     harness.submit({"a": job(), **{name: job(needs=["a"]) for name in ("b", "c", "d")}})
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("a"))))
     harness.advance(seconds=6)
@@ -77,12 +77,12 @@ def test_demand_uses_plain_site_name_when_site_has_several_directories(harness: 
 def test_run_continues_when_its_directory_is_only_one_left(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
-    harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     grant = harness.grant(two, harness.last_dispatch("a"))
     for _ in range(70):
         harness.now += timedelta(seconds=10)
-        harness.deliver(two.heartbeat(grant, folder="b2"))
+        harness.deliver(two.heartbeat(grant, site_dir_id="b2"))
     harness.deliver(two.report(grant))
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("b"))))
     assert harness.get_run(run).state == "succeeded"
@@ -91,7 +91,7 @@ def test_run_continues_when_its_directory_is_only_one_left(harness: SchedulerHar
 def test_hosts_that_share_directory_share_runs(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
-    harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="a1"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="a1"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     harness.deliver(two.report(harness.grant(two, harness.last_dispatch("a"))))
     harness.deliver(one.report(harness.grant(one, harness.last_dispatch("b"))))
@@ -107,12 +107,12 @@ def test_run_is_pinned_to_directory_of_just_restarted_worker(harness: SchedulerH
         FakeWorker("two", TaskKind.JOB, instance_id="b2"),
     )
     harness.add_workers(one, two)
-    harness.deliver(one.heartbeat(folder="a1"), two.heartbeat(folder="b2"))
+    harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     harness.workers["two"] = reborn
     harness.deliver(reborn.claim(dispatch := harness.last_dispatch("a")))
     assert reborn.grants == []
-    harness.deliver(reborn.heartbeat(folder="b2"))
+    harness.deliver(reborn.heartbeat(site_dir_id="b2"))
     assert harness.get_run(run).site == "local~b2"
     harness.deliver(reborn.report(reborn.grants[0]))
     harness.deliver(one.claim(harness.last_dispatch("b")))
