@@ -413,7 +413,7 @@ def _reject_local_environment(spec: JobSpec) -> None:
     """Reject a remote job that needs an environment, because environments exist only on this host."""
     if spec.environment is not None:
         message = (
-            "environments cannot be built on SSH targets; use a `program` that the target defines, "
+            "environments cannot be built on SSH targets; use an `application` that the target defines, "
             "or a command that is installed on it"
         )
         raise TaskFailedError(FailureCause.REFUSED, message)
