@@ -225,7 +225,7 @@ def test_job_application_built_in_python_matches_yaml() -> None:
 def test_every_yaml_field_is_available_in_python() -> None:
     text = {name: [name] for name in TaskFieldsSpec.model_fields}
     assert Workflow("w").task("a", **text).to_dict() == {name.removeprefix("task_"): one for name, one in text.items()}
-    by_methods = {"workflow", "tasks", "closing", "workflows"}
+    by_methods = {"workflow", "tasks", "finally_tasks", "workflows"}
     assert WorkflowFieldsSpec.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {
         "name"
     }

@@ -100,7 +100,7 @@ def test_plan_is_unchanged_without_targets_file():
         ),
         (
             {"argv": ["a"], "target": "hpc", "options": {"qos": "high"}},
-            "options.qos: jobs on hpcqos cannot set ; it offers partition",
+            "options.qos: jobs on hpc cannot set qos; it offers partition",
         ),
         (
             {"argv": ["a"], "target": "hpc", "resources": {"memory": "65GiB"}},
@@ -159,14 +159,14 @@ def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = refusals({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener admin targets apply`" in description
     (description,) = refusals({"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG)
-    assert description == "tasks.t.job.options.partition: jobs on hpcpartition cannot set ; it offers no options"
+    assert description == "tasks.t.job.options.partition: jobs on hpc cannot set partition; it offers no options"
 
 
 def test_resource_limit_applies_to_parameter_values():
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "{{ params.memory }}"}}
     assert planned(job, given={"memory": "4GiB"}).spec["resources"]["memory"] == 4 * GIB
     (description,) = refusals(job, given={"memory": "1TiB"})
-    assert description.startswith("tasks.t.job.resources.memory: 1 TiB is more")
+    assert description.startswith("tasks.t.job.resources.memory: 1 TiB exceeds the maximum")
 
 
 def test_resource_limit_applies_to_values_resolved_at_run_time():
@@ -227,7 +227,7 @@ def test_retry_growth_stops_at_maximum_of_target():
     ],
 )
 def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):
-    with pytest.raises(InvalidWorkflowError, match=description.replace("(", r"\(")):
+    with pytest.raises(InvalidWorkflowError, match=description.replace("(", r"\(").replace(")", r"\)")):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": job}}})
 
 
