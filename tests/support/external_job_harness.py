@@ -1,4 +1,4 @@
-"""An events harness with the real executor for one external system, and the examples of docs/frameworks.md."""
+"""An events harness with the real executor for one external system, and the examples of docs/external-jobs.md."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from warrener_services.external.executor import load_external_executors
 
 
 def read_doc_example(language: str, begins: str = "") -> str:
-    page = (Path(__file__).parents[2] / "docs/frameworks.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/external-jobs.md").read_text()
     return begins + page.partition(f"```{language}\n{begins}")[2].partition("```")[0]
 
 

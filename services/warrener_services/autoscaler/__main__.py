@@ -26,7 +26,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     """
     if settings.autoscaler is None:
         raise InvalidSettingsError(
-            "WARRENER_AUTOSCALER is not set; set it to the autoscaler's configuration file (see docs/elastic.md "
+            "WARRENER_AUTOSCALER is not set; set it to the autoscaler's configuration file (see docs/autoscaler.md "
             "for an example)"
         )
     config = read_autoscaler_config(settings.autoscaler)
