@@ -36,28 +36,28 @@ channels:
         x-max-length: 10000
         x-max-length-bytes: 67108864
         x-overflow: reject-publish
-  orders:
-    description: 'Work to do, signed with orders.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.'
-    address: '{lane}'
+  dispatches:
+    description: 'Work to do, signed with dispatch.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.'
+    address: '{task_queue}'
     messages:
-      orders:
-        $ref: '#/components/messages/orders'
+      dispatches:
+        $ref: '#/components/messages/dispatches'
     bindings:
       amqp:
         is: routingKey
         exchange:
-          name: warrener.orders
+          name: warrener.dispatches
           type: direct
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: orders.{lane}
+      name: dispatches.{task_queue}
       durable: true
       exclusive: false
       arguments:
         x-max-priority: 10
     parameters:
-      lane:
+      task_queue:
         description: '`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`'
   reports:
     description: What workers say to the owner of a shard.
@@ -86,12 +86,12 @@ channels:
     parameters:
       shard:
         description: 'a number from 0: the shard that the run''s id carries'
-  answers:
+  worker-replies:
     description: What owners tell one worker.
-    address: answers.{worker}
+    address: worker-replies.{worker}
     messages:
-      answers:
-        $ref: '#/components/messages/answers'
+      scheduler-reply:
+        $ref: '#/components/messages/scheduler-reply'
     bindings:
       amqp:
         is: routingKey
@@ -101,7 +101,7 @@ channels:
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: answers.{worker}
+      name: worker-replies.{worker}
       durable: true
       exclusive: false
       arguments:
@@ -153,14 +153,14 @@ channels:
       exclusive: true
       arguments:
         x-max-priority: 10
-  rollcalls:
+  heartbeat-requests:
     description: A scheduler asks workers for a heartbeat now, or ends one whose name is taken.
-    address: rollcall
+    address: heartbeat-request
     messages:
-      rollcall:
-        $ref: '#/components/messages/rollcall'
-      nametaken:
-        $ref: '#/components/messages/nametaken'
+      heartbeat-request:
+        $ref: '#/components/messages/heartbeat-request'
+      duplicate-worker:
+        $ref: '#/components/messages/duplicate-worker'
     bindings:
       amqp:
         is: routingKey
@@ -195,12 +195,12 @@ channels:
       exclusive: true
       arguments:
         x-max-priority: 10
-  whole logs:
+  full-log-requests:
     description: A gateway asks a worker for everything that a job printed.
-    address: whole
+    address: full-log
     messages:
-      ask-whole-log:
-        $ref: '#/components/messages/ask-whole-log'
+      full-log-request:
+        $ref: '#/components/messages/full-log-request'
     bindings:
       amqp:
         is: routingKey
@@ -215,12 +215,12 @@ channels:
       exclusive: true
       arguments:
         x-max-priority: 10
-  pages of whole logs:
+  full-log-pages:
     description: A page of it, for whoever asked.
-    address: whole.{token}
+    address: full-log.{token}
     messages:
-      whole-log:
-        $ref: '#/components/messages/whole-log'
+      full-log:
+        $ref: '#/components/messages/full-log'
     bindings:
       amqp:
         is: routingKey
@@ -238,12 +238,12 @@ channels:
     parameters:
       token:
         description: 1 to 32 of a-z and 0-9, new for each question
-  questions for ends:
+  run-completion-requests:
     description: A worker that cleans its site asks schedulers which runs are over.
-    address: ends
+    address: run-completions
     messages:
-      ask-ends:
-        $ref: '#/components/messages/ask-ends'
+      run-completion-request:
+        $ref: '#/components/messages/run-completion-request'
     bindings:
       amqp:
         is: routingKey
@@ -258,12 +258,12 @@ channels:
       exclusive: true
       arguments:
         x-max-priority: 10
-  ends:
-    description: Which of them are, for whoever asked; signed with orders.key.
-    address: ends.{token}
+  run-completions:
+    description: Which of them are, for whoever asked; signed with dispatch.key.
+    address: run-completions.{token}
     messages:
-      ends:
-        $ref: '#/components/messages/ends'
+      run-completions:
+        $ref: '#/components/messages/run-completions'
     bindings:
       amqp:
         is: routingKey
@@ -281,12 +281,12 @@ channels:
     parameters:
       token:
         description: 1 to 32 of a-z and 0-9, new for each question
-  looks:
-    description: The dispatcher asks one worker for files, URLs or jobs; signed with orders.key.
-    address: control.{worker}.{boot}
+  sensor-checks:
+    description: The dispatcher asks one worker for files, URLs or jobs; signed with dispatch.key.
+    address: control.{worker}.{instance_id}
     messages:
-      ask-looks:
-        $ref: '#/components/messages/ask-looks'
+      sensor-checks:
+        $ref: '#/components/messages/sensor-checks'
     bindings:
       amqp:
         is: routingKey
@@ -296,7 +296,7 @@ channels:
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: control.{worker}.{boot}
+      name: control.{worker}.{instance_id}
       durable: false
       exclusive: true
       arguments:
@@ -304,14 +304,14 @@ channels:
     parameters:
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9 and -
-      boot:
+      instance_id:
         description: the id of the worker's present life, as in its heartbeats
-  sightings:
+  sensor-results:
     description: The answer, for whoever asked.
-    address: look.{worker}.{token}
+    address: sensor-results.{worker}.{token}
     messages:
-      sightings:
-        $ref: '#/components/messages/sightings'
+      sensor-results:
+        $ref: '#/components/messages/sensor-results'
     bindings:
       amqp:
         is: routingKey
@@ -353,10 +353,10 @@ channels:
         x-max-priority: 10
   pools:
     description: What is done about one pool of workers, and why.
-    address: elastic
+    address: autoscaler
     messages:
-      elastic:
-        $ref: '#/components/messages/elastic'
+      autoscaler:
+        $ref: '#/components/messages/autoscaler'
     bindings:
       amqp:
         is: routingKey
@@ -458,13 +458,13 @@ operations:
         $ref: '#/channels/replies'
       messages:
       - $ref: '#/channels/replies/messages/accepted'
-  send-orders:
+  send-dispatches:
     action: send
     channel:
-      $ref: '#/channels/orders'
+      $ref: '#/channels/dispatches'
     summary: 'Sent by: scheduler'
     messages:
-    - $ref: '#/channels/orders/messages/orders'
+    - $ref: '#/channels/dispatches/messages/dispatches'
   send-reports:
     action: send
     channel:
@@ -474,13 +474,13 @@ operations:
     - $ref: '#/channels/reports/messages/claims'
     - $ref: '#/channels/reports/messages/reports'
     - $ref: '#/channels/reports/messages/logs'
-  send-answers:
+  send-worker-replies:
     action: send
     channel:
-      $ref: '#/channels/answers'
+      $ref: '#/channels/worker-replies'
     summary: 'Sent by: scheduler'
     messages:
-    - $ref: '#/channels/answers/messages/answers'
+    - $ref: '#/channels/worker-replies/messages/scheduler-reply'
   send-alerts:
     action: send
     channel:
@@ -495,14 +495,14 @@ operations:
     summary: 'Sent by: worker'
     messages:
     - $ref: '#/channels/heartbeats/messages/heartbeat'
-  send-rollcalls:
+  send-heartbeat-requests:
     action: send
     channel:
-      $ref: '#/channels/rollcalls'
+      $ref: '#/channels/heartbeat-requests'
     summary: 'Sent by: scheduler'
     messages:
-    - $ref: '#/channels/rollcalls/messages/rollcall'
-    - $ref: '#/channels/rollcalls/messages/nametaken'
+    - $ref: '#/channels/heartbeat-requests/messages/heartbeat-request'
+    - $ref: '#/channels/heartbeat-requests/messages/duplicate-worker'
   send-wakes:
     action: send
     channel:
@@ -510,48 +510,48 @@ operations:
     summary: 'Sent by: gateway'
     messages:
     - $ref: '#/channels/wakes/messages/wake'
-  send-whole logs:
+  send-full-log-requests:
     action: send
     channel:
-      $ref: '#/channels/whole logs'
+      $ref: '#/channels/full-log-requests'
     summary: 'Sent by: gateway'
     messages:
-    - $ref: '#/channels/whole logs/messages/ask-whole-log'
-  send-pages of whole logs:
+    - $ref: '#/channels/full-log-requests/messages/full-log-request'
+  send-full-log-pages:
     action: send
     channel:
-      $ref: '#/channels/pages of whole logs'
+      $ref: '#/channels/full-log-pages'
     summary: 'Sent by: worker'
     messages:
-    - $ref: '#/channels/pages of whole logs/messages/whole-log'
-  send-questions for ends:
+    - $ref: '#/channels/full-log-pages/messages/full-log'
+  send-run-completion-requests:
     action: send
     channel:
-      $ref: '#/channels/questions for ends'
+      $ref: '#/channels/run-completion-requests'
     summary: 'Sent by: worker'
     messages:
-    - $ref: '#/channels/questions for ends/messages/ask-ends'
-  send-ends:
+    - $ref: '#/channels/run-completion-requests/messages/run-completion-request'
+  send-run-completions:
     action: send
     channel:
-      $ref: '#/channels/ends'
+      $ref: '#/channels/run-completions'
     summary: 'Sent by: scheduler'
     messages:
-    - $ref: '#/channels/ends/messages/ends'
-  send-looks:
+    - $ref: '#/channels/run-completions/messages/run-completions'
+  send-sensor-checks:
     action: send
     channel:
-      $ref: '#/channels/looks'
+      $ref: '#/channels/sensor-checks'
     summary: 'Sent by: scheduler'
     messages:
-    - $ref: '#/channels/looks/messages/ask-looks'
-  send-sightings:
+    - $ref: '#/channels/sensor-checks/messages/sensor-checks'
+  send-sensor-results:
     action: send
     channel:
-      $ref: '#/channels/sightings'
+      $ref: '#/channels/sensor-results'
     summary: 'Sent by: worker'
     messages:
-    - $ref: '#/channels/sightings/messages/sightings'
+    - $ref: '#/channels/sensor-results/messages/sensor-results'
   send-demands:
     action: send
     channel:
@@ -563,9 +563,9 @@ operations:
     action: send
     channel:
       $ref: '#/channels/pools'
-    summary: 'Sent by: elastic'
+    summary: 'Sent by: autoscaler'
     messages:
-    - $ref: '#/channels/pools/messages/elastic'
+    - $ref: '#/channels/pools/messages/autoscaler'
   send-members:
     action: send
     channel:
@@ -609,15 +609,15 @@ components:
         amqp:
           messageType: alert/1
           bindingVersion: 0.3.0
-    orders:
-      name: orders/1
+    dispatches:
+      name: dispatches/1
       summary: A batch of dispatches, which either all require a claim or are all direct.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/DispatchBatch'
       bindings:
         amqp:
-          messageType: orders/1
+          messageType: dispatches/1
           bindingVersion: 0.3.0
       headers:
         type: object
@@ -626,36 +626,36 @@ components:
         properties:
           signature:
             type: string
-            description: hex of the Ed25519 signature of the body; check it with orders.pub
-    answers:
-      name: answers/1
+            description: hex of the Ed25519 signature of the body; check it with dispatch.pub
+    scheduler-reply:
+      name: scheduler-reply/1
       summary: A shard leader's replies to one worker.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/SchedulerReply'
       bindings:
         amqp:
-          messageType: answers/1
+          messageType: scheduler-reply/1
           bindingVersion: 0.3.0
-    nametaken:
-      name: nametaken/1
+    duplicate-worker:
+      name: duplicate-worker/1
       summary: An instruction to a worker instance to exit because another running worker has the same name.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/DuplicateWorkerNotice'
       bindings:
         amqp:
-          messageType: nametaken/1
+          messageType: duplicate-worker/1
           bindingVersion: 0.3.0
-    rollcall:
-      name: rollcall/1
+    heartbeat-request:
+      name: heartbeat-request/1
       summary: A scheduler's request that every worker send a heartbeat immediately.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/HeartbeatRequest'
       bindings:
         amqp:
-          messageType: rollcall/1
+          messageType: heartbeat-request/1
           bindingVersion: 0.3.0
     heartbeat:
       name: heartbeat/1
@@ -687,15 +687,15 @@ components:
         amqp:
           messageType: demand/1
           bindingVersion: 0.3.0
-    elastic:
-      name: elastic/1
+    autoscaler:
+      name: autoscaler/1
       summary: 'An autoscaler''s status for one worker pool: its decision, the reason, and its last action.'
       contentType: application/json
       payload:
         $ref: '#/components/schemas/AutoscalerStatus'
       bindings:
         amqp:
-          messageType: elastic/1
+          messageType: autoscaler/1
           bindingVersion: 0.3.0
     members:
       name: members/1
@@ -707,25 +707,25 @@ components:
         amqp:
           messageType: members/1
           bindingVersion: 0.3.0
-    ask-ends:
-      name: ask-ends/1
+    run-completion-request:
+      name: run-completion-request/1
       summary: A request for the completion status of runs, sent by a worker that is cleaning up its site.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/RunCompletionRequest'
       bindings:
         amqp:
-          messageType: ask-ends/1
+          messageType: run-completion-request/1
           bindingVersion: 0.3.0
-    ends:
-      name: ends/1
+    run-completions:
+      name: run-completions/1
       summary: The completion status of each requested run that is still in the database. It is signed like a dispatch.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/RunCompletionResponse'
       bindings:
         amqp:
-          messageType: ends/1
+          messageType: run-completions/1
           bindingVersion: 0.3.0
     claims:
       name: claims/1
@@ -757,45 +757,45 @@ components:
         amqp:
           messageType: logs/1
           bindingVersion: 0.3.0
-    ask-whole-log:
-      name: ask-whole-log/1
+    full-log-request:
+      name: full-log-request/1
       summary: A gateway's request to a worker for one page of an attempt's full log.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/FullLogRequest'
       bindings:
         amqp:
-          messageType: ask-whole-log/1
+          messageType: full-log-request/1
           bindingVersion: 0.3.0
-    whole-log:
-      name: whole-log/1
+    full-log:
+      name: full-log/1
       summary: One page of an attempt's full log.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/FullLogPage'
       bindings:
         amqp:
-          messageType: whole-log/1
+          messageType: full-log/1
           bindingVersion: 0.3.0
-    ask-looks:
-      name: ask-looks/1
+    sensor-checks:
+      name: sensor-checks/1
       summary: A batch of sensor checks, sent directly to the control queue of one worker instance.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/SensorCheckRequest'
       bindings:
         amqp:
-          messageType: ask-looks/1
+          messageType: sensor-checks/1
           bindingVersion: 0.3.0
-    sightings:
-      name: sightings/1
+    sensor-results:
+      name: sensor-results/1
       summary: The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/SensorCheckResponse'
       bindings:
         amqp:
-          messageType: sightings/1
+          messageType: sensor-results/1
           bindingVersion: 0.3.0
     submit:
       name: submit/1
@@ -910,19 +910,19 @@ components:
           maxLength: 4000
           title: Cause
           type: string
-        look:
+        suggested_command:
           default: ''
           maxLength: 4000
-          title: Look
+          title: Suggested Command
           type: string
         excerpt:
           default: ''
           maxLength: 16384
           title: Excerpt
           type: string
-        over:
+        resolved:
           default: false
-          title: Over
+          title: Resolved
           type: boolean
         at:
           format: date-time
@@ -1024,7 +1024,7 @@ components:
           default: false
           title: Blames Host
           type: boolean
-        used:
+        usage:
           anyOf:
           - $ref: '#/components/schemas/ResourceUsage'
           - type: 'null'
@@ -1034,9 +1034,9 @@ components:
           - $ref: '#/components/schemas/ProgressReport'
           - type: 'null'
           default: null
-        begun:
+        started:
           default: true
-          title: Begun
+          title: Started
           type: boolean
       required:
       - run
@@ -1052,7 +1052,8 @@ components:
 
         The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
 
-        the pool''s lock. Several autoscalers may have a rule for the same pool, and `acting` is true only for the one that
+        the pool''s lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one
+        that
 
         holds the lock.'
       properties:
@@ -1079,13 +1080,13 @@ components:
           title: Project
           type: string
         kind:
-          const: elastic/1
-          default: elastic/1
+          const: autoscaler/1
+          default: autoscaler/1
           title: Kind
           type: string
-        who:
+        autoscaler_id:
           maxLength: 255
-          title: Who
+          title: Autoscaler Id
           type: string
         host:
           maxLength: 255
@@ -1095,20 +1096,20 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Pool
           type: string
-        turn:
+        leader_lock:
           maxLength: 400
-          title: Turn
+          title: Leader Lock
           type: string
-        acting:
+        is_leader:
           default: false
-          title: Acting
+          title: Is Leader
           type: boolean
-        lanes:
+        task_queues:
           items:
             maxLength: 255
             type: string
           maxItems: 100
-          title: Lanes
+          title: Task Queues
           type: array
         site:
           default: ''
@@ -1125,26 +1126,26 @@ components:
           minimum: 0
           title: Maximum
           type: integer
-        wanted:
+        desired:
           maximum: 2147483647
           minimum: 0
-          title: Wanted
+          title: Desired
           type: integer
         running:
           maximum: 2147483647
           minimum: 0
           title: Running
           type: integer
-        leaving:
+        draining:
           default: 0
           maximum: 2147483647
           minimum: 0
-          title: Leaving
+          title: Draining
           type: integer
-        why:
+        reason:
           default: ''
           maxLength: 1000
-          title: Why
+          title: Reason
           type: string
         action:
           default: ''
@@ -1158,21 +1159,21 @@ components:
           - type: 'null'
           default: null
           title: Action At
-        trouble:
+        error:
           default: ''
           maxLength: 1000
-          title: Trouble
+          title: Error
           type: string
       required:
+      - autoscaler_id
+      - desired
       - host
       - kind
+      - leader_lock
       - maximum
       - minimum
       - pool
       - running
-      - turn
-      - wanted
-      - who
       title: AutoscalerStatus
       type: object
     CancelRunsMessage:
@@ -1300,9 +1301,9 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         site:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
@@ -1321,8 +1322,8 @@ components:
           title: Claims
           type: array
       required:
-      - boot
       - claims
+      - instance_id
       - kind
       - seq
       - site
@@ -1375,7 +1376,7 @@ components:
       description: 'A reply that rejects a claim.
 
 
-        The worker discards the dispatch or, if `back` is true, returns it to the queue for another worker.'
+        The worker discards the dispatch or, if `requeue` is true, returns it to the queue for another worker.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -1400,9 +1401,9 @@ components:
           minimum: 0
           title: Seq
           type: integer
-        back:
+        requeue:
           default: false
-          title: Back
+          title: Requeue
           type: boolean
       required:
       - run
@@ -1416,12 +1417,12 @@ components:
       description: 'The parameters of the signed URL from which a worker downloads a job''s code package.
 
 
-        Any gateway serves `GET /packs/DIGEST/pieces/N?until_s=…&signature=…`.'
+        Any gateway serves `GET /api/v1/code-packages/DIGEST/chunks/N?until_s=…&signature=…`.'
       properties:
-        pieces:
+        chunks:
           maximum: 1000
           minimum: 1
-          title: Pieces
+          title: Chunks
           type: integer
         until_s:
           maximum: 9007199254740992
@@ -1433,7 +1434,7 @@ components:
           title: Signature
           type: string
       required:
-      - pieces
+      - chunks
       - until_s
       - signature
       title: CodePackageAddress
@@ -1502,11 +1503,11 @@ components:
           minimum: 0
           title: Lease S
           type: number
-        weight:
+        slots:
           default: 1
           maximum: 2147483647
           minimum: 1
-          title: Weight
+          title: Slots
           type: integer
         on_lost:
           default: retry
@@ -1563,7 +1564,7 @@ components:
           maxItems: 1000
           title: Stale Outputs
           type: array
-        code_at:
+        code_address:
           anyOf:
           - $ref: '#/components/schemas/CodePackageAddress'
           - type: 'null'
@@ -1622,37 +1623,37 @@ components:
           title: Project
           type: string
         kind:
-          const: orders/1
-          default: orders/1
+          const: dispatches/1
+          default: dispatches/1
           title: Kind
           type: string
         issued_at:
           format: date-time
           title: Issued At
           type: string
-        orders:
+        dispatches:
           items:
             $ref: '#/components/schemas/Dispatch'
           maxItems: 1000
           minItems: 1
-          title: Orders
+          title: Dispatches
           type: array
         claim:
           default: true
           title: Claim
           type: boolean
-        home:
+        report_shard:
           anyOf:
           - maximum: 1023
             minimum: 0
             type: integer
           - type: 'null'
           default: null
-          title: Home
+          title: Report Shard
       required:
+      - dispatches
       - issued_at
       - kind
-      - orders
       title: DispatchBatch
       type: object
     DuplicateWorkerNotice:
@@ -1684,25 +1685,25 @@ components:
           title: Project
           type: string
         kind:
-          const: nametaken/1
-          default: nametaken/1
+          const: duplicate-worker/1
+          default: duplicate-worker/1
           title: Kind
           type: string
         worker:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         host:
           maxLength: 255
           title: Host
           type: string
       required:
-      - boot
       - host
+      - instance_id
       - kind
       - worker
       title: DuplicateWorkerNotice
@@ -1724,23 +1725,23 @@ components:
           minimum: 1
           title: Attempt
           type: integer
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         token:
           pattern: ^[0-9a-f]{32}$
           title: Token
           type: string
-        planned:
+        graceful:
           default: false
-          title: Planned
+          title: Graceful
           type: boolean
       required:
       - run
       - n
       - attempt
-      - boot
+      - instance_id
       - token
       title: EndedInstance
       type: object
@@ -1832,7 +1833,8 @@ components:
       description: 'One page of an attempt''s full log.
 
 
-        `next` is the start of the following page, or `None` on the last page. `kept` is false if the site has no more of
+        `next` is the start of the following page, or `None` on the last page. `available` is false if the site has no more
+        of
 
         this log than the database has.'
       properties:
@@ -1859,19 +1861,19 @@ components:
           title: Project
           type: string
         kind:
-          const: whole-log/1
-          default: whole-log/1
+          const: full-log/1
+          default: full-log/1
           title: Kind
           type: string
-        kept:
+        available:
           default: true
-          title: Kept
+          title: Available
           type: boolean
-        pieces:
+        chunks:
           items:
             $ref: '#/components/schemas/FullLogChunk'
           maxItems: 10000
-          title: Pieces
+          title: Chunks
           type: array
         next:
           anyOf:
@@ -1928,8 +1930,8 @@ components:
           title: Project
           type: string
         kind:
-          const: ask-whole-log/1
-          default: ask-whole-log/1
+          const: full-log-request/1
+          default: full-log-request/1
           title: Kind
           type: string
         worker:
@@ -1992,9 +1994,9 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         seq:
           maximum: 9223372036854775807
@@ -2075,11 +2077,11 @@ components:
           minimum: 0
           title: Unlisted
           type: integer
-        ended:
+        ended_instances:
           items:
             $ref: '#/components/schemas/EndedInstance'
           maxItems: 100
-          title: Ended
+          title: Ended Instances
           type: array
         digest:
           default: ''
@@ -2091,35 +2093,35 @@ components:
           - $ref: '#/components/schemas/HostAttributes'
           - type: 'null'
           default: null
-        folder:
+        site_dir_id:
           default: ''
           pattern: ^[0-9a-z]{0,32}$
-          title: Folder
+          title: Site Dir Id
           type: string
-        isolates:
+        supports_isolation:
           default: false
-          title: Isolates
+          title: Supports Isolation
           type: boolean
-        outlives:
+        detached_jobs:
           default: false
-          title: Outlives
+          title: Detached Jobs
           type: boolean
-        unproved:
+        needs_instance_token:
           default: false
-          title: Unproved
+          title: Needs Instance Token
           type: boolean
-        beside:
+        standby_hosts:
           items:
             maxLength: 255
             type: string
           maxItems: 100
-          title: Beside
+          title: Standby Hosts
           type: array
-        lost:
+        lost_queues:
           items:
             $ref: '#/components/schemas/LostQueue'
           maxItems: 100
-          title: Lost
+          title: Lost Queues
           type: array
         dedicated:
           items:
@@ -2147,9 +2149,9 @@ components:
           title: Cached
           type: object
       required:
-      - boot
       - free
       - host
+      - instance_id
       - kind
       - seq
       - site
@@ -2187,8 +2189,8 @@ components:
           title: Project
           type: string
         kind:
-          const: rollcall/1
-          default: rollcall/1
+          const: heartbeat-request/1
+          default: heartbeat-request/1
           title: Kind
           type: string
         describe:
@@ -2223,13 +2225,13 @@ components:
           pattern: ^[0-9a-f]{32}$
           title: Token
           type: string
-        boot:
+        instance_id:
           anyOf:
           - pattern: ^[0-9a-z]{1,32}$
             type: string
           - type: 'null'
           default: null
-          title: Boot
+          title: Instance Id
         progress:
           anyOf:
           - $ref: '#/components/schemas/ProgressReport'
@@ -2379,9 +2381,9 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         chunks:
           items:
@@ -2391,8 +2393,8 @@ components:
           title: Chunks
           type: array
       required:
-      - boot
       - chunks
+      - instance_id
       - kind
       - worker
       title: LogBatch
@@ -2460,9 +2462,9 @@ components:
     LostQueue:
       description: A task queue that was deleted from the broker. Earlier dispatches in it are lost unless they had started.
       properties:
-        lane:
+        task_queue:
           maxLength: 255
-          title: Lane
+          title: Task Queue
           type: string
         ago_s:
           maximum: 86400
@@ -2470,7 +2472,7 @@ components:
           title: Ago S
           type: number
       required:
-      - lane
+      - task_queue
       - ago_s
       title: LostQueue
       type: object
@@ -2545,9 +2547,9 @@ components:
           maxItems: 10000
           title: Members
           type: array
-        full:
+        is_snapshot:
           default: false
-          title: Full
+          title: Is Snapshot
           type: boolean
       required:
       - kind
@@ -2557,52 +2559,52 @@ components:
     ProgressReport:
       description: 'The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message.'
       properties:
-        share:
+        fraction:
           anyOf:
           - maximum: 1
             minimum: 0
             type: number
           - type: 'null'
           default: null
-          title: Share
-        words:
+          title: Fraction
+        message:
           default: ''
           maxLength: 100
-          title: Words
+          title: Message
           type: string
-        left_s:
+        remaining_s:
           anyOf:
           - maximum: 1000000000.0
             minimum: 0
             type: number
           - type: 'null'
           default: null
-          title: Left S
-        waits:
+          title: Remaining S
+        is_waiting:
           default: false
-          title: Waits
+          title: Is Waiting
           type: boolean
-        down:
+        is_target_down:
           default: false
-          title: Down
+          title: Is Target Down
           type: boolean
       title: ProgressReport
       type: object
     ProgressSnapshot:
       description: The progress of an attempt at one point in time, and its estimated end time.
       properties:
-        share:
+        fraction:
           anyOf:
           - maximum: 1
             minimum: 0
             type: number
           - type: 'null'
           default: null
-          title: Share
-        words:
+          title: Fraction
+        message:
           default: ''
           maxLength: 100
-          title: Words
+          title: Message
           type: string
         at:
           format: date-time
@@ -2615,9 +2617,9 @@ components:
           - type: 'null'
           default: null
           title: Ends At
-        waits:
+        is_waiting:
           default: false
-          title: Waits
+          title: Is Waiting
           type: boolean
       required:
       - at
@@ -2651,11 +2653,11 @@ components:
               type: integer
           title: Sites
           type: object
-        heaviest:
+        max_task_slots:
           default: 1
           maximum: 2147483647
           minimum: 1
-          title: Heaviest
+          title: Max Task Slots
           type: integer
         oldest_s:
           default: 0.0
@@ -2708,8 +2710,8 @@ components:
       description: 'A batch of reports from one worker.
 
 
-        It is sent to the `home` shard of the dispatches, or else to the shard of the first report. `boot` is the ID of
-        the
+        It is sent to the `report_shard` shard of the dispatches, or else to the shard of the first report. `instance_id`
+        is the ID of the
 
         worker instance that ran the attempts.'
       properties:
@@ -2744,9 +2746,9 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         reports:
           items:
@@ -2756,7 +2758,7 @@ components:
           title: Reports
           type: array
       required:
-      - boot
+      - instance_id
       - kind
       - reports
       - worker
@@ -2918,7 +2920,7 @@ components:
           - type: 'null'
           default: null
           title: Written Bytes
-        asked:
+        requested:
           $ref: '#/components/schemas/RequestedResources'
           default:
             cpus: null
@@ -2936,14 +2938,14 @@ components:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
           title: Run
           type: string
-        over_s:
+        finished_ago_s:
           anyOf:
           - maximum: 1000000000.0
             minimum: 0
             type: number
           - type: 'null'
           default: null
-          title: Over S
+          title: Finished Ago S
         retriable:
           default: false
           title: Retriable
@@ -2981,8 +2983,8 @@ components:
           title: Project
           type: string
         kind:
-          const: ask-ends/1
-          default: ask-ends/1
+          const: run-completion-request/1
+          default: run-completion-request/1
           title: Kind
           type: string
         runs:
@@ -3028,19 +3030,19 @@ components:
           title: Project
           type: string
         kind:
-          const: ends/1
-          default: ends/1
+          const: run-completions/1
+          default: run-completions/1
           title: Kind
           type: string
         token:
           pattern: ^[0-9a-z]{1,32}$
           title: Token
           type: string
-        ends:
+        completions:
           items:
             $ref: '#/components/schemas/RunCompletion'
           maxItems: 1000
-          title: Ends
+          title: Completions
           type: array
       required:
       - kind
@@ -3054,19 +3056,19 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Name
           type: string
-        folder:
+        site_dir_id:
           default: ''
           pattern: ^[0-9a-z]{0,32}$
-          title: Folder
+          title: Site Dir Id
           type: string
-        patience_s:
+        unreachable_timeout_s:
           anyOf:
           - maximum: 1000000000.0
             minimum: 0
             type: number
           - type: 'null'
           default: null
-          title: Patience S
+          title: Unreachable Timeout S
       required:
       - name
       title: RunSite
@@ -3182,13 +3184,13 @@ components:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Scheduler
           type: string
-        lanes:
+        task_queues:
           additionalProperties:
             $ref: '#/components/schemas/QueueDemand'
           maxProperties: 10000
           propertyNames:
             maxLength: 255
-          title: Lanes
+          title: Task Queues
           type: object
         used:
           maxProperties: 10000
@@ -3247,8 +3249,8 @@ components:
       description: 'A shard leader''s replies to one worker.
 
 
-        `boot` is the ID of the worker instance to which the message is addressed. Other instances of that worker ignore
-        the
+        `instance_id` is the ID of the worker instance to which the message is addressed. Other instances of that worker
+        ignore the
 
         grants, rejections and lease extensions. They still process stop commands, and also receipts, because the report
 
@@ -3277,13 +3279,13 @@ components:
           title: Project
           type: string
         kind:
-          const: answers/1
-          default: answers/1
+          const: scheduler-reply/1
+          default: scheduler-reply/1
           title: Kind
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         grants:
           items:
@@ -3291,11 +3293,11 @@ components:
           maxItems: 10000
           title: Grants
           type: array
-        refusals:
+        rejections:
           items:
             $ref: '#/components/schemas/ClaimRejection'
           maxItems: 10000
-          title: Refusals
+          title: Rejections
           type: array
         receipts:
           items:
@@ -3320,23 +3322,23 @@ components:
           - $ref: '#/components/schemas/SlotLimit'
           - type: 'null'
           default: null
-        heard:
+        last_heartbeat_seq:
           anyOf:
           - maximum: 9223372036854775807
             minimum: 0
             type: integer
           - type: 'null'
           default: null
-          title: Heard
-        proof:
+          title: Last Heartbeat Seq
+        instance_token:
           anyOf:
           - pattern: ^[0-9a-f]{32}$
             type: string
           - type: 'null'
           default: null
-          title: Proof
+          title: Instance Token
       required:
-      - boot
+      - instance_id
       - kind
       title: SchedulerReply
       type: object
@@ -3348,34 +3350,34 @@ components:
 
         `job` is the job as it was launched.'
       properties:
-        what:
+        type:
           enum:
           - file
           - http
           - job
           - end
-          title: What
+          title: Type
           type: string
-        at:
+        location:
           maxLength: 2000
-          title: At
+          title: Location
           type: string
-        done:
+        done_marker:
           default: ''
           maxLength: 2000
-          title: Done
+          title: Done Marker
           type: string
-        framework:
+        external_system:
           default: ''
           maxLength: 255
-          title: Framework
+          title: External System
           type: string
         job:
           default: null
           title: Job
       required:
-      - what
-      - at
+      - type
+      - location
       title: SensorCheck
       type: object
     SensorCheckRequest:
@@ -3407,29 +3409,29 @@ components:
           title: Project
           type: string
         kind:
-          const: ask-looks/1
-          default: ask-looks/1
+          const: sensor-checks/1
+          default: sensor-checks/1
           title: Kind
           type: string
-        boot:
+        instance_id:
           pattern: ^[0-9a-z]{1,32}$
-          title: Boot
+          title: Instance Id
           type: string
         token:
           pattern: ^[0-9a-z]{1,32}$
           title: Token
           type: string
-        looks:
+        checks:
           items:
             $ref: '#/components/schemas/SensorCheck'
           maxItems: 10
           minItems: 1
-          title: Looks
+          title: Checks
           type: array
       required:
-      - boot
+      - checks
+      - instance_id
       - kind
-      - looks
       - token
       title: SensorCheckRequest
       type: object
@@ -3459,26 +3461,27 @@ components:
           title: Project
           type: string
         kind:
-          const: sightings/1
-          default: sightings/1
+          const: sensor-results/1
+          default: sensor-results/1
           title: Kind
           type: string
-        sightings:
+        results:
           items:
             $ref: '#/components/schemas/SensorResult'
           maxItems: 10
-          title: Sightings
+          title: Results
           type: array
       required:
       - kind
-      - sightings
+      - results
       title: SensorCheckResponse
       type: object
     SensorResult:
       description: 'The result of a sensor check.
 
 
-        A file or URL is `there` or `absent`, and its `mark` changes whenever it is modified. An external job is `running`,
+        A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is
+        `running`,
 
         `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused` means that
 
@@ -3486,7 +3489,7 @@ components:
       properties:
         state:
           enum:
-          - there
+          - present
           - absent
           - running
           - succeeded
@@ -3495,15 +3498,15 @@ components:
           - refused
           title: State
           type: string
-        mark:
+        fingerprint:
           default: ''
           maxLength: 1000
-          title: Mark
+          title: Fingerprint
           type: string
-        says:
+        message:
           default: ''
           maxLength: 1000
-          title: Says
+          title: Message
           type: string
         output:
           default: null
@@ -3630,7 +3633,7 @@ components:
           default: false
           title: Paused
           type: boolean
-        used:
+        usage:
           anyOf:
           - $ref: '#/components/schemas/ResourceUsage'
           - type: 'null'
@@ -3667,7 +3670,7 @@ components:
         reason:
           enum:
           - cancelled
-          - not yours
+          - revoked
           title: Reason
           type: string
       required:
@@ -3866,9 +3869,9 @@ components:
           maxItems: 1024
           title: Shards
           type: array
-        dispatch:
+        event_processor:
           default: false
-          title: Dispatch
+          title: Event Processor
           type: boolean
       required:
       - kind
