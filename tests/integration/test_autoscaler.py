@@ -98,7 +98,7 @@ def test_pool_grows_under_burst_and_shrinks_when_idle(testbed: AutoscalerTestbed
     ended = testbed.client.get_run(run).wait(timeout=90)
     assert ended.state == "succeeded"
     assert {task.attempt for task in ended.tasks} == {1}
-    calm = testbed.pool(lambda pool: pool.running == pool.leaving == 0)
+    calm = testbed.pool(lambda pool: pool.running == pool.draining == 0)
     assert calm.action.startswith(("3 → ", "2 → ", "1 → "))
     assert testbed.pids() == {}
 
@@ -110,12 +110,12 @@ def test_scaling_down_does_not_interrupt_long_running_task(testbed: AutoscalerTe
     long = testbed.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
     testbed.pool(lambda pool: pool.running >= 2)
     # A stale heartbeat may have made the busy worker look idle, so it may be draining.
-    testbed.pool(lambda pool: pool.running + pool.leaving == 1)
+    testbed.pool(lambda pool: pool.running + pool.draining == 1)
     (tmp_path / "shrunk").touch()
     assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
     ended = testbed.client.get_run(long).wait(timeout=60)
     assert (ended.state, ended.tasks[0].attempt) == ("succeeded", 1)
-    testbed.pool(lambda pool: pool.running == pool.leaving == 0)
+    testbed.pool(lambda pool: pool.running == pool.draining == 0)
 
 
 def test_restarted_autoscaler_adopts_existing_workers(testbed: AutoscalerTestbed) -> None:
@@ -128,7 +128,7 @@ def test_restarted_autoscaler_adopts_existing_workers(testbed: AutoscalerTestbed
     testbed.pool(lambda pool: pool.running == 3 and not pool.action)
     assert testbed.pids() == before
     assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
-    testbed.pool(lambda pool: pool.running == pool.leaving == 0)
+    testbed.pool(lambda pool: pool.running == pool.draining == 0)
 
 
 def test_standby_autoscaler_takes_over_when_leader_dies(testbed: AutoscalerTestbed) -> None:

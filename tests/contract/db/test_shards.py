@@ -23,7 +23,7 @@ async def test_acquiring_shard_fences_previous_leader(store: Store) -> None:
     second = await store.transact(lambda tx: tx.shards.acquire(seen[:1], "two"))
     assert second == {0: 2}
     for refused in (lambda tx: tx.shards.fence(first), lambda tx: tx.shards.renew(first)):
-        with pytest.raises(FencedError, match="shards 0 belong"):
+        with pytest.raises(FencedError, match="has taken over shards 0"):
             await store.transact(refused)
     await store.transact(lambda tx: tx.shards.fence({1: 1, 2: 1}))
     await store.transact(lambda tx: tx.shards.release(first))

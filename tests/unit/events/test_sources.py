@@ -123,7 +123,7 @@ def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(event
     events_harness.finish_attempts()
     events = events_harness.client.poll_events("all").events
     reported = "runs running, tasks running, data announced, tasks succeeded, runs succeeded"
-    assert ", ".join("{about} {state}".format(**one) for one in events) == reported
+    assert ", ".join("{topic} {state}".format(**one) for one in events) == reported
     assert len(events_harness.client.poll_events("some").events) == 1
     events_harness.advance_and_settle(hours=24)
     for n, one in enumerate(events, 1):

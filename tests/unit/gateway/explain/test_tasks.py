@@ -154,8 +154,8 @@ def test_explanation_lists_criteria_that_order_queue(fields: Any, turn: str) -> 
         (1, 2, "other tasks for kind job go first"),
     ],
 )
-def test_explanation_compares_required_slots_with_largest_worker(weight: int, free: int, sentence: str) -> None:
-    assert sentence in get_explanation(task(state=TaskState.READY, slots=weight), workers=[worker(free=free)])
+def test_explanation_compares_required_slots_with_largest_worker(slots: int, free: int, sentence: str) -> None:
+    assert sentence in get_explanation(task(state=TaskState.READY, slots=slots), workers=[worker(free=free)])
 
 
 def test_task_that_crashed_workers_is_reported_as_isolated() -> None:

@@ -47,7 +47,7 @@ def test_resource_usage_is_stored_with_each_attempt(harness: SchedulerHarness, w
         worker.report(harness.grant(worker, harness.last_dispatch()), usage=USED.model_copy(update={"cpu_s": 9.0}))
     )
     task = get_task_view(harness, run)
-    assert (task.state, task.attempts[0].used, task.used.cpu_s) == (TaskState.SUCCEEDED, USED, 9.0)
+    assert (task.state, task.attempts[0].usage, task.usage.cpu_s) == (TaskState.SUCCEEDED, USED, 9.0)
     assert [event.usage.cpu_s for event in harness.events if event.usage] == [3.5, 9.0]
 
 
