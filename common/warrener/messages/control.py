@@ -124,8 +124,8 @@ class AutoscalerStatus(MessageBody):
     """An autoscaler's status for one worker pool: its decision, the reason, and its last action.
 
     The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
-    the pool's lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one that
-    holds the lock.
+    the pool's lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one
+    that holds the lock.
     """
 
     MAX_BYTES = 64 * 1024

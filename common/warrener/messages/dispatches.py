@@ -170,9 +170,9 @@ class SlotLimit(MessageModel):
 class SchedulerReply(MessageBody):
     """A shard leader's replies to one worker.
 
-    `instance_id` is the ID of the worker instance to which the message is addressed. Other instances of that worker ignore the
-    grants, rejections and lease extensions. They still process stop commands, and also receipts, because the report
-    spool survives a restart.
+    `instance_id` is the ID of the worker instance to which the message is addressed. Other instances of that worker
+    ignore the grants, rejections and lease extensions. They still process stop commands, and also receipts, because the
+    report spool survives a restart.
     """
 
     kind: Literal["scheduler-reply/1"] = "scheduler-reply/1"

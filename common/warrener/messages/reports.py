@@ -83,8 +83,8 @@ class AttemptReport(AttemptModel):
 class ReportBatch(MessageBody):
     """A batch of reports from one worker.
 
-    It is sent to the `report_shard` shard of the dispatches, or else to the shard of the first report. `instance_id` is the ID of the
-    worker instance that ran the attempts.
+    It is sent to the `report_shard` of the dispatches, or else to the shard of the first report. `instance_id` is
+    the ID of the worker instance that ran the attempts.
     """
 
     kind: Literal["reports/1"] = "reports/1"
@@ -142,8 +142,8 @@ class FullLogRequest(MessageBody, AttemptModel):
 class FullLogPage(MessageBody):
     """One page of an attempt's full log.
 
-    `next` is the start of the following page, or `None` on the last page. `available` is false if the site has no more of
-    this log than the database has.
+    `next` is the start of the following page, or `None` on the last page. `available` is false if the site has no more
+    of this log than the database has.
     """
 
     kind: Literal["full-log/1"] = "full-log/1"

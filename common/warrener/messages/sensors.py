@@ -36,9 +36,9 @@ class SensorCheck(MessageModel):
 class SensorResult(MessageModel):
     """The result of a sensor check.
 
-    A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is `running`,
-    `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused` means that
-    this worker is not allowed to access it.
+    A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is
+    `running`, `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused`
+    means that this worker is not allowed to access it.
     """
 
     state: Literal["present", "absent", "running", "succeeded", "failed", "down", "refused"]

@@ -10,8 +10,8 @@
   broadcast but only some are trusted.
 
 An installation's keys are files with mode 0600 in one directory: `submit.key`, `claims.key`, `dispatch.key`,
-`dispatch.pub`, and `gossip.key`, which encrypts the traffic between Serf agents. A worker host needs `dispatch.pub`, and
-also `gossip.key` if it runs an agent. A client that submits through the broker needs only `submit.key`.
+`dispatch.pub`, and `gossip.key`, which encrypts the traffic between Serf agents. A worker host needs `dispatch.pub`,
+and also `gossip.key` if it runs an agent. A client that submits through the broker needs only `submit.key`.
 """
 
 from __future__ import annotations

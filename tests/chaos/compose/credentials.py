@@ -34,8 +34,8 @@ default_policies.operator.dead_letters.max_length_bytes = 67108864
 """The RabbitMQ configuration.
 
 The memory watermark is below the container's limit, so that RabbitMQ blocks publishers before the kernel kills it. The
-policy is created with the virtual host at the first start. It bounds the dead-letter queue `dead-letters`, which workers
-write to and only schedulers consume.
+policy is created with the virtual host at the first start. It bounds the dead-letter queue `dead-letters`, which
+workers write to and only schedulers consume.
 """
 
 

@@ -25,7 +25,7 @@ class ShardRow:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerRow:
-    """A registered scheduler. `instance_id` is its instance ID, and `heartbeat` increases for as long as that instance runs."""
+    """A registered scheduler. Its `heartbeat` counter increases for as long as it is alive."""
 
     name: str
     instance_id: str

@@ -123,7 +123,8 @@ LARGE_COLUMNS = ("message", "output")
 class TaskChange:
     """An update of a task, which applies only if the stored row still has the state `old_state` and `old_attempt`.
 
-    `spec_changed` is true if the task spec has changed too, and `ready_queue_changed` is true if the scheduling key has.
+    `spec_changed` is true if the task spec has changed too, and `ready_queue_changed` is true if the scheduling key
+    has.
     """
 
     row: TaskRow

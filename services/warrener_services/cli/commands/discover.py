@@ -18,8 +18,8 @@ _EPILOG = """
   warrener admin discover node1:7946    # query any cluster member
   warrener admin discover               # query the agent in WARRENER_GOSSIP
 
-WARRENER_KEYS must contain dispatch.pub and gossip.key. The addresses never include credentials. A service started with \
-WARRENER_JOIN=node1:7946 does the same lookup.
+WARRENER_KEYS must contain dispatch.pub and gossip.key. The addresses never include credentials. A service started \
+with WARRENER_JOIN=node1:7946 does the same lookup.
 """
 _DISCOVERY_TIMEOUT_S = 20.0
 
