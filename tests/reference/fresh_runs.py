@@ -1,9 +1,9 @@
 """Compare a run that was disturbed by faults and commands with an undisturbed run of the same workflow.
 
-This covers the features that the reference interpreter lacks: `repeat`, `generates_tasks`, `awaits`, `approve` and `join: any`. A
-call's result, and whether it fails, depend only on its name, its arguments and the version of its task. The operator
-increments the version of a task and reruns from that task, as after repairing an input. The undisturbed run has the
-final versions from the start.
+This covers the features that the reference interpreter lacks: `repeat`, `generates_tasks`, `awaits`, `approve` and
+`join: any`. A call's result, and whether it fails, depend only on its name, its arguments and the version of its task.
+The operator increments the version of a task and reruns from that task, as after repairing an input. The undisturbed
+run has the final versions from the start.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ the file, and has no cache, checkpoints, retries or limits, because none of thes
 
 It supports the part of the language that `generator` uses: `call`, `job`, `workflow`, `switch`, `needs` (with `on`,
 `case` and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
-`allow_failure`, `handles_failure`, `cleanup` and `finally`. A task must come after its dependencies, and must name all of them
-in `needs`.
+`allow_failure`, `handles_failure`, `cleanup` and `finally`. A task must come after its dependencies, and must name all
+of them in `needs`.
 """
 
 from __future__ import annotations

@@ -159,8 +159,8 @@ class CallbackRequest(RequestModel):
 class CallbackResponse(ResponseModel):
     """The outcome of a callback.
 
-    `result` is `accepted` if the callback was accepted, `duplicate` if it was ignored as a duplicate, and `late` if it arrived
-    too late and was only recorded.
+    `result` is `accepted` if the callback was accepted, `duplicate` if it was ignored as a duplicate, and `late` if it
+    arrived too late and was only recorded.
     """
 
     result: Literal["accepted", "duplicate", "late"]

@@ -83,7 +83,7 @@ class QueueTimeAssigner:
         return self._queued_at
 
     def assign_lifo(self, now: datetime, starvation_timeout: timedelta) -> datetime:
-        """Return the queue time of a task whose class runs the newest run first. Such a group lasts `starvation_timeout`."""
+        """Return the queue time of a task that is ordered newest first within each `starvation_timeout`."""
         self._only_run = None
         if not timedelta() <= now - self._lifo_queued_at < starvation_timeout:
             self._lifo_queued_at = now

@@ -169,7 +169,7 @@ class QuotaSpec(SpecModel):
 
 
 def _parse_low_priority_share(value: Json) -> int:
-    """Convert the `low_priority_share` percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables it."""
+    """Convert a percentage to N, where every Nth dispatch goes to the lowest priority. 0 disables this."""
     found = re.fullmatch(r"([0-9]{1,2}(?:\.[0-9])?) ?%", value) if isinstance(value, str) else None
     if found is None or float(found[1]) > _MAX_LOW_PRIORITY_PERCENT:
         raise ValueError(f"expected a percentage from 0% to {_MAX_LOW_PRIORITY_PERCENT}%, got {describe_value(value)}")

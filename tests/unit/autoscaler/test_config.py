@@ -54,8 +54,8 @@ def test_example_config_is_valid() -> None:
     [
         ("maximum: 4", "maximun: 4", "autoscaler.yaml:3: pools.jobs: the field 'maximum' is missing"),
         ("maximum: 4", "maximun: 4", "unknown field 'maximun'; did you mean 'maximum'?"),
-        ("directory: /srv", "directry: /srv", "pools.images.compose.directry: unknown field 'directry'; "
-"did you mean 'directory'?"),
+        ("directory: /srv", "directry: /srv", ("pools.images.compose.directry: unknown field 'directry'; "
+"did you mean 'directory'?")),
         ("every: 500ms", "evry: 500ms", "unknown field 'evry'; did you mean 'every'?"),
         ("serves: job", "serves: jobs", "serves: there is no task queue 'jobs'; write env, stage, job, or call.APP"),
         ("serves: job", "serves: [job, job]", "serves: job is listed twice"),

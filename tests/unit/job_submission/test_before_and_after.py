@@ -33,20 +33,28 @@ def decided(*parts, always=False, sets_result=False):
         ([("main", 0), ("after", 4)], {}, (4, None, FailureCause.AFTER, "main exit 0, after exit 4")),
         ([("main", 3), ("after", 0)], {"sets_result": True}, (0, None, None, "main exit 3, masked by after")),
         ([("main", -9), ("after", 4)], {"sets_result": True}, (4, None, None, "main exit 137, after exit 4")),
-        ([("main", "timeout"), ("after", 0)], {"sets_result": True}, (0, None, None, "main timed out, masked by after")),
+        (
+            [("main", "timeout"), ("after", 0)],
+            {"sets_result": True},
+            (0, None, None, "main timed out, masked by after"),
+        ),
         ([("main", "timeout"), ("after", 0)], {}, (-15, "timeout", None, "main timed out, after exit 0")),
         ([("main", 0), ("after", "timeout")], {}, (-15, LATE, FailureCause.AFTER, "main exit 0, after timed out")),
         ([("before", 4)], {}, (4, None, FailureCause.BEFORE, "before exit 4")),
         ([("before", 5)], {}, (0, None, None, "before exit 5: skipped")),
         ([("before", "none")], {}, (-15, "none", FailureCause.BEFORE, "before could not be started")),
-        ([("before", 4), ("after", 0)], {"always": True},
-         (4, None, FailureCause.BEFORE, "before exit 4, after exit 0")),
         (
-            [("before", 4), ("after", 0)], {"always": True, "sets_result": True},
+            [("before", 4), ("after", 0)],
+            {"always": True},
+            (4, None, FailureCause.BEFORE, "before exit 4, after exit 0"),
+        ),
+        (
+            [("before", 4), ("after", 0)],
+            {"always": True, "sets_result": True},
             (0, None, None, "before exit 4, masked by after"),
         ),
     ],
-)  # fmt: skip
+)
 def test_one_step_determines_result_and_summary_lists_all_exits(parts, how, result):
     assert decided(*parts, **how) == result
 

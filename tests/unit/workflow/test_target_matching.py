@@ -91,8 +91,8 @@ def test_plan_is_unchanged_without_targets_file():
 "did you mean 'hpc'?")),
         ({"application": "gromax"}, ("application: there is no application 'gromax' in this installation; "
 "did you mean 'gromacs'?")),
-        ({"application": "gromacs", "target": "plain"}, "application: gromacs is available on here and hpc, "
-"not on plain"),
+        ({"application": "gromacs", "target": "plain"}, ("application: gromacs is available on here and hpc, "
+"not on plain")),
         (
             {"argv": ["a"], "target": "hpc", "options": {"partition": "gpuu"}},
             ("options.partition: jobs on hpc cannot use the partition 'gpuu'; allowed values: cpu, gpu; "

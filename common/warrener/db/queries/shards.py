@@ -98,7 +98,8 @@ class SqlShardQueries:
 class SqlSchedulerQueries:
     """The SQL implementation of `SchedulerQueries`.
 
-    As with shards, a `heartbeat` counter that stops increasing marks a dead scheduler, so host clocks are never compared.
+    As with shards, a `heartbeat` counter that stops increasing marks a dead scheduler, so host clocks are never
+    compared.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -106,8 +106,8 @@ def _validate_task_count(
 def get_extra_time_s(spec: Mapping[str, Json]) -> float:
     """Return the number of seconds beyond a job's timeout that count towards its target's time limit.
 
-    The default values of `after.timeout` and `checkpoint.stop_grace_period` are a fixed margin and do not count, so that a job can
-    request exactly the limit. Values that still contain templates do not count either.
+    The default values of `after.timeout` and `checkpoint.stop_grace_period` are a fixed margin and do not count, so
+    that a job can request exactly the limit. Values that still contain templates do not count either.
 
     Args:
         spec: The `job` section, either as written or rendered.

@@ -79,7 +79,7 @@ class DeadlinePredictor:
 
 
 def _estimate_remaining(task: UnfinishedTask, means_s: Mapping[str, float], now: datetime) -> RemainingTask:
-    """Estimate a task's remaining duration. Without `expected_duration` or any history, the task is assumed to take no time."""
+    """Estimate a task's remaining duration. It is zero without `expected_duration` or any history."""
     policy = parse_policy(task.policy)
     duration_s = means_s.get(task.name, 0) if policy.expected_duration_s is None else policy.expected_duration_s
     duration = timedelta(seconds=duration_s + (policy.delay_s or 0) * bool(task.needs)) - (

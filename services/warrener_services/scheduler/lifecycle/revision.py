@@ -2,8 +2,8 @@
 
 Tasks that have not started get their new spec. Tasks that have started keep their work, unless they are rerun.
 
-Generated tasks use the same mechanism. The output of a task with `generates_tasks` defines more tasks, which are added to the run
-as a revision.
+Generated tasks use the same mechanism. The output of a task with `generates_tasks` defines more tasks, which are added
+to the run as a revision.
 """
 
 from __future__ import annotations

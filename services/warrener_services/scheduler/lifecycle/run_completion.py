@@ -61,8 +61,8 @@ def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[T
 def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun: Collection[int]) -> None:
     """Clear the outcome that `abort_on` or `sets_result` set for a run, because these tasks are being rerun.
 
-    If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a `sets_result`
-    task is not rerun.
+    If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a
+    `sets_result` task is not rerun.
     """
     final_tasks = [row for row in rows if has_flag(row.policy, "is_finally")]
     is_only_final = {row.n for row in final_tasks}.issuperset(rerun)

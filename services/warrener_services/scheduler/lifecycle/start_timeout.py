@@ -1,4 +1,4 @@
-"""Enforces the start timeout (`start_timeout`): a task that has not started by its start deadline expires, in any state."""
+"""Enforces `start_timeout`: a task that has not started by its start deadline expires, in any state."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_PAUSED = timedelta(seconds=5)
 _TIME_TO_CLAIM = timedelta(seconds=1)
-"""The minimum time after becoming ready during which a task can be claimed. Without it, `start_timeout: 0` could never run."""
+"""The minimum time for which a ready task can be claimed. Without it, `start_timeout: 0` could never run."""
 
 
 def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:

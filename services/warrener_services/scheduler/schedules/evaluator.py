@@ -45,7 +45,7 @@ class ScheduleEvaluator:
         return min(filter(None, (due_at, recheck_at)), default=None)
 
     def _alert_if_held_too_long(self) -> datetime | None:
-        """Raise an alert if `max_waiting` has delayed the next occurrence beyond `misfire_after`, or return when it will."""
+        """Alert if `max_waiting` has delayed the next occurrence beyond `misfire_after`, or return when it will."""
         late_at = self._get_next_late_time()
         if late_at is not None and late_at <= self._now:
             self._alert_lagging(
@@ -55,7 +55,7 @@ class ScheduleEvaluator:
         return late_at
 
     def _get_next_late_time(self) -> datetime | None:
-        """Return the first time at which the next occurrence, which has no row yet, is more than `misfire_after` overdue."""
+        """Return the time at which the next occurrence, which has no row yet, becomes `misfire_after` overdue."""
         logical_time, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
         return (
             None

@@ -87,8 +87,10 @@ SECTIONS = {
         "{argv: [a, 1, true, '{{ params.p }}'], env: {A: 1}, files: {a: b}}",
         "{shell: echo}",
         "{argv: '{{ params.p }}'}",
-        "{argv: [a], before: {shell: b, skip_exit: 5}, after: {argv: [c], always: true, sets_result: true, "
-        "timeout: 1m}}",
+        (
+            "{argv: [a], before: {shell: b, skip_exit: 5}, after: {argv: [c], always: true, sets_result: true, "
+            "timeout: 1m}}"
+        ),
         "{application: gromacs, args: [a, 1], target: hpc, options: {partition: gpu, qos: a, account: b}}",
         "{argv: [a], resources: {cpus: 0.5, memory: 8 GiB, disk: '{{ params.p }}GB', gpus: 1, time: 2h}}",
     ],
