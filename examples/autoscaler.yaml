@@ -1,20 +1,22 @@
-# Rules for `warrener serve autoscaler`: WARRENER_AUTOSCALER=examples/autoscaler.yaml
-# Check them with `warrener workers autoscaler check examples/autoscaler.yaml`, look with `warrener workers autoscaler`.
+# Autoscaling rules. To use them, start `warrener serve autoscaler` with WARRENER_AUTOSCALER=examples/autoscaler.yaml.
+#
+#     warrener workers autoscaler check examples/autoscaler.yaml     # validates this file
+#     warrener workers autoscaler                                    # shows the current state of the pools
 
 pools:
-  # Processes of this host: none while there is nothing to do, four when there is much.
+  # Job workers that run as processes on this host. The pool scales from zero when idle to four under load.
   jobs:
     serves: job
     minimum: 0
     maximum: 4
-    slots: 2              # of each worker
-    clear_backlog_within: 30s     # the backlog should be gone by then
-    max_wait: 20s     # or there is one worker more, whatever the run times say
+    slots: 2                      # The number of slots per worker.
+    clear_backlog_within: 30s     # Start enough workers to finish the backlog in this time.
+    max_wait: 20s                 # Add a worker if a task waits longer than this, regardless of estimated run times.
     up_after: 2s
     down_after: 15s
     processes: {}
 
-  # Containers of a service of docker compose that builds environments and stages data; one is always there.
+  # Containers of a Docker Compose service that build environments and stage data. At least one is always running.
   data:
     serves: [env, stage]
     minimum: 1
@@ -22,7 +24,7 @@ pools:
     slots: 4
     compose: {service: data, directory: /srv/warrener}
 
-  # Functions of the user's own, wherever a command of the user's starts them; another one prints how many there are.
+  # Workers for your own Python functions. One custom command sets the number of workers, and another prints it.
   images:
     serves: call.images
     maximum: 20

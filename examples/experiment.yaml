@@ -1,16 +1,16 @@
-# An experiment of a science gateway, in the five steps of Apache Airavata: environment, stage in, submit, watch, and
-# stage out. It runs unchanged on this host, behind SSH and on Slurm; docs/laptop-to-cluster.md has the settings.
+# A science gateway experiment with the five steps of Apache Airavata: set up the environment, stage in, submit, monitor,
+# and stage out. It runs unchanged on this host, over SSH and on Slurm. See docs/laptop-to-cluster.md for the settings.
 #
 #     seq 1000 > samples.txt && warrener up
 #     warrener submit examples/experiment.yaml --watch
 #     cat results/*/summary.txt
 
 workflow: experiment
-description: The number and the mean of some samples.
+description: Count the samples in a file and compute their mean.
 
 params:
-  samples: {type: string, default: "file:samples.txt", description: "A number on each line; also https: or sftp:."}
-  results: {type: string, default: "file:results", description: "Each run gets a folder below this one."}
+  samples: {type: string, default: "file:samples.txt", description: "A file with one number per line. Can be a file:, https: or sftp: URL."}
+  results: {type: string, default: "file:results", description: "The directory in which each run creates a subdirectory."}
 
 defaults:
   retry: {count: 2, delay: 10s}
@@ -23,13 +23,14 @@ tasks:
   summarise:
     needs: [samples]
     job:
-      # Environment: each attempt gets a folder of its own at the target, with its inputs, and `before` prepares it.
-      # With `application:` in the place of `shell:`, the modules that admins have named are loaded, too.
+      # Environment: each attempt gets its own working directory on the target, which contains its inputs. `before`
+      # prepares that directory. With `application:` instead of `shell:`, the modules from the targets file are also loaded.
       inputs: [samples.txt]
       before: {argv: [mkdir, report]}
       # Submit: on a cluster, these become the options of the batch job.
       resources: {cpus: 1, memory: 200MiB, time: 10m}
-      # Watch: `warrener status` shows why it waits, and then these words; `warrener logs` has what it prints.
+      # Monitor: `warrener status` shows why the job is waiting, and later the text that it writes to $WARRENER_PROGRESS.
+      # `warrener logs` shows its output.
       shell: |
         echo "summing up" > "$WARRENER_PROGRESS"
         awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt

@@ -1,5 +1,5 @@
-# Four years of Seattle's weather, from a table to a picture: an environment is built, the table is staged in and its
-# checksum verified, a script draws the plot and writes a report, and both are staged out.
+# Plots four years of Seattle weather data. The workflow builds a Python environment, stages in a CSV file and verifies
+# its checksum, runs a script that draws the plot and writes a report, and stages out both files.
 #
 #     warrener submit examples/seattle-weather.yaml --watch
 #     warrener submit examples/seattle-weather.yaml --param first_year=2014 --watch
@@ -11,7 +11,7 @@ description: Monthly temperatures and rain in Seattle, 2012 to 2015, as a pictur
 params:
   first_year: 2012
   last_year: 2015
-  results: {type: string, default: results, description: "Where the picture and the report go, below the stage root."}
+  results: {type: string, default: results, description: "The output directory, relative to the staging root."}
 
 defaults:
   timeout: 5m
@@ -36,7 +36,7 @@ tasks:
       argv: [python, plot.py, "{{ params.first_year }}", "{{ params.last_year }}"]
       files:
         plot.py: |
-          """Draw the weather of some years, and write a report about it."""
+          """Plot the weather for a range of years, and write a short report."""
 
           import json
           import os
