@@ -21,7 +21,7 @@ from warrener.messages.heartbeats import Heartbeat, HostAttributes
 from warrener.messages.signing import ClaimKey, DispatchSigner, SchedulerKeys, SubmitKey
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.dispatch import batches, dispatcher
+from warrener_services.scheduler.dispatch import dispatcher
 from warrener_services.scheduler.handlers.submissions import handle_submit
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
@@ -59,7 +59,7 @@ def _time_dispatch_us(fields: Callable[[int], dict[str, Any]], tx: Transaction) 
             Heartbeat.model_validate({**beat, "host": f"h{n}", "slots": 16, "free": 16, "attributes": attributes}), now
         )
     gc.collect()
-    with patch.object(dispatcher if hasattr(dispatcher, "send") else batches, "send", lambda *_, **__: None):
+    with patch.object(dispatcher, "send_dispatches", lambda *_, **__: None):
         started_s = time.thread_time()
         dispatcher.dispatch_ready_tasks(Tick(state, config, tx, now))
         seconds = time.thread_time() - started_s

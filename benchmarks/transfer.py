@@ -53,7 +53,7 @@ async def _measure(directory: Path, server: SshServer, files: int) -> dict[str, 
         put = await _time(lambda: sftp.deliver(run / "large", f"{url}/back"))
         own_get = await _time(lambda: _run_openssh(server, f"get {remote_dir}/large {run}/own"))
         own_put = await _time(lambda: _run_openssh(server, f"put {run}/own {remote_dir}/own"))
-        options: dict[str, Any] = {"owner": "bench", "expect": lambda _: None, "along": pass_through}
+        options: dict[str, Any] = {"owner": "bench", "expect": lambda _: None, "observer": pass_through}
         small_in = await _time(lambda: transfer_directory(sftp, f"{url}/small/", ours, "small/", **options))
         small_out = await _time(lambda: transfer_directory(ours, "small/", sftp, f"{url}/new/", **options))
     mb = _LARGE_BYTES / 1e6

@@ -26,7 +26,7 @@ class FakeDockerCompose:
     def __init__(self, server: PostgreSQLServer, database: str) -> None:
         self._server, self._database = server, database
 
-    def containers(self) -> dict[str, Container]:
+    def list_containers(self) -> dict[str, Container]:
         return {name: Container(name, name, "running", "", {}) for name in ("job-submission-1", "database")}
 
     def docker(self, _exec: str, container: str, *command: str) -> str:

@@ -119,7 +119,7 @@ class SchedulerTestbed:
             KEYS, SHARDS, timedelta(seconds=30), timedelta(seconds=60), Random(name), name=name,
             shard_lease=timedelta(seconds=1),
         )  # fmt: skip
-        fields = {"store": self.open(), "broker": self.connect(), "terms": config, "clock": SystemClock(), **parts}
+        fields = {"store": self.open(), "broker": self.connect(), "config": config, "clock": SystemClock(), **parts}
         service = SchedulerService(**fields)
         task = asyncio.create_task(service.run())
         try:
@@ -257,7 +257,7 @@ async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_
 @pytest.mark.parametrize("world", ["light"], indirect=True)
 async def test_config_can_change_while_scheduler_runs(world: SchedulerTestbed) -> None:
     """With the initial dispatch timeout, the second dispatch would not arrive before the test times out."""
-    async with world.scheduler(as_now=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
+    async with world.scheduler(refresh_config=lambda config: replace(config, dispatch_timeout=timedelta(seconds=1))):
         await world.submit("k")
         run = (await world.accepted("k"))["k"]
         beating = asyncio.create_task(world.beats(FakeWorker("call-a")))
@@ -281,7 +281,7 @@ async def test_large_run_is_planned_outside_scheduler_loop(
         command = NewRunCommand(run, what, await world.store.now())
         await world.store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[command])))
 
-    async with world.scheduler(apart=world.planning_process):
+    async with world.scheduler(planning_runner=world.planning_process):
         await world.submit("large", names)
         run = RunId((await world.accepted("large"))["large"])
         await world.work("small")
@@ -404,7 +404,7 @@ async def test_finished_runs_are_deleted_by_retention_policy(
     keeping = RetentionPolicy(
         run_retention=timedelta(seconds=1), archive=ArchiveWriter(directory, "one") if archiving else None
     )
-    async with world.scheduler(keeping=lambda _: keeping):
+    async with world.scheduler(get_retention=lambda _: keeping):
         await world.work("a")
         await world.submit("open")
         open_run = (await world.accepted("open"))["open"]
@@ -426,7 +426,7 @@ async def test_runs_are_kept_if_archiving_fails(
         run_retention=timedelta(microseconds=1), archive=ArchiveWriter(tmp_path / "file" / "archive", "one")
     )
     with capture_logs() as text:
-        async with world.scheduler(keeping=lambda _: keeping):
+        async with world.scheduler(get_retention=lambda _: keeping):
             await world.work("a")
             await wait_until(
                 lambda: any(line["event"].startswith("cannot archive") for line in text), timeout_s=WITHIN_S

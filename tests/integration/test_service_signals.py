@@ -110,8 +110,8 @@ def test_service_exits_when_stop_timeout_expires() -> None:
 @pytest.mark.parametrize(
     ("body", "code"),
     [
-        ('raise InvalidSettings("WARRENER_KEYS: no such folder")', 2),
-        ('raise BrokerUnavailable("WARRENER_KEYS: no such folder")', 1),
+        ('raise InvalidSettingsError("WARRENER_KEYS: no such folder")', 2),
+        ('raise BrokerUnavailableError("WARRENER_KEYS: no such folder")', 1),
     ],
 )
 def test_expected_error_is_printed_as_one_line(body: str, code: int) -> None:

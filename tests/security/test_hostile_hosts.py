@@ -22,7 +22,7 @@ from warrener_services.job_submission.file_stager import JobFileStager
 class HostileChannel:
     """A fake RPC channel that answers each method with the given function's result."""
 
-    is_cut = False
+    is_closed = False
 
     def __init__(self, **answers: Callable[[], Any]) -> None:
         self._answers = answers
@@ -73,7 +73,7 @@ async def test_endless_job_listing_is_rejected() -> None:
         await found.list_jobs()
 
 
-@pytest.mark.parametrize("text", [None, 7, [], [["Ended"]], [["Ended", {"exit_code": "x"}]], [[[], {}]]])
+@pytest.mark.parametrize("text", [None, 7, [], [["JobFinished"]], [["JobFinished", {"exit_code": "x"}]], [[[], {}]]])
 async def test_malformed_poll_response_yields_status_unknown(tmp_path: Path, text: Any) -> None:
     job = JobHandle(JobExecutorHarness(tmp_path).make_assignment().ref, "")
     assert isinstance((await target(poll=lambda: text).poll([job], 0))[job.ref], JobStatusUnknown)

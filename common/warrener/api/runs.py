@@ -288,7 +288,7 @@ class RunCommandResponse(RunView):
 
 
 class RunDetailView(RunView):
-    """A run with its parameters and tasks. `seen` is a version tag that a client sends back to wait for a change."""
+    """A run with its parameters and tasks. `etag` is a version tag that a client sends back to wait for a change."""
 
     params: dict[LongString, Json] = Field(default={}, max_length=MAX_RESPONSE_ITEMS)
     tags: list[LongString] = Field(default=[], max_length=MAX_RESPONSE_ITEMS)

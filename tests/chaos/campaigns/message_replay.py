@@ -61,7 +61,7 @@ async def replay_messages(campaign: Campaign) -> None:
 async def _capture_messages(campaign: Campaign, channel: AbstractChannel, captured: list[_CapturedMessage]) -> None:
     workers = [name for name in campaign.installation.processes if name.partition("-")[0] in ("job", "call")]
     keys = {
-        DISPATCH_EXCHANGE: ["job", "call.chaos", *(f"worker.{name}" for name in workers)],
+        DISPATCH_EXCHANGE: ["job", "call.load", *(f"worker.{name}" for name in workers)],
         REPORTS_EXCHANGE: [*map(str, range(64)), "submissions", *(f"worker-replies.{name}" for name in workers)],
         CONTROL_EXCHANGE: ["#"],
     }

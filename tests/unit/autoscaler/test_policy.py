@@ -27,7 +27,7 @@ rules = st.builds(
     max_wait_s=st.none() | st.floats(1, 60), up_after_s=st.floats(0, 30), down_after_s=st.floats(1, 120),
 )  # fmt: skip
 pictures = st.builds(
-    PoolMetrics, queued=st.integers(0, 5_000), in_flight=st.integers(0, 100), others=st.integers(0, 50),
+    PoolMetrics, queued=st.integers(0, 5_000), in_flight=st.integers(0, 100), other_slots=st.integers(0, 50),
     busy=st.integers(0, 40), mean_s=st.floats(0, 500), oldest_s=st.floats(0, 500),
     silent_s=st.none() | st.none() | st.floats(1, 100),
 )  # fmt: skip
