@@ -141,8 +141,12 @@ def test_every_alert_kind_is_documented_with_its_severity() -> None:
 
 def _glossary() -> set[str]:
     args = re.findall(r"^\| \*\*(.+?)\*\* \|", (DOCS / "glossary.md").read_text(), re.MULTILINE)
-    assert len(args) == len(set(args)), "a word stands there once"
+    assert len(args) == len(set(args)), "a term is defined twice"
     return {token for row in args for token in row.split(", ")}
+
+
+def test_glossary_has_at_most_60_terms() -> None:
+    assert 0 < len(_glossary()) <= 60
 
 
 def test_every_glossary_term_is_used() -> None:
