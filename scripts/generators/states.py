@@ -40,14 +40,14 @@ def render_diagram(transitions: Mapping[tuple[S, M], S], first: S, final: Collec
 
 def render_table(transitions: Mapping[tuple[S, M], S]) -> str:
     """Return a transition table in Markdown."""
-    lines = ["| from | move | to |", "|---|---|---|"]
+    lines = ["| from | transition | to |", "|---|---|---|"]
     lines += [f"| `{before}` | `{transition}` | `{after}` |" for (before, transition), after in transitions.items()]
     return "\n".join(lines)
 
 
 def render_state_sets() -> str:
     """Return a list of the named groups of task states."""
-    named = {"Final": FINAL_TASK_STATES, "In flight": IN_FLIGHT_STATES, "Held": LEASED_STATES}
+    named = {"Final": FINAL_TASK_STATES, "In flight": IN_FLIGHT_STATES, "Leased to a worker": LEASED_STATES}
     return "\n".join(
         f"- **{name}**: {', '.join(f'`{state}`' for state in TaskState if state in states)}"
         for name, states in named.items()
@@ -60,31 +60,31 @@ def render_edges() -> str:
     for condition, ends in EDGE_VERDICTS.items():
         named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in EdgeVerdict]
         if condition == ON_CASE:
-            named[0], named[1] = ["the switch chose it"], ["it chose another", *named[1]]
+            named[0], named[1] = ["the switch chose this case"], ["it chose another case", *named[1]]
         lines.append(f"| `{condition}` | {' | '.join(', '.join(some) for some in named)} |")
     return "\n".join(lines)
 
 
 _DECISION_TEXTS = {
-    JoinDecision.RUN: "it runs",
-    JoinDecision.SKIP: "it is `skipped`",
-    JoinDecision.FAIL: "it is `upstream_failed`",
+    JoinDecision.RUN: "the task runs",
+    JoinDecision.SKIP: "the task is `skipped`",
+    JoinDecision.FAIL: "the task is `upstream_failed`",
 }
 
 
 def render_joins() -> str:
     """Return a table with a row for each join rule."""
-    lines = ["| join | at once | when all have ended |", "|---|---|---|"]
+    lines = ["| join | decided immediately | decided when all dependencies have finished |", "|---|---|---|"]
     for join, rule in JOIN_RULES.items():
         at_once, later = (
             [
-                f"an edge is {verdict.name.lower()}: {_DECISION_TEXTS[decision]}"
+                f"if an edge is {verdict.name.lower()}, {_DECISION_TEXTS[decision]}"
                 for verdict, decision in some.items()
                 if verdict.name
             ]
             for some in (rule.immediate, rule.final)
         )
-        last = f"{'else ' if later else ''}{_DECISION_TEXTS[rule.otherwise]}"
+        last = f"{'otherwise ' if later else ''}{_DECISION_TEXTS[rule.otherwise]}"
         lines.append(f"| `{join}` | {'; '.join(at_once)} | {'; '.join([*later, last])} |")
     return "\n".join(lines)
 
