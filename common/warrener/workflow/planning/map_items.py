@@ -211,7 +211,7 @@ class ItemPage(BaseModel):
 class ReadItemsSpec(KindSpec):
     """The spec of a dispatch that reads one page of an item file. Only the scheduler creates it.
 
-    `kept` and `item_bytes` are the number and the size of the items on the previous pages.
+    `item_count` and `item_bytes` are the number and the size of the items on the previous pages.
     """
 
     read: RelativePath

@@ -117,7 +117,7 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
 def _with_quiet_intents(tick: Tick, page: Sequence[RunCommand], limit: int) -> list[RunCommand]:
     """Return a page of commands, plus the later commands of workflows that use little CPU."""
     found = {entry.id: entry for entry in page}
-    for exclusion in tick.cpu.get_exclusions("intents") if len(page) == limit else ():
+    for exclusion in tick.cpu.get_exclusions("run_commands") if len(page) == limit else ():
         found |= {entry.id: entry for entry in tick.tx.commands.list_pending(tick.state.epochs, limit, exclusion)}
     return [found[key] for key in sorted(found)]
 

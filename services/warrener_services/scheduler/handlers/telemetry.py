@@ -69,7 +69,7 @@ def _to_known_progress(tick: Tick, reported: ProgressReport) -> ProgressSnapshot
 
 
 def _serialize_progress(progress: ProgressSnapshot) -> str:
-    return progress.model_dump_json(exclude_none=True, exclude=None if progress.is_waiting else {"waits"})
+    return progress.model_dump_json(exclude_none=True, exclude=None if progress.is_waiting else {"is_waiting"})
 
 
 def handle_logs(tick: Tick, message: LogBatch) -> None:

@@ -152,10 +152,10 @@ def _advance_request(request: ReadItemsSpec, output: str) -> tuple[ReadItemsSpec
     if stored_bytes > _MAX_STORED_BYTES:
         raise ValueError(f"the file's items exceed {_MAX_STORED_BYTES:,} bytes as JSON; split the file")
     new = {
-        "at": page.next or request.cursor,
-        "kept": line_count,
-        "kept_bytes": stored_bytes,
-        "is_whole": page.next is None,
+        "cursor": page.next or request.cursor,
+        "item_count": line_count,
+        "item_bytes": stored_bytes,
+        "is_complete": page.next is None,
     }
     return request.model_copy(update=new), items
 
