@@ -310,7 +310,7 @@ def test_purged_outcome_satisfies_no_window(events_harness: EventsHarness, monke
 
 
 @pytest.mark.parametrize("runs", ["TODAY-3..TODAY-1", "LAST_RUN-2..LAST_RUN"])
-@pytest.mark.parametrize("how", ["failed", "again"])
+@pytest.mark.parametrize("how", ["failed", "force"])
 def test_window_waits_for_backfill_that_repairs_it(events_harness: EventsHarness, how: str, runs: str) -> None:
     events_harness.deploy_workflow("up", {"a": call(retry=0)}, schedule="@daily")
     events_harness.client.create_backfill("up", "2026-02-26", "2026-02-28")

@@ -135,7 +135,7 @@ def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_pat
         ({"type": "warm"}, "filtered", ""),
         ({}, "dead", "the filter of spool-2: KeyError: 'type'"),
         ({**event, "sample": "a b"}, "dead", "the notifications of spool-2: dataset: "),
-        ({**event, "sample": 7}, "taken", ""),
+        ({**event, "sample": 7}, "accepted", ""),
     ]:
         assert events_harness.get_task(run).state == "deferred"
         events_harness.client.ingest("s", [json.dumps(body)])

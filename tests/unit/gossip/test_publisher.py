@@ -206,7 +206,7 @@ async def test_membership_outage_is_logged_once_and_retried():
             world.emit_change(A, full=True)
             assert names(await world.next_message()) == {"a": "alive"}
             assert world.gossip.begun == 5
-    about = [line for line in logs if line.get("part") == "gossip"]
+    about = [line for line in logs if line.get("component") == "gossip"]
     assert [line["log_level"] for line in about] == ["warning", "info"]
     assert about[0]["reason"] == "the agent cannot be reached"
 
@@ -245,7 +245,7 @@ async def test_broker_outage_is_logged_once_and_followed_by_snapshot():
             assert names(message) == {"a": "alive", "b": "failed"}
             world.emit_change(B)
             await world.next_message()  # By now, the broker's recovery has been logged.
-    about = [line for line in logs if line.get("part") == "broker"]
+    about = [line for line in logs if line.get("component") == "broker"]
     assert [line["log_level"] for line in about] == ["warning", "info"]
 
 
@@ -260,9 +260,9 @@ async def test_broker_outage_is_cleared_when_there_is_nothing_to_publish():
             world.gossip.script.put_nowait(
                 MembershipUnavailableError("gone")
             )  # From now on there is nothing to publish.
-            await wait_until(lambda: len([line for line in logs if line.get("part") == "broker"]) >= 2)
+            await wait_until(lambda: len([line for line in logs if line.get("component") == "broker"]) >= 2)
             await wait_until(lambda: world.gossip.begun >= 2)
-    assert [line["log_level"] for line in logs if line.get("part") == "broker"] == ["warning", "info"]
+    assert [line["log_level"] for line in logs if line.get("component") == "broker"] == ["warning", "info"]
 
 
 def test_component_is_available_once_no_active_caller_is_failing():

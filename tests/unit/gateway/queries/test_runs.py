@@ -40,4 +40,4 @@ def test_child_run_shows_its_parent_run(harness: SchedulerHarness, capsys: pytes
     (inner,) = harness.transact(lambda tx: tx.runs.list_active_children(outer))
     for run in (outer, inner):
         print_run(harness.transact(lambda tx, run=run: build_run_detail(tx, find_run(tx, run))))
-    assert [line.split()[1] for line in capsys.readouterr().out.splitlines() if "within" in line] == [f"{outer},"]
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("parent ")] == [outer]

@@ -27,5 +27,5 @@ def test_attempt_spec_matches_what_worker_received(harness: SchedulerHarness, wo
     assert [read_dispatched_spec(harness, run, dispatch.attempt) for dispatch in harness.dispatches] == [
         dispatch.body for dispatch in harness.dispatches
     ]
-    with pytest.raises(NotFoundError, match="has no attempt 3: it has had 2"):
+    with pytest.raises(NotFoundError, match="has no attempt 3: it has had only 2"):
         read_dispatched_spec(harness, run, 3)
