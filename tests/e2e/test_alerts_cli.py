@@ -103,7 +103,7 @@ async def test_failure_alert_is_emailed_listed_acknowledged_and_resolved_by_retr
             f"Alert {number} acknowledged by ada. A notification is still sent when it resolves.\n",
         )
         code, _, error = await testbed.types("admin", "alerts", "ack", number)
-        assert (code, "acknowledged by ada already: it is on purpose" in error) == (2, True)
+        assert (code, "already acknowledged by ada: it is on purpose" in error) == (2, True)
         _, listed, _ = await testbed.types("admin", "alerts", "list", "--open")
         assert listed == "No open alerts.\n"
 
@@ -160,7 +160,7 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
         for owner in ("bob", "eve"):
             await client.set_email_address(f"{owner}@example.org", owner=owner)
         await server.wait_for_mails(2)
-        code = reported("bob").partition("notify confirm ")[2].split()[0]
+        code = reported("bob").partition("admin emails confirm ")[2].split()[0]
         assert "sent to bob@example.org" in (await testbed.types("admin", "emails", "confirm", code))[1]
         assert "no confirmed email address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
         await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()

@@ -112,8 +112,8 @@ def terminal() -> Iterator[Terminal]:
     with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
         terminal = _terminal(Path(directory))
         with terminal.run_up("--app", "my_numbers", "--app", "warrener.replay", "--slots", "2") as screen:
-            assert "listens on" in screen
-            assert "serves      numbers: double" in screen
+            assert "gateway     unix:" in screen
+            assert "app         numbers: double" in screen
             yield terminal
 
 
@@ -395,7 +395,10 @@ def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tup
             "--time-scale 0: the factor must be above 0",
         ),
         (("workflows", "import", "executed.json", "--time-scale", "nan"), "--time-scale nan: "),
-        (("workflows", "import", "executed.json", "--name", "My Run"), "warrener: --name: 'My Run' is no name"),
+        (
+            ("workflows", "import", "executed.json", "--name", "My Run"),
+            "warrener: --name: 'My Run' is not a valid name",
+        ),
         (
             ("workflows", "import", "executed.json", "-o", "/dev/null/x"),
             "--output /dev/null/x: cannot be written: Not a directory",

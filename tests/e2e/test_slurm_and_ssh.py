@@ -214,7 +214,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
         for description in (
             "Slurm accepts the partition large",
             "each line succeeds",
-            "sim is there",
+            "sim is installed",
             "sim/2 cannot be loaded",
         ):
             assert description in checked.stdout

@@ -41,7 +41,7 @@ def doctor(tmp_path: Path) -> Doctor:
         env |= {f"WARRENER_{name.upper()}": value for name, value in settings.items()}
         program = str(Path(sys.executable).with_name("warrener"))
         done = subprocess.run(
-            [program, "doctor", "--json"], env=env, capture_output=True, text=True, timeout=60, check=False
+            [program, "admin", "doctor", "--json"], env=env, capture_output=True, text=True, timeout=60, check=False
         )
         assert not done.stderr
         found: dict[str, list[dict[str, str]]] = {}
