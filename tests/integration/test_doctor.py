@@ -76,7 +76,7 @@ def test_empty_servers_are_healthy_and_are_not_modified(doctor: Doctor, amqp_url
     for _ in range(2):
         code, found = doctor(broker=amqp_url, store=postgresql_url)
         assert code == 0
-        assert "empty" in get_messages(found, "broker", "well")
+        assert "no exchanges yet" in get_messages(found, "broker", "well")
         assert "empty" in get_messages(found, "store", "well")
 
 
