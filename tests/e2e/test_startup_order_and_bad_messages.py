@@ -81,7 +81,7 @@ async def test_malformed_messages_are_dead_lettered_without_side_effects(
         await dispatches.publish(aio_pika.Message(b"{}", type="dispatches/1", headers={"signature": "00"}), "job")
     fleet.wait_until("scheduler", lambda: len(json.loads(types(fleet, "admin", "dead-letters", "list", "--json"))) >= 7)
     listed = types(fleet, "admin", "dead-letters", "list")
-    for reason in ("malformed", "this service supports submit/1", "n�ul/1", "???", "(none)", "too large", "signed"):
+    for reason in ("malformed", "this service supports submit/1", "n�ul/1", "???", "(none)", "(limit: ", "signed"):
         assert reason in listed
     assert "succeeded" in types(fleet, "submit", "-", "--watch", stdin=WORKFLOW)
     assert fleet.is_running("scheduler")
