@@ -84,7 +84,7 @@ async def test_client_reconnects_after_broker_is_killed(node, amqp_url, connect)
         await broker.publish(order(text))
     held = list((await take_until(jobs, "a", "b")).values())
 
-    waiting = asyncio.create_task(take_until(wakes, "w", within_s=60))
+    waiting = asyncio.create_task(take_until(wakes, "w", within_s=240))  # This includes the broker's restart.
     await asyncio.to_thread(node.kill)
     with pytest.raises(BrokerUnavailableError, match=rf"127\.0\.0\.1:{node.port}") as caught:
         await broker.publish(order("lost"))
@@ -98,9 +98,10 @@ async def test_client_reconnects_after_broker_is_killed(node, amqp_url, connect)
     await jobs.ack(seen.values())
     # Also marked as redelivered, because after a crash the broker cannot know that it was not.
     await take_until(jobs, "c")
-    await publish_until_taken(
-        broker, order("w", key="wake", exchange=CONTROL_EXCHANGE)
-    )  # The exclusive queue has been declared again.
+    # Each subscription recovers on its own. A message that is sent before its exclusive queue exists again is lost.
+    while not waiting.done():
+        await broker.publish_best_effort([order("w", key="wake", exchange=CONTROL_EXCHANGE)])
+        await asyncio.wait([waiting], timeout=0.5)
     await waiting
     await wait_until(broker.is_ready)
 
