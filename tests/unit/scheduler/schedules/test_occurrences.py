@@ -278,7 +278,9 @@ def test_corrupt_schedule_does_not_block_others_and_redeploy_repairs_it(schedule
 
 def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[SchedulerEngine]) -> None:
     """Apply one random event to the clock, a scheduler or the schedule."""
-    match rng.choice(("time", "time", "time", "back", "crash", "move", "frozen", "finish", "pause", "resume", "fill")):
+    match rng.choice(
+        ("time", "time", "time", "back", "crash", "move", "frozen", "finish_calls", "pause", "resume", "fill")
+    ):
         case "time":
             schedules_harness.now += timedelta(seconds=rng.choice((1, 20, 60, 400)))
         case "back":
@@ -292,7 +294,7 @@ def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[Sche
             with suppress(FencedError):
                 schedules_harness.deliver()
             schedules_harness.engine = own
-        case "finish" | "pause" | "resume" as what:
+        case "finish_calls" | "pause" | "resume" as what:
             getattr(schedules_harness, what)()
         case "fill":
             with suppress(ConflictError):
