@@ -271,7 +271,7 @@ async def test_rejecting_queue_enforces_byte_limit(broker):
     )
     await broker.declare([inbox])
     await publish(broker, "x" * 600, "y" * 400, key="inbox", exchange=REPORTS_EXCHANGE)
-    with pytest.raises(QueueFullError, match=r"at most 100 messages or 1,000 bytes"):
+    with pytest.raises(QueueFullError, match=r"limit: 100 messages or 1,000 bytes"):
         await publish(broker, "z", key="inbox", exchange=REPORTS_EXCHANGE)
 
 

@@ -53,7 +53,7 @@ async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings
         ("http://127.0.0.1", TOKEN, "not a valid listen address"),
         ("tcp:80", TOKEN, "not a valid listen address"),
         ("unix:relative.sock", "", "not an absolute path"),
-        (f"unix:/tmp/{'x' * 120}", "", "longer than 107 bytes"),
+        (f"unix:/tmp/{'x' * 120}", "", "limit of 107 bytes"),
     ],
 )
 async def test_unsafe_listen_address_is_rejected(tmp_path: Path, listen: str, token: str, sentence: str) -> None:
@@ -117,7 +117,7 @@ async def test_oversized_body_is_rejected_with_or_without_chunking(raw: httpx.As
 
 async def test_oversized_rerun_definition_has_specific_error(client: AsyncClient) -> None:
     tasks = {"a": {"job": {"argv": ["echo", "x" * 1024 * 1024]}}}
-    with pytest.raises(InvalidRequestError, match=r"the definition .* is larger than 1024 KiB; .* --rescue"):
+    with pytest.raises(InvalidRequestError, match=r"the new definition .* is larger than 1024 KiB; .* --rescue"):
         await client.rerun("d1zpmjh0g7qbnmez", workflow={"workflow": "w", "tasks": tasks})
 
 

@@ -223,7 +223,7 @@ async def test_run_with_oversized_definition_cannot_be_changed(client: AsyncClie
 async def test_skip_output_has_same_size_limit_as_worker_output(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
     await set_run_state(store, run, "running")
-    with pytest.raises(InvalidWorkflowError, match="output: it has 70,002 bytes"):
+    with pytest.raises(InvalidWorkflowError, match="output: the value has 70,002 bytes"):
         await client.skip(run, "plot", succeeded=True, output="x" * 70_000)
 
 

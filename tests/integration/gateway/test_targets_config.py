@@ -60,7 +60,7 @@ async def test_repeated_submission_returns_its_run_after_target_is_removed(clien
 
 
 async def test_target_can_be_paused_and_resumed(client: AsyncClient) -> None:
-    with pytest.raises(NotFoundError, match="no target 'hpc'"):
+    with pytest.raises(NotFoundError, match="unknown target 'hpc'"):
         await client.pause_target("hpc")
     await client.apply_targets(FILE, after=0)
     assert (await client.pause_target("hpc", reason="new disks", by="ada")).scope == "target"
