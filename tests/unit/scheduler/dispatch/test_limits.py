@@ -167,7 +167,7 @@ def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
 
 def test_workflow_with_too_many_ready_queues_is_rejected() -> None:
     tasks = {f"a{n}": job(limits=[{"name": "licence", "weight": n + 1}]) for n in range(1_001)}
-    with pytest.raises(InvalidWorkflowError, match="more than 1,000 lines"):
+    with pytest.raises(InvalidWorkflowError, match="more than 1,000 different combinations"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
 
 

@@ -26,7 +26,7 @@ def hired(
     worker = FakeWorker(f"{kind}{target}-{site}", kind, site=site)
     worker.apps = [target] if target else []
     harness.add_workers(worker)
-    harness.deliver(worker.heartbeat(folder=directory or site))
+    harness.deliver(worker.heartbeat(site_dir_id=directory or site))
     return worker
 
 

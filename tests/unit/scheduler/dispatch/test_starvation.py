@@ -166,4 +166,4 @@ def test_why_names_task_that_holds_reservation(harness: SchedulerHarness) -> Non
             task, run
         )
     )
-    assert f"room on a is reserved for heavy of run {heavy}" in description
+    assert f"capacity on a is reserved for heavy of run {heavy}" in description

@@ -586,6 +586,6 @@ def test_single_task_rerun_is_refused_while_downstream_task_is_active(
     run = harness.submit(CHAIN)
     end(harness, call_worker, "a")
     assert (send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True, cancel=cancel) or "").startswith(
-        "b is dispatched, and comes"
+        "b is dispatched, and is downstream"
     )
     assert harness.get_states(run)["a"] is TaskState.SUCCEEDED

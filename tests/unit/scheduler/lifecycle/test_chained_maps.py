@@ -248,7 +248,7 @@ def test_long_chained_map_completes_over_many_ticks(harness: SchedulerHarness) -
     ("tasks", "description"),
     [
         ({"a": call(), "b": call(needs=[{"task": "a", "each": True}])}, "'a' has no for_each"),
-        ({"b": call(needs=[{"task": "b", "each": True}])}, "'b' runs once"),
+        ({"b": call(needs=[{"task": "b", "each": True}])}, "'b' has no for_each"),
         (
             {"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True, "on": "failed"}])},
             "each cannot be combined with on",

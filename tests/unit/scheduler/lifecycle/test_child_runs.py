@@ -95,7 +95,7 @@ def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call
         {"one": TaskState.SUCCEEDED, "two": TaskState.DISPATCHED},
     )
     end(harness, call_worker, "two", well=False)
-    assert harness.get_task(run).message == f"its run {inner} has failed"
+    assert harness.get_task(run).message == f"its child run {inner} has failed"
     assert harness.get_run(run).state == RunState.FAILED
     harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
     for _ in range(3):

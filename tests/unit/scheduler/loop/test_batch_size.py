@@ -70,12 +70,12 @@ class PreloadedSubscription:
         self._left = [deliveries]
         self.settled: list[Delivery] = []
 
-    async def take(self, limit: int) -> Sequence[Delivery]:
+    async def receive(self, limit: int) -> Sequence[Delivery]:
         if self._left:
             return self._left.pop()
         return await asyncio.get_running_loop().create_future()
 
-    async def settle(self, deliveries: Iterable[Delivery]) -> None:
+    async def ack(self, deliveries: Iterable[Delivery]) -> None:
         self.settled.extend(deliveries)
 
 

@@ -310,7 +310,11 @@ def disturb(schedules_harness: SchedulesHarness, rng: Random, engines: list[Sche
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(40)))
 def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, schedules_harness, engines = Random(seed), SchedulesHarness(seed=seed), list[SchedulerEngine]()
-    for module, name in ((evaluator, "AT_ONCE"), (occurrences, "_MOST_FIRES"), (polling, "_AT_ONCE")):
+    for module, name in (
+        (evaluator, "MAX_PER_SCHEDULE"),
+        (occurrences, "_MAX_OCCURRENCES"),
+        (polling, "_SCHEDULE_BATCH_SIZE"),
+    ):
         monkeypatch.setattr(module, name, rng.choice((1, 3, 100)))
     overlap = rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow", 2))
     rules = {"misfire": rng.choice(("skip", "latest", "all")), "overlap": overlap, "jitter": rng.choice((0, 50))}

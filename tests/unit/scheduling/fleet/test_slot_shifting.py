@@ -28,7 +28,7 @@ def cases(draw: st.DrawFn) -> tuple[dict[str, int], dict[str, SlotBounds], dict[
         name: SlotBounds(least := draw(st.integers(0, 4)), least + draw(st.integers(0, 12))) for name in names
     }
     held = {name: draw(st.integers(bounds.minimum, bounds.maximum)) for name, bounds in task_queues.items()}
-    want = st.builds(SlotDemand, wanted=st.integers(0, 60), slots=st.integers(0, 40), heaviest=st.integers(1, 8))
+    want = st.builds(SlotDemand, wanted=st.integers(0, 60), slots=st.integers(0, 40), max_task_slots=st.integers(1, 8))
     return held, task_queues, {name: draw(want) for name in draw(st.sets(st.sampled_from(names)))}
 
 
