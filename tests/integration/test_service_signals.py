@@ -27,7 +27,7 @@ async def main():
     print("up", flush=True)
     {body}
 
-sys.exit(serve(main, name="program", stop_timeout=timedelta(seconds={seconds})))
+sys.exit(run_until_stopped(main, name="program", stop_timeout=timedelta(seconds={seconds})))
 """
 
 
