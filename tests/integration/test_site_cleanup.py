@@ -121,7 +121,7 @@ async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monke
         await broker.publish(
             Message(
                 CONTROL_EXCHANGE,
-                f"ends.{request.token}",
+                f"run-completions.{request.token}",
                 RunCompletionResponse.KIND,
                 body,
                 "1",

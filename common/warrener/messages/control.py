@@ -189,7 +189,7 @@ class RunCompletion(MessageModel):
 class RunCompletionRequest(MessageBody):
     """A request for the completion status of runs, sent by a worker that is cleaning up its site.
 
-    The response is published to the topic `ends.<token>`.
+    The response is published to the topic `run-completions.<token>`.
     """
 
     kind: Literal["run-completion-request/1"] = "run-completion-request/1"

@@ -130,7 +130,7 @@ class FullLogChunk(MessageModel):
 class FullLogRequest(MessageBody, AttemptModel):
     """A gateway's request to a worker for one page of an attempt's full log.
 
-    The response is published to the topic `whole.<token>`.
+    The response is published to the topic `full-log.<token>`.
     """
 
     kind: Literal["full-log-request/1"] = "full-log-request/1"

@@ -60,7 +60,10 @@ class SensorCheckRequest(MessageBody):
 
 
 class SensorCheckResponse(MessageBody):
-    """The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`."""
+    """The results of sensor checks, in request order.
+
+    They are published to the topic `sensor-results.<worker>.<token>`.
+    """
 
     kind: Literal["sensor-results/1"] = "sensor-results/1"
     results: list[SensorResult] = Field(max_length=MAX_SENSOR_CHECKS)

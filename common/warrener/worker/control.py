@@ -137,7 +137,7 @@ class ControlMessageHandler:
                     page = await self._executor.read_full_log(request.ref, request.start) or FullLogPage(
                         available=False
                     )
-                    topic = f"whole.{request.token}"
+                    topic = f"full-log.{request.token}"
                     await self._instance.publisher.send(
                         topology.CONTROL_EXCHANGE, topic, page, durable=False, mandatory=False
                     )

@@ -228,7 +228,7 @@ async def _answer_run_end_request(
     await broker.publish(
         Message(
             CONTROL_EXCHANGE,
-            f"ends.{request.token}",
+            f"run-completions.{request.token}",
             RunCompletionResponse.KIND,
             body,
             new_token(config.rng),
