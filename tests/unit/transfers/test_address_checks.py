@@ -48,7 +48,7 @@ async def test_allowlist_entry_with_port_applies_only_to_that_port() -> None:
 
 async def test_unresolvable_host_is_retriable_failure() -> None:
     with pytest.raises(
-        TaskFailedError, match=r"no\.invalid cannot be found: th(ere is no host|is host's name service)"
+        TaskFailedError, match=r"no\.invalid cannot be found: (unknown host name|the DNS lookup failed temporarily)"
     ) as failed:
         await resolve_allowed_addresses("no.invalid", 80, frozenset())
     assert failed.value.cause is FailureCause.STAGE

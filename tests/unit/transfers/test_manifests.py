@@ -103,7 +103,7 @@ async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
 
     for endless, text in (
         (many, f"more than {MAX_ENTRIES:,} entries"),
-        (long, "names"),
+        (long, "very long paths"),
         (deep, f"more than {MAX_DEPTH}"),
     ):
         with pytest.raises(TaskFailedError, match=text):

@@ -10,9 +10,9 @@ from warrener.worker.models import DispatchDelivery
 from warrener.worker.slots import SlotPool
 
 
-def offer(slots: SlotPool, owner: FakeScheduler, numbers: range, **fields: Any) -> DispatchDelivery:
+def offer(pool: SlotPool, owner: FakeScheduler, numbers: range, **fields: Any) -> DispatchDelivery:
     bundle = DispatchDelivery(cast("Any", None), cast("Any", None), report_shard=0, direct=True, remaining=len(numbers))
-    slots.enqueue(bundle, [owner.make_dispatch(n, kind=TaskKind.CALL, app="app", **fields) for n in numbers])
+    pool.enqueue(bundle, [owner.make_dispatch(n, kind=TaskKind.CALL, app="app", **fields) for n in numbers])
     return bundle
 
 

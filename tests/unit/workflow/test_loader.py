@@ -95,7 +95,7 @@ tasks:
     ("text", "description"),
     [
         ("", "f.yaml: the file is empty; a workflow needs workflow: and tasks:"),
-        ("# nothing\n", "f.yaml: is empty"),
+        ("# nothing\n", "f.yaml: the file is empty"),
         ("- a", "f.yaml:1: a workflow must be a mapping"),
         ("hello", "f.yaml:1: a workflow must be a mapping"),
         ("workflow: w", "f.yaml:1: the field 'tasks' is missing"),

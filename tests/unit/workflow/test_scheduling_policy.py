@@ -66,7 +66,7 @@ def test_submission_overrides_workflow_which_overrides_first_matching_rule() -> 
     [
         ({"class": "urgent"}, "ada may not use"),
         ({"class": "bach"}, "did you mean 'batch'"),
-        ({"priority": 7}, "allows: 6"),
+        ({"priority": 7}, "maximum priority of the class default: 6"),
     ],
 )
 def test_forbidden_or_unknown_class_and_excess_priority_are_rejected(fields: dict[str, Any], description: str) -> None:

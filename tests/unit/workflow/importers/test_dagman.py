@@ -136,7 +136,9 @@ def test_unsupported_options_of_sub_dag_node_are_reported_per_line(directory: Pa
 
 def test_number_of_wrapper_workflows_for_sub_dag_scripts_is_limited(directory: Path) -> None:
     nodes = "".join(f"SUBDAG EXTERNAL n{n} s.dag\n" for n in range(100))
-    assert "more than 100 workflows" in problems(directory, f"{nodes}SCRIPT PRE ALL_NODES x", s_dag="JOB B a.sub")[0]
+    assert (
+        "more than 100 sub-workflows" in problems(directory, f"{nodes}SCRIPT PRE ALL_NODES x", s_dag="JOB B a.sub")[0]
+    )
 
 
 def test_done_node_has_no_dependencies(directory: Path) -> None:

@@ -76,7 +76,7 @@ def test_join_of_mutually_exclusive_branches_is_rejected() -> None:
 
 def test_join_of_success_and_failure_branches_is_rejected() -> None:
     tasks = {"a": CALL, "b": {**CALL, "needs": ["a"]}, "mend": {**CALL, "needs": [{"task": "a", "on": "failed"}]}}
-    assert "as 'a' decides" in problems(**tasks, c={**CALL, "needs": ["b", "mend"]})
+    assert "mutually exclusive branches of 'a'" in problems(**tasks, c={**CALL, "needs": ["b", "mend"]})
     plan({**tasks, "c": {**CALL, "needs": ["b", "mend"], "join": "any"}})
 
 

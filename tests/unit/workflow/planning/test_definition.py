@@ -243,7 +243,10 @@ def test_all_problems_are_reported_together():
         ({"stage": []}, "tasks.t.stage: must not be empty"),
         ({"stage": {"from": "a"}}, "tasks.t.stage: expected a list of {from: …, to: …}, got a mapping"),
         ({"stage": [{"from": "a", "to": "b"}]}, "tasks.t.stage[0]: from or to must be a URL"),
-        ({"stage": [{"from": "https://a", "to": "gopher://b"}]}, "by file:, http:, https:, sftp:, scp:, not gopher:"),
+        (
+            {"stage": [{"from": "https://a", "to": "gopher://b"}]},
+            "supports file:, http:, https:, sftp:, scp:, not gopher:",
+        ),
         ({"stage": [{"from": "https://a", "to": "/etc/passwd"}]}, "must be a relative path inside the run directory"),
         ({"stage": [{"from": "../x", "to": "file:y"}]}, "must be a relative path inside the run directory"),
         ({"stage": [{"from": "https://a/x", "to": "sub/"}]}, "'sub/' is a directory; add the file name"),
@@ -519,7 +522,7 @@ def test_output_of_wrong_type_is_reported_with_field():
 
 def test_output_cannot_point_outside_run_directory():
     spec = plan({"a": JOB, "b": {"stage": [{"from": "{{ tasks.a.output }}", "to": "file:x"}]}}).tasks[1].spec
-    with pytest.raises(TaskFailedError, match=r"stage\[0\]: .* must be a path|stage\[0\]: exactly one"):
+    with pytest.raises(TaskFailedError, match=r"stage\[0\]: .* must be a relative path"):
         with_outputs(spec, {"a": "../../etc/passwd"})
 
 
@@ -762,7 +765,7 @@ def test_retry_grow_requires_valid_base_value(fields, description):
         ({"timeout": {"unused": 1}}, "no template of the task uses params.unused"),
         ({"exit:3": {"x": "many"}}, "tasks.t.retry.change.exit:3.x: "),
         ({"lost": {"x": 1}}, "'lost' is retried automatically"),
-        ({"timeout": {"x": "x" * 20_000}}, "has more than 16 KiB"),
+        ({"timeout": {"x": "x" * 20_000}}, "is larger than 16 KiB"),
     ],
 )
 def test_invalid_retry_parameter_change_is_rejected(change, description):

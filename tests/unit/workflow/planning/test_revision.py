@@ -54,7 +54,7 @@ def test_invalid_task_in_revised_definition_is_reported_normally(wrong: Any) -> 
 
 def test_number_of_dependencies_on_generated_tasks_is_limited() -> None:
     many = {"tasks": {"a": ADDS, **{f"b{n}": WAITS for n in range(1_000)}}}
-    with pytest.raises(InvalidWorkflowError, match="more than 1,000,000 needs"):
+    with pytest.raises(InvalidWorkflowError, match="more than 1,000,000 dependencies"):
         add_generated_tasks(many, "a", {"tasks": {f"x{n}": CALL for n in range(1_000)}})
 
 

@@ -87,12 +87,12 @@ def test_date_format_without_directives_is_rejected() -> None:
         return dump_json({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
 
     constant = saying("in {{ '2026-01-01' | date('YYYY') | lower }}")
-    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would always return"):
         WorkflowDefinition.parse_json(constant)
     assert WorkflowDefinition.parse_json(saying("x | date('Y')")).name
 
 
 def test_date_format_without_directives_is_rejected_in_bare_expression() -> None:
     task = {"job": {"argv": ["true"]}, "when": "'2026-01-01' | date('YYYY') == '2026'"}
-    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.when: date\('YYYY'\) would give"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.when: date\('YYYY'\) would always return"):
         WorkflowDefinition.parse_json(dump_json({"workflow": "w", "tasks": {"a": task}}))
