@@ -789,7 +789,7 @@ components:
           bindingVersion: 0.3.0
     sensor-results:
       name: sensor-results/1
-      summary: The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`.
+      summary: The results of sensor checks, in request order.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/SensorCheckResponse'
@@ -1053,9 +1053,8 @@ components:
         The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
 
         the pool''s lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one
-        that
 
-        holds the lock.'
+        that holds the lock.'
       properties:
         to:
           default: ''
@@ -1834,9 +1833,8 @@ components:
 
 
         `next` is the start of the following page, or `None` on the last page. `available` is false if the site has no more
-        of
 
-        this log than the database has.'
+        of this log than the database has.'
       properties:
         to:
           default: ''
@@ -1891,7 +1889,7 @@ components:
       description: 'A gateway''s request to a worker for one page of an attempt''s full log.
 
 
-        The response is published to the topic `whole.<token>`.'
+        The response is published to the topic `full-log.<token>`.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -2710,10 +2708,9 @@ components:
       description: 'A batch of reports from one worker.
 
 
-        It is sent to the `report_shard` shard of the dispatches, or else to the shard of the first report. `instance_id`
-        is the ID of the
+        It is sent to the `report_shard` of the dispatches, or else to the shard of the first report. `instance_id` is
 
-        worker instance that ran the attempts.'
+        the ID of the worker instance that ran the attempts.'
       properties:
         to:
           default: ''
@@ -2958,7 +2955,7 @@ components:
       description: 'A request for the completion status of runs, sent by a worker that is cleaning up its site.
 
 
-        The response is published to the topic `ends.<token>`.'
+        The response is published to the topic `run-completions.<token>`.'
       properties:
         to:
           default: ''
@@ -3250,11 +3247,11 @@ components:
 
 
         `instance_id` is the ID of the worker instance to which the message is addressed. Other instances of that worker
-        ignore the
 
-        grants, rejections and lease extensions. They still process stop commands, and also receipts, because the report
+        ignore the grants, rejections and lease extensions. They still process stop commands, and also receipts, because
+        the
 
-        spool survives a restart.'
+        report spool survives a restart.'
       properties:
         to:
           default: ''
@@ -3436,7 +3433,10 @@ components:
       title: SensorCheckRequest
       type: object
     SensorCheckResponse:
-      description: The results of sensor checks, in request order. They are published to the topic `look.<worker>.<token>`.
+      description: 'The results of sensor checks, in request order.
+
+
+        They are published to the topic `sensor-results.<worker>.<token>`.'
       properties:
         to:
           default: ''
@@ -3481,11 +3481,10 @@ components:
 
 
         A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is
-        `running`,
 
-        `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused` means that
+        `running`, `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused`
 
-        this worker is not allowed to access it.'
+        means that this worker is not allowed to access it.'
       properties:
         state:
           enum:
