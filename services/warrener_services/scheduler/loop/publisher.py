@@ -20,7 +20,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
 from warrener.core.task_queues import is_worker_queue
 from warrener.messages.submissions import SubmitReply
-from warrener.runtime.crash_points import crash_point
+from warrener_services.scheduler.loop.crash_points import crash_point
 
 log = structlog.get_logger(__name__)
 

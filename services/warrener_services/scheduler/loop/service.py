@@ -44,11 +44,11 @@ from warrener.messages.base import encode
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.supervision import count_cancellations, raise_if_cancelled
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
+from warrener_services.scheduler.loop.crash_points import crash_point
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 from warrener_services.scheduler.loop.input_buffer import InputBuffer
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner

@@ -30,9 +30,9 @@ from warrener.core.errors import (
 )
 from warrener.core.ids import RunId
 from warrener.db.base import ChangeSet, Store, Transaction
-from warrener.runtime.crash_points import crash_point
 from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
 from warrener_services.scheduler.handlers.deliveries import HINT_KINDS, split_reports
+from warrener_services.scheduler.loop.crash_points import crash_point
 from warrener_services.scheduler.loop.input_buffer import BatchSizer, InputBuffer
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
 
