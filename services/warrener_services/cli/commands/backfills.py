@@ -74,7 +74,7 @@ def create_backfill(
             project=project,
             parallel=parallel,
             newest_first=newest_first,
-            again=force,
+            force=force,
             failed=failed,
             task_class=task_class,
         )
