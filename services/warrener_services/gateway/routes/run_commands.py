@@ -31,7 +31,7 @@ router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
     """Run tasks of a run again. If no tasks are named, the failed tasks and their downstream tasks run again."""
     if request.skip_downstream and not request.tasks:
-        raise ConflictError("alone: requires the names of the tasks to rerun")
+        raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
     if request.workflow is not None:
         if request.fresh_items:
             raise ConflictError(
