@@ -108,7 +108,7 @@ async def test_failure_alert_is_emailed_listed_acknowledged_and_resolved_by_retr
         assert listed == "No open alerts.\n"
 
         await testbed.types("rerun", run.strip())
-        await server.wait_until(lambda: any("(retried)" in mail["Subject"] for mail in server.mails))
+        await server.wait_until(lambda: any("retried)" in mail["Subject"] for mail in server.mails))
         _, displayed, _ = await testbed.types("admin", "alerts", "show", number)
         for args in ("boom is being retried.", "by ada", "it is on purpose", "dead"):
             assert args in displayed

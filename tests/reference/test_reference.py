@@ -31,6 +31,8 @@ def test_seed_replays_same_actions():
 
 
 def test_interpreter_imports_nothing_from_the_product():
-    done = run_python("-c", "import sys, reference.interpreter; print([m for m in sys.modules if 'warrener' in m])")
+    done = run_python(
+        "-c", "import sys, tests.reference.interpreter; print([m for m in sys.modules if 'warrener' in m])"
+    )
     assert "'warrener" not in done.stdout, done.stdout
     assert done.returncode == 0, done.stderr

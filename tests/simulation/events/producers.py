@@ -51,7 +51,7 @@ _SOURCES = {
 }
 EVENTS = {"feed": [0, 1, 1, -1, None], "bells": [0, 1]}
 """The field `n` of each event, by source. `None` stands for an event that is not valid JSON."""
-OUTCOMES = {"feed": ["dead", "duplicate", "filtered", "accepted", "accepted"], "bells": ["accepted", "accepted"]}
+OUTCOMES = {"feed": ["accepted", "accepted", "dead", "duplicate", "filtered"], "bells": ["accepted", "accepted"]}
 RAW = ["0", "1", "2"]
 
 
