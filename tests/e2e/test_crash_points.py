@@ -224,6 +224,7 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
     )
     task = {"job": {"shell": script, "env": {"HISTORY": str(history.path)}}, "lease": "30s"}
     async with AsyncClient(testbed.settings.listen_url) as client:
+        await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
         run = await client.submit({"workflow": "away", "tasks": {"first": task}})
         await history.wait_for_starts(1)
         holder = "job_submission@2" if await worker_of(client, run.id) == "job-submission-2" else "job_submission"
