@@ -161,4 +161,4 @@ async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
             lambda: store.read(fired), lambda found: found == [seconds] * len(names), timeout_s=END_WITHIN_S
         )
         for name in names:
-            await store.transact(lambda tx, name=name: tx.schedules.pause(name, ended, "done"))
+            await store.transact(lambda tx, name=name: tx.schedules.set_paused(name, ended, "done"))
