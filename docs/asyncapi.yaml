@@ -12,7 +12,7 @@ info:
 defaultContentType: application/json
 channels:
   submissions:
-    description: Runs asked for, or wanted gone; signed with submit.key.
+    description: Requests to submit or cancel runs, signed with submit.key.
     address: submissions
     messages:
       submit:
@@ -37,7 +37,7 @@ channels:
         x-max-length-bytes: 67108864
         x-overflow: reject-publish
   dispatches:
-    description: 'Work to do, signed with dispatch.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.'
+    description: Task dispatches, signed with dispatch.key. The routing key is the name of the task queue.
     address: '{task_queue}'
     messages:
       dispatches:
@@ -60,7 +60,7 @@ channels:
       task_queue:
         description: '`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`'
   reports:
-    description: What workers say to the owner of a shard.
+    description: Messages from workers to the scheduler that leads a shard.
     address: '{shard}'
     messages:
       claims:
@@ -87,7 +87,7 @@ channels:
       shard:
         description: 'a number from 0: the shard that the run''s id carries'
   worker-replies:
-    description: What owners tell one worker.
+    description: Replies from schedulers to one worker.
     address: worker-replies.{worker}
     messages:
       scheduler-reply:
@@ -111,7 +111,7 @@ channels:
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9 and -
   alerts:
-    description: What admins should know, from programs without a store.
+    description: Alerts for administrators, from services that have no database access.
     address: alerts
     messages:
       alert:
@@ -134,7 +134,7 @@ channels:
         x-max-length-bytes: 67108864
         x-overflow: drop-head
   heartbeats:
-    description: Who is alive, with what room, holding which attempts.
+    description: Worker heartbeats, with each worker's free capacity and the attempts that it holds.
     address: heartbeat
     messages:
       heartbeat:
@@ -154,7 +154,7 @@ channels:
       arguments:
         x-max-priority: 10
   heartbeat-requests:
-    description: A scheduler asks workers for a heartbeat now, or ends one whose name is taken.
+    description: A scheduler requests an immediate heartbeat, or stops a worker whose name is already in use.
     address: heartbeat-request
     messages:
       heartbeat-request:
@@ -176,7 +176,7 @@ channels:
       arguments:
         x-max-priority: 10
   wakes:
-    description: Something was written for the owners of these shards.
+    description: Notifies the leaders of these shards that the database has new work for them.
     address: wake
     messages:
       wake:
@@ -196,7 +196,7 @@ channels:
       arguments:
         x-max-priority: 10
   full-log-requests:
-    description: A gateway asks a worker for everything that a job printed.
+    description: A gateway requests a job's full log from a worker.
     address: full-log
     messages:
       full-log-request:
@@ -216,7 +216,7 @@ channels:
       arguments:
         x-max-priority: 10
   full-log-pages:
-    description: A page of it, for whoever asked.
+    description: One page of a job's full log, in response to a request.
     address: full-log.{token}
     messages:
       full-log:
@@ -237,9 +237,9 @@ channels:
         x-max-priority: 10
     parameters:
       token:
-        description: 1 to 32 of a-z and 0-9, new for each question
+        description: 1 to 32 of a-z and 0-9, unique for each request
   run-completion-requests:
-    description: A worker that cleans its site asks schedulers which runs are over.
+    description: A worker that is cleaning up its site asks the schedulers which runs have finished.
     address: run-completions
     messages:
       run-completion-request:
@@ -259,7 +259,7 @@ channels:
       arguments:
         x-max-priority: 10
   run-completions:
-    description: Which of them are, for whoever asked; signed with dispatch.key.
+    description: The runs that have finished, in response to a request. Signed with dispatch.key.
     address: run-completions.{token}
     messages:
       run-completions:
@@ -280,9 +280,9 @@ channels:
         x-max-priority: 10
     parameters:
       token:
-        description: 1 to 32 of a-z and 0-9, new for each question
+        description: 1 to 32 of a-z and 0-9, unique for each request
   sensor-checks:
-    description: The dispatcher asks one worker for files, URLs or jobs; signed with dispatch.key.
+    description: The event processor asks one worker to check files, URLs or jobs. Signed with dispatch.key.
     address: control.{worker}.{instance_id}
     messages:
       sensor-checks:
@@ -305,9 +305,9 @@ channels:
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9 and -
       instance_id:
-        description: the id of the worker's present life, as in its heartbeats
+        description: the ID of the current worker instance, as in its heartbeats
   sensor-results:
-    description: The answer, for whoever asked.
+    description: The results of sensor checks, in response to a request.
     address: sensor-results.{worker}.{token}
     messages:
       sensor-results:
@@ -328,11 +328,11 @@ channels:
         x-max-priority: 10
     parameters:
       token:
-        description: 1 to 32 of a-z and 0-9, new for each question
+        description: 1 to 32 of a-z and 0-9, unique for each request
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9 and -
   demands:
-    description: 'What a scheduler wants of each lane: for other schedulers, workers of several kinds, and elastic.'
+    description: A scheduler's demand per task queue, for other schedulers, multi-kind workers and the autoscaler.
     address: demand
     messages:
       demand:
@@ -352,7 +352,7 @@ channels:
       arguments:
         x-max-priority: 10
   pools:
-    description: What is done about one pool of workers, and why.
+    description: The autoscaler's decision for one worker pool, and its reason.
     address: autoscaler
     messages:
       autoscaler:
@@ -372,7 +372,7 @@ channels:
       arguments:
         x-max-priority: 10
   members:
-    description: What gossip says about the members of the pool.
+    description: Membership updates from the gossip service.
     address: member
     messages:
       members:
@@ -392,7 +392,7 @@ channels:
       arguments:
         x-max-priority: 10
   run-events:
-    description: 'A run changed its state. Kept in the outbox until confirmed: at least once.'
+    description: A run changed its state. Delivered at least once.
     address: runs
     messages:
       events:
@@ -414,7 +414,7 @@ channels:
         x-max-length: 100000
         x-overflow: drop-head
   task-events:
-    description: 'A task changed its state. Sent once: one may be missing.'
+    description: A task changed its state. Delivered at most once, so an event may be missing.
     address: tasks
     messages:
       events:

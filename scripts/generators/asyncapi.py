@@ -59,7 +59,7 @@ _ROUTES = (
         messages_topology.SUBMISSIONS_QUEUE,
         "client",
         (SubmitMessage, CancelRunsMessage),
-        "Runs asked for, or wanted gone; signed with submit.key.",
+        "Requests to submit or cancel runs, signed with submit.key.",
     ),
     _Route(
         "dispatches",
@@ -68,7 +68,7 @@ _ROUTES = (
         messages_topology.get_dispatch_queue("{task_queue}"),
         "scheduler",
         (DispatchBatch,),
-        "Work to do, signed with dispatch.key. Lanes: `env`, `stage`, `job`, `call.<app>`, `worker.<worker>`.",
+        "Task dispatches, signed with dispatch.key. The routing key is the name of the task queue.",
     ),
     _Route(
         "reports",
@@ -77,7 +77,7 @@ _ROUTES = (
         messages_topology.get_report_queue(0),
         "worker",
         (ClaimBatch, ReportBatch, LogBatch),
-        "What workers say to the owner of a shard.",
+        "Messages from workers to the scheduler that leads a shard.",
     ),
     _Route(
         "worker-replies",
@@ -86,7 +86,7 @@ _ROUTES = (
         messages_topology.get_reply_queue("{worker}"),
         "scheduler",
         (SchedulerReply,),
-        "What owners tell one worker.",
+        "Replies from schedulers to one worker.",
     ),
     _Route(
         "alerts",
@@ -95,7 +95,7 @@ _ROUTES = (
         messages_topology.ALERTS_QUEUE,
         "worker",
         (AlertMessage,),
-        "What admins should know, from programs without a store.",
+        "Alerts for administrators, from services that have no database access.",
     ),
     _Route(
         "heartbeats",
@@ -104,7 +104,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "heartbeat"),
         "worker",
         (Heartbeat,),
-        "Who is alive, with what room, holding which attempts.",
+        "Worker heartbeats, with each worker's free capacity and the attempts that it holds.",
     ),
     _Route(
         "heartbeat-requests",
@@ -113,7 +113,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "heartbeat-request"),
         "scheduler",
         (HeartbeatRequest, DuplicateWorkerNotice),
-        "A scheduler asks workers for a heartbeat now, or ends one whose name is taken.",
+        "A scheduler requests an immediate heartbeat, or stops a worker whose name is already in use.",
     ),
     _Route(
         "wakes",
@@ -122,7 +122,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "wake"),
         "gateway",
         (WakeupMessage,),
-        "Something was written for the owners of these shards.",
+        "Notifies the leaders of these shards that the database has new work for them.",
     ),
     _Route(
         "full-log-requests",
@@ -131,7 +131,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "full-log"),
         "gateway",
         (FullLogRequest,),
-        "A gateway asks a worker for everything that a job printed.",
+        "A gateway requests a job's full log from a worker.",
     ),
     _Route(
         "full-log-pages",
@@ -140,7 +140,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "full-log.{token}"),
         "worker",
         (FullLogPage,),
-        "A page of it, for whoever asked.",
+        "One page of a job's full log, in response to a request.",
     ),
     _Route(
         "run-completion-requests",
@@ -149,7 +149,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "run-completions"),
         "worker",
         (RunCompletionRequest,),
-        "A worker that cleans its site asks schedulers which runs are over.",
+        "A worker that is cleaning up its site asks the schedulers which runs have finished.",
     ),
     _Route(
         "run-completions",
@@ -158,7 +158,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "run-completions.{token}"),
         "scheduler",
         (RunCompletionResponse,),
-        "Which of them are, for whoever asked; signed with dispatch.key.",
+        "The runs that have finished, in response to a request. Signed with dispatch.key.",
     ),
     _Route(
         "sensor-checks",
@@ -167,7 +167,7 @@ _ROUTES = (
         messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
         "scheduler",
         (SensorCheckRequest,),
-        "The dispatcher asks one worker for files, URLs or jobs; signed with dispatch.key.",
+        "The event processor asks one worker to check files, URLs or jobs. Signed with dispatch.key.",
     ),
     _Route(
         "sensor-results",
@@ -176,7 +176,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "sensor-results.{worker}.{token}"),
         "worker",
         (SensorCheckResponse,),
-        "The answer, for whoever asked.",
+        "The results of sensor checks, in response to a request.",
     ),
     _Route(
         "demands",
@@ -185,7 +185,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "demand"),
         "scheduler",
         (SchedulerDemand,),
-        "What a scheduler wants of each lane: for other schedulers, workers of several kinds, and elastic.",
+        "A scheduler's demand per task queue, for other schedulers, multi-kind workers and the autoscaler.",
     ),
     _Route(
         "pools",
@@ -194,7 +194,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "autoscaler"),
         "autoscaler",
         (AutoscalerStatus,),
-        "What is done about one pool of workers, and why.",
+        "The autoscaler's decision for one worker pool, and its reason.",
     ),
     _Route(
         "members",
@@ -203,7 +203,7 @@ _ROUTES = (
         messages_topology.get_control_queue("{who}", "member"),
         "gossip",
         (MembershipUpdate,),
-        "What gossip says about the members of the pool.",
+        "Membership updates from the gossip service.",
     ),
     _Route(
         "run-events",
@@ -212,7 +212,7 @@ _ROUTES = (
         messages_topology.get_event_queue("{who}", "runs"),
         "scheduler",
         (EventBatch,),
-        "A run changed its state. Kept in the outbox until confirmed: at least once.",
+        "A run changed its state. Delivered at least once.",
     ),
     _Route(
         "task-events",
@@ -221,7 +221,7 @@ _ROUTES = (
         messages_topology.get_event_queue("{who}", "tasks"),
         "scheduler",
         (EventBatch,),
-        "A task changed its state. Sent once: one may be missing.",
+        "A task changed its state. Delivered at most once, so an event may be missing.",
     ),
 )
 
@@ -278,10 +278,10 @@ def _build_channel(route: _Route) -> dict[str, Any]:
 
 _PARAMETERS = {
     "task_queue": "`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`",
-    "token": "1 to 32 of a-z and 0-9, new for each question",
+    "token": "1 to 32 of a-z and 0-9, unique for each request",
     "shard": "a number from 0: the shard that the run's id carries",
     "worker": "the worker's name, 1 to 64 of a-z, 0-9 and -",
-    "instance_id": "the id of the worker's present life, as in its heartbeats",
+    "instance_id": "the ID of the current worker instance, as in its heartbeats",
 }
 
 
