@@ -1,7 +1,7 @@
 """The database schema, as used by the queries.
 
-The migrations in `migrations/versions/` create the tables, and a contract test checks that both describe the same
-schema.
+A new database is created from these definitions. After the first release, each change here also needs a migration in
+`migrations/versions/`, which brings existing databases up to date.
 
 JSON is stored as text, because no query parses it and both databases then preserve it byte for byte. Timestamps are
 stored as microseconds since 1970, so that both databases sort and index them in the same way. IDs contain only digits

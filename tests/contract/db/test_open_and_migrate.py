@@ -6,11 +6,10 @@ import asyncio
 import shutil
 import sqlite3
 from pathlib import Path
-from typing import Any
 
 import asyncpg
 import pytest
-from sqlalchemy import Connection, delete, event, inspect
+from sqlalchemy import delete, event, inspect
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
 from tests.support.servers.postgresql import PostgreSQLServer
@@ -52,38 +51,20 @@ async def test_later_migration_requires_tables_not_to_be_in_use(
         await other.close()
 
 
-def _describe_schema(connection: Connection) -> dict[str, Any]:
-    """Return every column, constraint and index as the database reports it, ignoring the order of columns."""
-    inspector = inspect(connection)
-    found: dict[str, Any] = {}
-    for table in set(inspector.get_table_names()) - {"alembic_version"}:
-        for column in inspector.get_columns(table):
-            found[f"{table}.{column['name']}"] = (str(column["type"]), column["nullable"], column["default"])
-        found[f"{table} primary key"] = inspector.get_pk_constraint(table)["constrained_columns"]
-    # Reflection skips expression indexes, so the catalog is read directly.
-    if connection.dialect.name == "postgresql":
-        indexes = "SELECT indexname, indexdef FROM pg_indexes WHERE schemaname = 'public' AND tablename"
-    else:
-        indexes = (
-            "SELECT name, coalesce(sql, (SELECT group_concat(name) FROM pragma_index_info(m.name)))"
-            " FROM sqlite_master m WHERE type = 'index' AND tbl_name"
-        )
-    return found | dict(connection.exec_driver_sql(f"{indexes} != 'alembic_version'").all())
-
-
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_migrations_create_schema_declared_in_tables_py(store_factory: StoreFactory) -> None:
-    def recreate_from_metadata(connection: Connection) -> dict[str, Any]:
-        metadata.drop_all(connection)
-        assert _describe_schema(connection) == {}
-        metadata.create_all(connection)
-        return _describe_schema(connection)
-
+async def test_empty_database_gets_newest_schema_without_later_migrations(
+    store_factory: StoreFactory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    newest, _ = migrations.get_known_revisions()
+    scripts = shutil.copytree(migrations._MIGRATIONS_DIR, tmp_path / "migrations")
+    (scripts / "versions/0999_later.py").write_text(
+        f"revision, down_revision = '0999', '{newest}'\ndef upgrade(): raise AssertionError('must not run')\n"
+    )
+    monkeypatch.setattr(migrations, "_MIGRATIONS_DIR", scripts)
     store = store_factory()
     await store.migrate(shards=SHARDS)
-    migrated = await store.read_raw(_describe_schema)
-    assert "tasks_ageing" in migrated
-    assert migrated == await store._run(recreate_from_metadata, "transact")
+    assert await store.read_raw(migrations.get_current_revision) == "0999"
+    assert set(await store.read_raw(lambda one: inspect(one).get_table_names())) >= set(metadata.tables)
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)

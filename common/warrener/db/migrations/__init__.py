@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from alembic.config import Config
 
 _MIGRATIONS_DIR = Path(__file__).parent
+_BASELINE = "0001"
 _ADVISORY_LOCK_ID = 0x57617272656E6572 >> 2
 """The ID of the PostgreSQL advisory lock that keeps two services from migrating at the same time."""
 
@@ -73,7 +74,11 @@ def upgrade(connection: Connection) -> None:
     if revision is not None and revision != newest and connection.dialect.name == "postgresql":
         _lock_tables(connection)
     config.attributes["connection"] = connection
-    command.upgrade(config, "head")
+    if revision is None:
+        command.upgrade(config, _BASELINE)  # This creates the newest schema, so later migrations must not run.
+        command.stamp(config, "head")
+    else:
+        command.upgrade(config, "head")
 
 
 def _lock_tables(connection: Connection) -> None:
