@@ -17,11 +17,11 @@ repos:
         name: mypy
         entry: .venv/bin/mypy
         language: system
-        files: ^(common|services|benchmarks|tests/chaos|tests/support)/.*\.py$
+        files: ^(common|services|plugins|benchmarks|tests/chaos|tests/support)/.*\.py$
         pass_filenames: false
       - id: lint-imports
         name: import contracts
         entry: .venv/bin/lint-imports
         language: system
-        files: ^(common|services)/.*\.py$
+        files: ^(common|services|plugins)/.*\.py$
         pass_filenames: false

@@ -16,6 +16,7 @@ COPY LICENSE README.md pyproject.toml /build/
 COPY docs/warrener.1 /build/docs/
 COPY common/ /build/common/
 COPY services/ /build/services/
+COPY plugins/ /build/plugins/
 COPY tests/chaos/compose/container/ /opt/warrener/tools/
 # The build tools are removed after use. Bytecode is not checked against its source, because the image never changes.
 RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-build-isolation --no-index /build \

@@ -27,6 +27,7 @@ PLACES = [
     "docker-compose.yml",
     "docs",
     "examples",
+    "plugins",
     "pyproject.toml",
     "README.md",
     "requirements",

@@ -151,7 +151,7 @@ def test_glossary_has_at_most_60_terms() -> None:
 
 def test_every_glossary_term_is_used() -> None:
     pages = [page for page in PAGES if page.name != "glossary.md"]
-    code = [path for top in ("common", "services") for path in (ROOT / top).rglob("*.py")]
+    code = [path for top in ("common", "services", "plugins") for path in (ROOT / top).rglob("*.py")]
     text = " ".join(" ".join(path.read_text().split()) for path in (*pages, *code)).lower().replace("_", " ")
     assert sorted(token for token in _glossary() if not re.search(rf"\b{token}", text)) == []
 
@@ -182,7 +182,7 @@ def test_paths_in_architecture_and_extending_pages_exist() -> None:
 
 
 def test_files_named_in_how_it_works_page_exist() -> None:
-    tops = ("common", "services", "tests", "benchmarks", "scripts", "examples")
+    tops = ("common", "services", "plugins", "tests", "benchmarks", "scripts", "examples")
     there = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
     named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "how-it-works.md").read_text())
     assert len(named) > 20

@@ -12,7 +12,7 @@ from warrener.core.credentials import redact_passwords
 
 LEVELS = ("debug", "info", "warning", "error")
 
-_OWN_LOGGERS = ("warrener", "warrener_services")
+_OWN_LOGGERS = ("warrener", "warrener_services", "warrener_plugins")
 _NOISY_LOGGERS = (
     "aio_pika",
     "aiormq",

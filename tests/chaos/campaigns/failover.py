@@ -39,7 +39,7 @@ MINUTES = 30.0
 NAME = "hpc"
 LEASE_S = 6.0
 _UNSHARE_PREFIX = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
-_PATH = os.pathsep.join(str(Path(__file__).parents[3] / one) for one in ("", "common", "services"))
+_PATH = os.pathsep.join(str(Path(__file__).parents[3] / one) for one in ("", "common", "services", "plugins"))
 _RECONNECT_TIMEOUT_S = 100.0
 """After repeated disconnections, a worker reconnects only once per minute. Only then does it learn that it must exit.
 """

@@ -1,0 +1,88 @@
+"""Finds and loads plug-ins through Python entry points.
+
+Each plug-in interface declares one `PluginGroup` beside its base class. The implementations that ship with Warrener
+are registered in `pyproject.toml`, in the same way as those of other packages. A plug-in is imported only when it is
+used, so a broken plug-in does not affect anything else. See docs/plugins.md.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cache
+from typing import TYPE_CHECKING, Generic, TypeVar, cast
+
+from warrener.core.errors import InvalidRequestError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from importlib.metadata import EntryPoint
+
+T = TypeVar("T")
+
+
+class PluginError(InvalidRequestError):
+    """A plug-in is not installed, cannot be imported, or does not implement its interface."""
+
+
+@cache
+def list_entry_points() -> tuple[EntryPoint, ...]:
+    """Return the entry points of all Warrener plug-in groups. Each process scans the installed packages once."""
+    from importlib.metadata import distributions
+
+    # A package can be on the import path twice. Its entry points are then equal, and count once.
+    found = (entry_point for package in distributions() for entry_point in package.entry_points)
+    return tuple(dict.fromkeys(one for one in found if one.group.startswith("warrener.")))
+
+
+@dataclass(frozen=True)
+class PluginGroup(Generic[T]):
+    """The installed implementations of one plug-in interface.
+
+    Attributes:
+        group: The entry point group, such as `warrener.transfers`.
+        noun: What error messages call one implementation, such as `transfer`.
+        base: The class that every implementation must inherit from.
+    """
+
+    group: str
+    noun: str
+    base: Callable[..., T]  # mypy does not accept an abstract class as a `type[T]`.
+
+    def list_names(self) -> list[str]:
+        """Return the sorted names of the installed implementations, without importing them."""
+        return sorted({one.name for one in list_entry_points() if one.group == self.group})
+
+    def load(self, name: str) -> type[T]:
+        """Import and return the class that is registered under a name.
+
+        Raises:
+            PluginError: If no package or several packages register the name, if the import fails, or if the object is
+                not a subclass of `base`.
+        """
+        matches = [one for one in list_entry_points() if (one.group, one.name) == (self.group, name)]
+        if not matches:
+            raise PluginError(
+                f"No {self.noun} named {name!r} is installed (installed: {', '.join(self.list_names()) or 'none'}). "
+                "Check the name, or install the package that provides it and restart."
+            )
+        if len(matches) > 1:
+            raise PluginError(
+                f"Several packages provide the {self.noun} {name!r}: "
+                f"{', '.join(sorted(one.value for one in matches))}. "
+                "Uninstall all but one of them."
+            )
+        (entry_point,) = matches
+        try:
+            loaded = entry_point.load()
+        except (Exception, SystemExit) as error:
+            raise PluginError(
+                f"The {self.noun} {name!r} cannot be imported from {entry_point.value} "
+                f"({type(error).__name__}: {error}). Repair or uninstall its package."
+            ) from error
+        assert isinstance(self.base, type)
+        if not (isinstance(loaded, type) and issubclass(loaded, self.base)):
+            raise PluginError(
+                f"The {self.noun} {name!r} ({entry_point.value}) is not a subclass of "
+                f"{self.base.__module__}.{self.base.__qualname__}. Repair or uninstall its package."
+            )
+        return cast("type[T]", loaded)
