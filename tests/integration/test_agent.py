@@ -300,8 +300,8 @@ def test_member_name_is_stable_per_directory_and_host(tmp_path):
 
 
 async def test_doctor_checks_supervised_agent(tmp_path, monkeypatch):
+    from warrener.core.findings import CheckStatus
     from warrener_services.cli.doctor import membership as doctor
-    from warrener_services.cli.doctor.findings import CheckStatus
 
     reported = Settings(state=tmp_path, agent=f"127.0.0.1:{find_free_port()}", agent_profile="local")
     (unready,) = await doctor.check_membership(reported)

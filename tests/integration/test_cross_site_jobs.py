@@ -21,11 +21,11 @@ from tests.support.ssh import get_shared_sshd
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, UnavailableError
+from warrener.core.findings import CheckStatus
 from warrener.fs.code_package import build_package
 from warrener.messages.dispatches import RunSite
 from warrener.worker.executor import Assignment
 from warrener.worker.host.site_inventory import get_site_dir_id
-from warrener_services.cli.doctor.findings import CheckStatus
 from warrener_services.cli.doctor.targets.checks import check_target_host
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.remote_site import CrossSiteJob, RemoteSiteClient

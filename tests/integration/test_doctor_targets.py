@@ -16,11 +16,11 @@ from tests.support.ssh import make_ssh_settings
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
+from warrener.core.findings import Finding
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.remote.diagnostics import HostDiagnostics
 from warrener.worker.failover import FailoverCoordinator
-from warrener_services.cli.doctor.findings import Finding
 from warrener_services.cli.doctor.targets import checks
 from warrener_services.cli.doctor.targets.checks import evaluate_host
 from warrener_services.cli.doctor.targets.slurm import evaluate_slurm_config

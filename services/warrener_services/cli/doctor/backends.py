@@ -13,10 +13,10 @@ from warrener.broker.rabbitmq.diagnostics import BrokerDiagnostics, diagnose_bro
 from warrener.broker.topology import DEAD_LETTER_QUEUE, EXCHANGES, SUBMISSIONS_QUEUE, get_dispatch_queue
 from warrener.config.settings import Settings
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreRejectedError, StoreUnavailableError
+from warrener.core.findings import Finding, fault, ok, skipped, warning
 from warrener.core.kinds import TaskKind
 from warrener.db.inspection import StoreDiagnostics, inspect_store
 from warrener.worker.startup import get_worker_name
-from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, warning
 
 _BROKER_SUBJECT = "broker"
 _TESTED_VERSIONS = ((3, 10), (4, 3))

@@ -12,19 +12,20 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.findings import Finding, fault, ok, skipped, warning
 from warrener.core.sizes import format_size
 from warrener.fs.removal import DiskUsage, measure_disk_usage
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
-from warrener_services.cli.doctor.findings import DoctorCheck, Finding, fault, ok, skipped, warning
 
 _DISK_FULL_BYTES = 100 * 1024**2
 _DISK_LOW_BYTES = 1024**3
@@ -79,6 +80,9 @@ async def check_resource_limits(settings: Settings) -> list[Finding]:
         return [skipped("resources", "the batch system enforces the jobs' resource limits")]
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
 
+
+DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
+"""A function that checks one subject and returns its findings."""
 
 HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("keys", check_keys),

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
+from warrener.core.findings import Finding, fault, ok, skipped, warning
 from warrener.membership.base import Member, MemberStatus
 from warrener.membership.discovery import discover_settings
 from warrener.membership.factory import open_membership
@@ -18,7 +19,6 @@ from warrener.membership.serf.agent import find_serf_binary
 from warrener.membership.serf.agent_config import build_agent_config
 from warrener.membership.serf.membership import SerfMembership
 from warrener.membership.tags import QUERY_ONLY_TAG
-from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, warning
 
 _GOSSIP_SUBJECT = "gossip"
 _MAX_LISTED_MEMBERS = 5

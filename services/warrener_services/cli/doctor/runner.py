@@ -18,9 +18,10 @@ from rich.text import Text
 
 from warrener.config.settings import Settings
 from warrener.core.errors import WarrenerError
+from warrener.core.findings import CheckStatus, Finding, fault
 from warrener.scheduling.alerts import redact_secrets, strip_control_characters, to_single_line
 from warrener_services.cli.doctor import backends, host, membership, services
-from warrener_services.cli.doctor.findings import CheckStatus, DoctorCheck, Finding, fault
+from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.doctor.targets import checks as jobs
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
 

@@ -14,9 +14,9 @@ from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.core.findings import Finding, fault, ok, skipped, warning
 from warrener.scheduling.alerts import redact_secrets
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
-from warrener_services.cli.doctor.findings import Finding, fault, ok, skipped, warning
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
 
 if TYPE_CHECKING:

@@ -10,11 +10,11 @@ import pytest
 from warrener.api.admin import GatewayHealthView
 from warrener.broker.rabbitmq.diagnostics import BrokerDiagnostics, QueueDiagnostics
 from warrener.core.errors import BrokerUnavailableError
+from warrener.core.findings import CheckStatus, Finding
 from warrener.db.inspection import StoreDiagnostics
 from warrener.membership.base import Member, MemberStatus
 from warrener.targets.cgroups import CgroupManager
 from warrener_services.cli.doctor import backends, host, membership, services
-from warrener_services.cli.doctor.findings import CheckStatus, Finding
 
 BROKER = BrokerDiagnostics("rabbit:5672", "RabbitMQ", "3.10.8", 5, 0.002, "", (), {}, "")
 STORE = StoreDiagnostics("PostgreSQL", "15.18", "0005", "0005", True, {"fsync": "on", "synchronous_commit": "on"}, 0.0)

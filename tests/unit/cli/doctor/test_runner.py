@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from warrener.config.settings import Settings
+from warrener.core.findings import CheckStatus, Finding, ok
 from warrener_services.cli.doctor import host, runner, services
-from warrener_services.cli.doctor.findings import CheckStatus, Finding, ok
 
 
 async def stumbles(_: Settings) -> list[Finding]:

@@ -23,6 +23,7 @@ from typing import Final
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError, UnavailableError, WarrenerError
+from warrener.core.findings import CheckStatus, Finding, fault, ok, skipped, warning
 from warrener.core.ids import AttemptRef, new_run_id
 from warrener.core.sizes import format_size
 from warrener.core.task_queues import LOCAL_TARGET
@@ -34,7 +35,6 @@ from warrener.targets.remote.diagnostics import HostDiagnostics
 from warrener.worker.failover import ActiveWorkerState
 from warrener.workflow.spec.kinds import SetupSpec
 from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
-from warrener_services.cli.doctor.findings import CheckStatus, Finding, fault, ok, skipped, warning
 from warrener_services.cli.doctor.targets.probe import PROBE_MODULE, TargetProbe, format_command_error
 from warrener_services.cli.doctor.targets.slurm import check_slurm, check_slurm_options
 from warrener_services.cli.formatting.terminal import format_duration, print_stderr

@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from warrener.core.findings import Finding, fault, ok, warning
 from warrener.targets.base import Job, JobStatusUnknown
 from warrener.targets.batch.slurm import SlurmBatchSystem
 from warrener.targets.batch.submitter import DEFAULT_BATCH_TIMEOUTS
-from warrener_services.cli.doctor.findings import Finding, fault, ok, warning
 from warrener_services.cli.doctor.targets.probe import TargetProbe, format_command_error
 
 _SUBJECT: Final = "batch system"

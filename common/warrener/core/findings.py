@@ -1,13 +1,9 @@
-"""The results that the checks of `warrener admin doctor` produce."""
+"""The results that the checks of `warrener admin doctor` produce. Plug-ins produce them too."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
-
-from warrener.config.settings import Settings
 
 
 class CheckStatus(StrEnum):
@@ -27,10 +23,6 @@ class Finding:
     status: CheckStatus
     message: str
     remedy: str = ""
-
-
-DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[Finding]]]
-"""A function that checks one subject and returns its findings."""
 
 
 def ok(subject: str, message: str) -> Finding:
