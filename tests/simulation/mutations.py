@@ -21,9 +21,8 @@ from warrener.worker.protocol.leases import LeaseTracker
 from warrener.workflow.run_throttle import RunThrottle
 from warrener_services.gateway.events import callbacks
 from warrener_services.scheduler import engine
-from warrener_services.scheduler.dispatch import attempt_specs
 from warrener_services.scheduler.handlers import claims, commands, heartbeats, reports
-from warrener_services.scheduler.lifecycle import successors, waits
+from warrener_services.scheduler.lifecycle import attempt_specs, successors, waits
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 Patch = tuple[Any, str, Any]

@@ -54,8 +54,8 @@ from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.handlers import commands
-from warrener_services.scheduler.lifecycle import chunked_writes, expansion
+from warrener_services.scheduler.handlers import chunked_writes, commands
+from warrener_services.scheduler.lifecycle import expansion
 from warrener_services.scheduler.loop.service import SchedulerService
 
 FINISH_TIMEOUT_S = 900.0

@@ -55,8 +55,7 @@ from warrener.workflow.planning.submission import build_definition_row, build_ru
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.dispatch.limits import draw_tokens, rebalance_allocations
 from warrener_services.scheduler.engine import SchedulerEngine, TickEffects
-from warrener_services.scheduler.handlers import commands
-from warrener_services.scheduler.lifecycle import chunked_writes
+from warrener_services.scheduler.handlers import chunked_writes, commands
 
 T = TypeVar("T")
 

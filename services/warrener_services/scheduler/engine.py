@@ -29,6 +29,7 @@ from warrener_services.scheduler.dispatch.dispatcher import dispatch_ready_tasks
 from warrener_services.scheduler.dispatch.limits import declare_allocations
 from warrener_services.scheduler.dispatch.periodic_checks import load_broken_reserves
 from warrener_services.scheduler.handlers import commands
+from warrener_services.scheduler.handlers.chunked_writes import ReopenPlanningJob, write_next_chunk
 from warrener_services.scheduler.handlers.claims import handle_claims, process_pending_claims
 from warrener_services.scheduler.handlers.deliveries import build_dead_letter, decode_deliveries
 from warrener_services.scheduler.handlers.events import handle_wakeups, notify_event_processor, refresh_event_state
@@ -40,21 +41,24 @@ from warrener_services.scheduler.handlers.polling import (
     refill_windows,
     retry_quarantined_rows,
 )
-from warrener_services.scheduler.handlers.reports import apply_postponed_reports, dismiss_reports, handle_reports
+from warrener_services.scheduler.handlers.reports import (
+    apply_postponed_reports,
+    dismiss_reports,
+    handle_logs,
+    handle_reports,
+)
 from warrener_services.scheduler.handlers.submissions import handle_submit
-from warrener_services.scheduler.handlers.telemetry import handle_logs
 from warrener_services.scheduler.handlers.timers import expire_overdue
 from warrener_services.scheduler.handlers.worker_failures import load_alerted_lost_workers
 from warrener_services.scheduler.lifecycle.admission import admit_next
-from warrener_services.scheduler.lifecycle.chunked_writes import ReopenPlanningJob, write_next_chunk
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
-from warrener_services.scheduler.lifecycle.lost_sites import unpin_lost_runs
 from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatches
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
+from warrener_services.scheduler.lifecycle.sites import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
-from warrener_services.scheduler.state.large_runs import ChunkedExpansion
 from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.peers import PeerSchedulers
+from warrener_services.scheduler.state.runs import ChunkedExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.validation import filter_valid_tasks, quarantine_row
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry

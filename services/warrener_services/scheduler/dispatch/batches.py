@@ -10,21 +10,22 @@ from functools import lru_cache
 from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
-from warrener.core.ids import DEFAULT_PROJECT, new_token
+from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import dump_json
 from warrener.core.kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageAddress, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.messages.usage import parse_progress
 from warrener.scheduling.credit import LONG_TASK_DURATION, compute_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
+from warrener.scheduling.progress import format_progress_line
 from warrener.workflow.spec.policy import has_flag, parse_policy
-from warrener_services.scheduler.dispatch.attempt_specs import build_attempt_policy, build_attempt_spec
-from warrener_services.scheduler.handlers.telemetry import get_previous_progress
-from warrener_services.scheduler.handlers.worker_failures import needs_isolation
+from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
+from warrener_services.scheduler.state.crashes import needs_isolation
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -142,7 +143,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if not claim:
         app = task_queues.get_queue_app(row.task_queue) or ""
         token = f',"token":"{tick.config.keys.claims.direct_token(row.attempt_ref, app)}"'
-    isolated = ',"isolated":true' if needs_isolation(tick, row) else ""
+    isolated = ',"isolated":true' if needs_isolation(tick.state, row) else ""
     project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
     progress = f',"progress":{json.dumps(previous_progress)}' if previous_progress else ""
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
@@ -179,3 +180,22 @@ def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache ke
         "on_lost": parsed_policy.on_lost, "timeout_s": parsed_policy.timeout_s, "lease_s": lease.total_seconds(),
     }  # fmt: skip
     return dump_json(fields)[1:-1]
+
+
+def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
+    """Return the last progress line of each task's previous attempts, counting only those it can resume from."""
+    first_attempts = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
+    if not first_attempts:
+        return {}
+    found = [*tick.tx.tasks.list_usage(first_attempts), *tick.usage.values()]
+    found = [
+        entry for entry in found if entry.attempt >= first_attempts.get(TaskRef(entry.run, entry.n), entry.attempt + 1)
+    ]
+    known = {
+        TaskRef(entry.run, entry.n): parse_progress(entry.progress) for entry in found if entry.progress is not None
+    }
+    return {
+        ref: format_progress_line(entry.fraction, entry.message)
+        for ref, entry in known.items()
+        if entry and not entry.is_waiting
+    }

@@ -26,7 +26,7 @@ from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener.workflow.spec.policy import AffinitySpec, parse_policy
 from warrener.workflow.worker_matching import build_candidate, build_dedication_selectors
-from warrener_services.scheduler.handlers.worker_failures import list_suspect_hosts
+from warrener_services.scheduler.state.crashes import list_suspect_hosts
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
@@ -64,7 +64,7 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
     """Yield the placement costs that depend on where other tasks run: crash isolation, `spread` and `together`."""
     policy = parse_policy(row.policy)
     if len(tick.state.worker_crashes.get(row.ref, ())) >= SUSPECT_CRASH_COUNT:
-        yield AffinityCost("host", tuple((host, None) for host in sorted(list_suspect_hosts(tick))))
+        yield AffinityCost("host", tuple((host, None) for host in sorted(list_suspect_hosts(tick.state))))
     if (spread := policy.spread) is not None:
         others = (
             other for other in tick.state.affinity_tasks.get(row.run, {}).values() if parse_policy(other.policy).spread

@@ -26,20 +26,24 @@ from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey, format_scheduling_key
 from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.worker_matching import list_pause_selectors
-from warrener_services.scheduler.dispatch.attempt_specs import build_attempt_spec, check_next_spec
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.budget import DispatchBudget
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
-from warrener_services.scheduler.dispatch.estimates import get_backfill_duration_s, get_expected_s
 from warrener_services.scheduler.dispatch.limits import acquire_limits, release_retained_limits
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer, get_dispatch_due_time
 from warrener_services.scheduler.dispatch.reservations import get_unreserved_backfill_window
-from warrener_services.scheduler.dispatch.sites import check_site_conflict
-from warrener_services.scheduler.lifecycle.expansion import DEFAULT_DURATION_S
+from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec, check_next_spec
+from warrener_services.scheduler.lifecycle.sites import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_PAUSE, BLOCKED_BY_RESERVE
-from warrener_services.scheduler.state.run_times import MIN_RUN_TIME_S, compute_expected_end
+from warrener_services.scheduler.state.run_times import (
+    DEFAULT_DURATION_S,
+    MIN_RUN_TIME_S,
+    compute_expected_end,
+    get_backfill_duration_s,
+    get_expected_s,
+)
 from warrener_services.scheduler.state.validation import INVALID_NUMBERS_MESSAGE, has_valid_numbers, quarantine_row
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.config_files import update_partition_keys

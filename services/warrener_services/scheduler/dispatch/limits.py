@@ -23,16 +23,12 @@ dispatched and deleted when the task finishes.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from datetime import datetime, timedelta
 
-from warrener.core.ids import RunId
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.commands import NewRunCommand, RunCommand
-from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, TokenBucketRow, compute_limit_usage, subtract_holds
-from warrener.db.rows.runs import RunRow
+from warrener.db.rows.limits import RetainedLimitRow, TokenBucketRow, compute_limit_usage, subtract_holds
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import (
     KEEP_FOR_ATTEMPT,
@@ -42,20 +38,10 @@ from warrener.scheduling.limits import (
     get_limit_maximum,
 )
 from warrener.scheduling.retries import MAX_DURATION
-from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnTokens, LimitAllocations
-from warrener_services.scheduler.state.validation import filter_valid_tasks
-from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
+from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnTokens, LimitAllocations, refresh_limits
 from warrener_services.scheduler.tick.tick import Tick
 
 _EMPTY_ALLOCATION = LimitAllocation()
-
-
-def refresh_limits(tx: Transaction, limits: LimitAllocations) -> Sequence[LimitHoldRow]:
-    """Reload the configured limits from the database, and return the holds on them."""
-    rows, holds = tx.limits.list_all(), tx.limits.list_holds()
-    limits.set_maximums(subtract_holds(rows, holds))
-    limits.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
-    return holds
 
 
 def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dict[str, DrawnTokens]:
@@ -173,9 +159,6 @@ def _compute_shard_usage(tx: Transaction, shards: Collection[int]) -> Counter[st
     )
 
 
-_REKEY_BATCH_SIZE = 2_000
-
-
 def acquire_limits(tick: Tick, row: TaskRow, ready_queue: TaskQueue) -> None:
     """Spend the rate tokens of a task that is about to be dispatched, and acquire the limits that it retains."""
     limits = tick.state.limits
@@ -194,26 +177,3 @@ def release_retained_limits(tick: Tick) -> None:
     if limits.retained:
         tasks = [row.ref for row in tick.finished if row.finished_at is not None]
         tick.changes.released_limits += [(*holder, name) for holder in tasks for name in limits.release(holder)]
-
-
-def request_rekey(tick: Tick, run: RunId) -> None:
-    """Request new scheduling keys for a run's ready tasks, because what blocks their queues no longer applies."""
-    tick.changes.forwarded_commands.append(NewRunCommand(run, "rekey", tick.now))
-    tick.state.schedule_poll(tick.now)
-
-
-def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Recompute the scheduling keys of one batch of a run's ready tasks, and queue a command for the next batch."""
-    first = int(command.detail or 0)
-    stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
-    for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):
-        if (
-            row.state is TaskState.READY
-            and (scheduling_key := format_initial_key(tick.state, row)) != row.scheduling_key
-        ):
-            tick.update_task(row, scheduling_key=scheduling_key)
-    if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):
-        tick.changes.forwarded_commands.append(
-            NewRunCommand(run.id, "rekey", tick.now, detail=str(first + _REKEY_BATCH_SIZE))
-        )
-    return True

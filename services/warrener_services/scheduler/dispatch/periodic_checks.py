@@ -22,8 +22,8 @@ from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener.workflow.worker_matching import MatchBudget, explain_no_match
 from warrener_services.scheduler.dispatch.budget import count_reserved_in_flight, has_strict_reserve
 from warrener_services.scheduler.dispatch.candidates import build_base_candidate, build_empty_node
-from warrener_services.scheduler.dispatch.limits import refresh_limits
-from warrener_services.scheduler.dispatch.sites import get_required_location
+from warrener_services.scheduler.lifecycle.sites import get_required_location
+from warrener_services.scheduler.state.limits import refresh_limits
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
     BLOCKED_BY_LIMIT,

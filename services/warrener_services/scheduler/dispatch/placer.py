@@ -33,11 +33,11 @@ from warrener_services.scheduler.dispatch.candidates import (
     get_dedication_keys,
     iter_affinity_costs,
 )
-from warrener_services.scheduler.dispatch.estimates import get_backfill_duration_s
-from warrener_services.scheduler.dispatch.sites import get_required_location
+from warrener_services.scheduler.lifecycle.sites import get_required_location
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH
+from warrener_services.scheduler.state.run_times import get_backfill_duration_s
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -25,9 +25,9 @@ from warrener.scheduling.placement.capacity import (
 from warrener.scheduling.placement.costs import BackfillWindow, PlacementCandidate
 from warrener.scheduling.placement.resources import UNLIMITED, ResourceVector
 from warrener.scheduling.scheduling_key import parse_scheduling_key
-from warrener_services.scheduler.dispatch.estimates import get_max_duration_s
+from warrener_services.scheduler.state.attempts import WorkerReservation
 from warrener_services.scheduler.state.peers import DEMAND_TTL
-from warrener_services.scheduler.state.scheduler_state import WorkerReservation
+from warrener_services.scheduler.state.run_times import get_max_duration_s
 from warrener_services.scheduler.tick.tick import Tick
 
 

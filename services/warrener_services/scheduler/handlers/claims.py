@@ -15,13 +15,13 @@ from warrener.messages.reports import Claim, ClaimBatch
 from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.config import LEASE_MARGIN
 from warrener_services.scheduler.dispatch.candidates import explain_worker_mismatch
-from warrener_services.scheduler.dispatch.sites import (
+from warrener_services.scheduler.handlers.worker_failures import record_silence
+from warrener_services.scheduler.lifecycle.sites import (
     get_cross_site_origin,
     get_required_location,
     pin_run_to_site,
     uses_run_directory,
 )
-from warrener_services.scheduler.handlers.worker_failures import record_silence
 from warrener_services.scheduler.lifecycle.start_timeout import expire_if_late
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT

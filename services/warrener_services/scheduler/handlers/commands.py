@@ -41,7 +41,6 @@ from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflow.planning.unresolved_spec import list_switch_cases
 from warrener.workflow.run_throttle import has_active_child_run
 from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, is_teardown
-from warrener_services.scheduler.dispatch.limits import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
@@ -76,6 +75,7 @@ from warrener_services.scheduler.lifecycle.revision import (
     revise_unstarted,
 )
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
+from warrener_services.scheduler.lifecycle.sites import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle.successors import is_awaiting_approval, is_idle, start_task
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick

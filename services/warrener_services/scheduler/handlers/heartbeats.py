@@ -20,7 +20,7 @@ from warrener.workflow.spec.policy import parse_policy
 from warrener_services.scheduler.config import LEASE_MARGIN
 from warrener_services.scheduler.dispatch.circuits import record_reachability
 from warrener_services.scheduler.handlers.claims import handle_claims
-from warrener_services.scheduler.handlers.telemetry import record_progress
+from warrener_services.scheduler.handlers.reports import record_progress
 from warrener_services.scheduler.handlers.tokens import verify_holder_token, verify_instance_token, was_granted
 from warrener_services.scheduler.handlers.worker_failures import (
     clear_instance_crashes,

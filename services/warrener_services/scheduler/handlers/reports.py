@@ -1,4 +1,4 @@
-"""Validates and applies the reports that workers send when attempts finish."""
+"""Validates and applies what workers report about attempts: results, progress, resource usage and log output."""
 
 from __future__ import annotations
 
@@ -6,30 +6,36 @@ import json
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import WorkerName, get_run_shard
+from warrener.core.ids import TaskRef, WorkerName, get_run_shard
 from warrener.core.json_utils import Json
 from warrener.core.kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.run_states import RunState
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState, Transition
-from warrener.db.rows.diagnostics import StaleReportRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.diagnostics import LogChunkRow, StaleReportRow
+from warrener.db.rows.tasks import TaskRow, UsageRow
 from warrener.messages.dispatches import ReportReceipt
-from warrener.messages.reports import AttemptOutcome, AttemptReport, ReportBatch
+from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
+from warrener.messages.usage import ProgressReport, ProgressSnapshot
 from warrener.scheduling.retries import compute_retry_delay
 from warrener.workflow.spec.policy import has_flag, parse_policy
-from warrener_services.scheduler.dispatch.attempt_specs import check_growth_limit
 from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
-from warrener_services.scheduler.dispatch.estimates import record_run_time
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
-from warrener_services.scheduler.handlers.telemetry import save_usage
 from warrener_services.scheduler.handlers.tokens import has_known_token, verify_attempt_token, was_granted
-from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, is_isolated_retry, record_silence
+from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
+from warrener_services.scheduler.lifecycle.attempt_specs import check_growth_limit
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.deferral import defer_if_requested, handle_cache_attempt_end
 from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.revision import insert_generated_tasks
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
+from warrener_services.scheduler.state.crashes import is_isolated_retry
+from warrener_services.scheduler.state.run_times import (
+    MIN_RUN_TIME_S,
+    get_expected_s,
+    get_history_name,
+)
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -122,7 +128,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         requeue(tick, row, report.message)
         return
     if report.cause is FailureCause.POISON:
-        if is_isolated_retry(tick, row) and row.state in LEASED_STATES:
+        if is_isolated_retry(tick.state, row) and row.state in LEASED_STATES:
             fail_as_poison(tick, row, report.message)
             return
         # The attempt did not crash any worker, so this is an ordinary failure.
@@ -296,3 +302,80 @@ def _record_stale_report(tick: Tick, message: ReportBatch, report: AttemptReport
     tick.changes.stale_reports.append(
         StaleReportRow(report.run, report.n, report.attempt, message.worker, reason, report_json[:16_384], tick.now)
     )
+
+
+def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporter: str) -> None:
+    """Update the speed of the host, and add the task's run time to the history, normalized to speed 1.
+
+    Tasks that declare their expected run time are not added to the history.
+    """
+    worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S else None
+    if worker is not None and not worker.jobs_outlive_worker:
+        task = row.workflow, get_history_name(row)
+        state.fleet.speeds.record(row.kind, worker.host, task, seconds, get_expected_s(state.history, row))
+        seconds *= worker.speed
+    if parse_policy(row.policy).expected_duration_s is None:
+        state.history.record(row.workflow, get_history_name(row), seconds)
+
+
+def record_progress(tick: Tick, row: TaskRow, reported: ProgressReport) -> None:
+    """Save a running attempt's progress and emit an event, if the progress has changed."""
+    known = tick.state.progress.get(row.ref)
+    if known is not None and (known.fraction, known.message) == (reported.fraction, reported.message):
+        return
+    tick.state.progress[row.ref] = current = _to_known_progress(tick, reported)
+    tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, progress=_serialize_progress(current))
+    tick.outbox.add_event_field(row, "progress", _serialize_progress(current))
+    tick.outbox.add_task_event(row)
+
+
+def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
+    """Save the resource usage and final progress of a finished attempt."""
+    last_known = (
+        tick.state.progress.get(row.ref) if report.progress is None else _to_known_progress(tick, report.progress)
+    )
+    used = None if report.usage is None else report.usage.model_dump_json(exclude_defaults=True)
+    progress = None if last_known is None else _serialize_progress(last_known.model_copy(update={"ends_at": None}))
+    tick.usage[row.attempt_ref] = UsageRow(row.run, row.n, row.attempt, used, progress)
+    if used is not None:
+        tick.outbox.add_event_field(row, "usage", used)
+
+
+def _to_known_progress(tick: Tick, reported: ProgressReport) -> ProgressSnapshot:
+    ends_at = None if reported.remaining_s is None else tick.now + timedelta(seconds=reported.remaining_s)
+    return ProgressSnapshot(
+        fraction=reported.fraction,
+        message=reported.message,
+        at=tick.now,
+        ends_at=ends_at,
+        is_waiting=reported.is_waiting,
+    )
+
+
+def _serialize_progress(progress: ProgressSnapshot) -> str:
+    return progress.model_dump_json(exclude_none=True, exclude=None if progress.is_waiting else {"is_waiting"})
+
+
+def handle_logs(tick: Tick, message: LogBatch) -> None:
+    """Save the log chunks that have a valid token, even if the attempt has finished or is in another shard."""
+    known = tick.state.in_flight
+    uncached = [chunk.task for chunk in message.chunks if chunk.task not in known]
+    rows = tick.tx.tasks.load(list(dict.fromkeys(uncached))) if uncached else {}
+    for chunk in message.chunks:
+        tick.owns(get_run_shard(chunk.run))
+        row = known.get(chunk.task) or tick.get_changed(chunk.task) or rows.get(chunk.task)
+        if row is not None and row.attempt == chunk.attempt and verify_attempt_token(tick, row, message.worker, chunk):
+            _save_log_chunk(
+                tick, LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
+            )
+
+
+def _save_log_chunk(tick: Tick, chunk: LogChunkRow) -> None:
+    """Save a log chunk. If several start at the same offset, keep the longest.
+
+    A restarted worker may split the same output into different chunks.
+    """
+    key = (TaskRef(chunk.run, chunk.n), chunk.attempt, chunk.stream, chunk.start)
+    known = tick.log_chunks.get(key)
+    if known is None or len(known.text) < len(chunk.text):
+        tick.log_chunks[key] = chunk

@@ -23,27 +23,25 @@ from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
 from warrener.core.ids import RunKey
 from warrener.core.run_states import RunState, RunTransition
 from warrener.core.timezones import format_timestamp
-from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.runs import RunRow, build_annotations
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, RunSubmission, SubmissionResult, SubmitMessage
-from warrener.scheduling.limits import check_limit_uses
-from warrener.scheduling.ordering import NEVER
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan
 from warrener.workflow.planning.submission import SubmissionPlanner, get_run_context
-from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflow.templates.filters import EvaluationBudget
-from warrener_services.scheduler.dispatch.estimates import get_longest_paths
-from warrener_services.scheduler.dispatch.limits import refresh_limits
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,
+    deployment_problems,
     is_admitted,
     release_deferred_commands,
 )
-from warrener_services.scheduler.lifecycle.expansion import build_item_rows, build_task_row, is_large_plan
-from warrener_services.scheduler.state.large_runs import PlanChunk, RejectedPlan
+from warrener_services.scheduler.lifecycle.expansion import (
+    expand_run,
+    is_large_plan,
+)
+from warrener_services.scheduler.state.runs import PlanChunk, RejectedPlan
 from warrener_services.scheduler.tick.alerts import build_run_rejected_alert
 from warrener_services.scheduler.tick.cpu_budget import TIER_SHARE_S
 from warrener_services.scheduler.tick.tick import Tick
@@ -134,20 +132,6 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
     if any(result.new and result.run for result in results):
         tick.runs.save_definition(definition)
     return results
-
-
-def deployment_problems(tick: Tick, definition: WorkflowDefinition) -> list[str]:
-    """Return why this installation cannot run a valid definition, checking its limits and sub-workflow targets."""
-    return [*tick.config_files.check_child_jobs(definition), *_check_limits(tick, definition)]
-
-
-def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
-    """Return an error for each limit in a definition that is undefined or too small, according to the database."""
-    uses = definition.limits
-    if not uses or not check_limit_uses(uses, tick.state.limits.maximums):
-        return []
-    refresh_limits(tick.tx, tick.state.limits)
-    return check_limit_uses(uses, load_limit_maximums(tick.tx.limits))
 
 
 def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
@@ -249,30 +233,6 @@ def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
     log.error("cannot create tasks of accepted run", run=run.id, reason=reason)
     tick.alert(build_run_rejected_alert(run, reason))
     tick.runs.transition(run, RunTransition.FAIL)
-
-
-def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
-    """Create a run's tasks. Tasks without dependencies become ready immediately."""
-    run.tasks = run.unfinished = len(plan.tasks)
-    tick.runs.transition(run, RunTransition.EXPAND)
-    fanout = [0] * len(plan.tasks)
-    needs = [(run.id, need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs]
-    for _, upstream, _, _ in needs:
-        fanout[upstream] += 1
-    paths_s, latest_deadline = get_longest_paths(tick, plan), get_parent_deadline(tick, run)
-    rows = [
-        build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, latest_deadline=latest_deadline)
-        for task in plan.tasks
-    ]
-    tick.changes.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
-    tick.expand(run, rows, needs)
-
-
-def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
-    """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
-    ref = run.parent_task
-    row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return NEVER if row is None else (parse_policy(row.policy).base_urgency or row).deadline_at
 
 
 def write_new_run_chunk(tick: Tick, run: RunRow, chunk: PlanChunk | RejectedPlan) -> bool:

@@ -19,14 +19,14 @@ from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener.workflow.run_throttle import has_active_child_run
 from warrener.workflow.spec.params import parse_params, resolve_params
 from warrener.workflow.spec.policy import APPROVED_CAUSE, parse_policy
-from warrener_services.scheduler.dispatch.attempt_specs import check_next_spec
 from warrener_services.scheduler.dispatch.candidates import build_placement_nodes
-from warrener_services.scheduler.dispatch.sites import check_site_conflict
 from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
+from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
 from warrener_services.scheduler.lifecycle.child_runs import on_parent_due
 from warrener_services.scheduler.lifecycle.requeue import requeue
+from warrener_services.scheduler.lifecycle.sites import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import (
     cap_to_start_deadline,
     expire_if_late,

@@ -46,14 +46,13 @@ from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener_services.scheduler.handlers.host_restrictions import count_worker_crash
+from warrener_services.scheduler.state.crashes import (
+    POISON_CRASH_COUNT,
+)
 from warrener_services.scheduler.tick.tick import Tick
 
-POISON_CRASH_COUNT = 3
-"""The number of worker crashes after which a task is poison."""
 MAX_CRASHES_WITHOUT_ISOLATION = 10
 """The number of worker crashes after which a function call is poison even without an isolated retry."""
-ISOLATE_AFTER_SILENCES = 5
-"""The number of attempts with silent workers after which a function call runs in its own process."""
 
 _FLEET_HEARTBEAT_WINDOW = timedelta(seconds=20)
 _SILENT_LEASE_FRACTION = 0.6
@@ -115,22 +114,6 @@ def record_silence(tick: Tick, ref: AttemptRef) -> None:
         tick.state.silences[ref.task].add(ref.attempt)
 
 
-def needs_isolation(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a function call must run in its own process, because workers crashed or went silent with it."""
-    crashes, silences = tick.state.worker_crashes, tick.state.silences
-    if row.kind != TaskKind.CALL or not (crashes or silences):
-        return False
-    return len(silences.get(row.ref, ())) >= ISOLATE_AFTER_SILENCES or is_isolated_retry(tick, row)
-
-
-def is_isolated_retry(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a function call has crashed so many workers that an isolated retry decides if it is poison."""
-    return (
-        row.kind == TaskKind.CALL
-        and len({entry.instance_id for entry in tick.state.worker_crashes.get(row.ref, ())}) >= POISON_CRASH_COUNT
-    )
-
-
 def _can_isolate(tick: Tick, row: TaskRow) -> bool:
     return row.kind == TaskKind.CALL and any(
         row.task_queue in worker.task_queues and worker.isolates for worker in tick.state.fleet
@@ -156,18 +139,6 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
     tick.state.crashed_instances.add(crash.instance_id)
     tick.changes.worker_crashes.append(crash)
     return crashes
-
-
-def list_suspect_hosts(tick: Tick) -> set[str]:
-    """Return the hosts that have an in-flight task that is suspected of crashing workers."""
-    state = tick.state
-    found = set()
-    for ref, crashes in state.worker_crashes.items():
-        row = state.in_flight.get(ref)
-        if row is not None and row.worker is not None and len(crashes) >= SUSPECT_CRASH_COUNT:
-            worker = state.fleet.get(row.worker)
-            found.add(worker.host if worker else row.worker)
-    return found
 
 
 def clear_instance_crashes(tick: Tick, instance_id: InstanceId) -> None:

@@ -38,16 +38,23 @@ from operator import attrgetter
 from warrener.core.ids import RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
 from warrener.db.rows.commands import REOPENING_ACTIONS, AuditEntry, NewRunCommand, RunCommand
+from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow
 from warrener.events.conditions.run_windows import get_time_key
 from warrener.scheduling.graph import find_downstream
+from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.workflow.planning.submission import format_concurrency_full, get_concurrency_rejection
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.submission import (
+    format_concurrency_full,
+    get_concurrency_rejection,
+)
 from warrener.workflow.run_throttle import has_active_child_run
 from warrener.workflow.spec.schedule import try_load_schedule
 from warrener.workflow.spec.triggers import find_data_references
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
+from warrener_services.scheduler.state.limits import refresh_limits
 from warrener_services.scheduler.tick.tick import Tick
 
 SUPERSEDED = "superseded"
@@ -507,3 +514,17 @@ class _IdleHolders:
 
 def _get_logical_time(run: RunRow) -> datetime:
     return run.logical_time or run.accepted_at
+
+
+def deployment_problems(tick: Tick, definition: WorkflowDefinition) -> list[str]:
+    """Return why this installation cannot run a valid definition, checking its limits and sub-workflow targets."""
+    return [*tick.config_files.check_child_jobs(definition), *_check_limits(tick, definition)]
+
+
+def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
+    """Return an error for each limit in a definition that is undefined or too small, according to the database."""
+    uses = definition.limits
+    if not uses or not check_limit_uses(uses, tick.state.limits.maximums):
+        return []
+    refresh_limits(tick.tx, tick.state.limits)
+    return check_limit_uses(uses, load_limit_maximums(tick.tx.limits))

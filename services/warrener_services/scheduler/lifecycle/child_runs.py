@@ -21,11 +21,10 @@ from warrener.workflow.planning.definition import MAX_TOTAL_TASKS, WorkflowDefin
 from warrener.workflow.planning.revision import is_extension_of
 from warrener.workflow.planning.submission import SubmissionPlanner, build_run_row, get_run_context
 from warrener.workflow.spec.policy import has_flag, parse_policy
-from warrener_services.scheduler.dispatch.attempt_specs import build_attempt_policy, render_next_spec
-from warrener_services.scheduler.handlers.submissions import expand_run
+from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
-from warrener_services.scheduler.lifecycle.expansion import is_large_plan
+from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
 from warrener_services.scheduler.lifecycle.loops import repeat_if_needed
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
-from warrener.core.run_states import RunState
+from warrener.core.run_states import RunState, RunTransition
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.maps import MapItemsRow
@@ -32,6 +32,7 @@ from warrener.workflow.scheduling_policy import (
     apply_task_classes,
     load_active_policy,
 )
+from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.targets_config import (
     EMPTY_TARGETS_CONFIG,
     NO_ACTIVE_TARGETS,
@@ -39,11 +40,15 @@ from warrener.workflow.targets_config import (
     apply_targets,
     load_active_targets,
 )
-from warrener_services.scheduler.state.large_runs import PlanChunk, RejectedPlan
-from warrener_services.scheduler.state.run_times import MAX_TASKS_PER_WORKFLOW
-
-DEFAULT_DURATION_S = 1.0
-"""The expected run time of a task that has no history."""
+from warrener_services.scheduler.state.run_times import (
+    DEFAULT_DURATION_S,
+    MAX_TASKS_PER_WORKFLOW,
+    CriticalPaths,
+    RunTimeHistory,
+)
+from warrener_services.scheduler.state.runs import PlanChunk, RejectedPlan
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.tick.tick import Tick
 
 LARGE_RUN_TASKS = 5_000
 """A run with more tasks than this is written in chunks."""
@@ -223,3 +228,73 @@ def _plan_or_reject(inputs: ExpansionInput) -> Iterable[PlanChunk | RejectedPlan
         yield from plan_in_chunks(inputs)
     except InvalidWorkflowError as error:  # The run was accepted by a different software version.
         yield RejectedPlan(str(error))
+
+
+_MAX_CACHED_PLANS = 256
+
+
+_MAX_CACHED_TASKS = 2_000
+
+
+def get_longest_paths(tick: Tick, plan: RunPlan) -> Sequence[float]:
+    """Return, for each task, the expected number of seconds from its start to the end of the run."""
+    state = tick.state
+    cached = state.paths.get(plan.digest)
+    if cached is not None and cached.version in (None, state.history.get_version(plan.name)):
+        return cached.seconds
+    uses_history = any(task.policy.expected_duration_s is None for task in plan.tasks)
+    if uses_history and not state.history.is_loaded(plan.name):
+        state.history.load(plan.name, tick.tx.run_times.get_means(plan.name, MAX_TASKS_PER_WORKFLOW))
+    seconds = compute_upward_ranks([task.needs for task in plan.tasks], _list_expected_s(plan, state.history))
+    _cache_paths(state, plan, CriticalPaths(state.history.get_version(plan.name) if uses_history else None, seconds))
+    return seconds
+
+
+def preload_run_times(tick: Tick, workflows: Iterable[str]) -> None:
+    """Load the run time history of several workflows in one query, instead of one query per workflow later."""
+    history = tick.state.history
+    if unread := {name for name in workflows if not history.is_loaded(name)}:
+        for name, means_s in sorted(tick.tx.run_times.get_means_by_workflow(unread, MAX_TASKS_PER_WORKFLOW).items()):
+            history.load(name, means_s)
+
+
+def _list_expected_s(plan: RunPlan, history: RunTimeHistory) -> list[float]:
+    found = (
+        history.get_expected_s(plan.name, task.name)
+        if task.policy.expected_duration_s is None
+        else task.policy.expected_duration_s
+        for task in plan.tasks
+    )
+    return [DEFAULT_DURATION_S if seconds is None else seconds for seconds in found]
+
+
+def _cache_paths(state: SchedulerState, plan: RunPlan, paths: CriticalPaths) -> None:
+    state.paths.pop(plan.digest, None)
+    if len(plan.tasks) <= _MAX_CACHED_TASKS:
+        state.paths[plan.digest] = paths
+    if len(state.paths) > _MAX_CACHED_PLANS:
+        del state.paths[next(iter(state.paths))]
+
+
+def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
+    """Create a run's tasks. Tasks without dependencies become ready immediately."""
+    run.tasks = run.unfinished = len(plan.tasks)
+    tick.runs.transition(run, RunTransition.EXPAND)
+    fanout = [0] * len(plan.tasks)
+    needs = [(run.id, need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs]
+    for _, upstream, _, _ in needs:
+        fanout[upstream] += 1
+    paths_s, latest_deadline = get_longest_paths(tick, plan), get_parent_deadline(tick, run)
+    rows = [
+        build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, latest_deadline=latest_deadline)
+        for task in plan.tasks
+    ]
+    tick.changes.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
+    tick.expand(run, rows, needs)
+
+
+def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
+    """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
+    ref = run.parent_task
+    row = None if ref is None else tick.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    return NEVER if row is None else (parse_policy(row.policy).base_urgency or row).deadline_at

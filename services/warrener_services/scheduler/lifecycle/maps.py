@@ -49,7 +49,7 @@ from warrener.workflow.planning.unresolved_spec import (
 )
 from warrener.workflow.spec.policy import is_teardown, parse_policy
 from warrener.workflow.templates.filters import RenderBudget, TemplateError
-from warrener_services.scheduler.dispatch.attempt_specs import serialize_spec
+from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import start_child_run
 from warrener_services.scheduler.lifecycle.datasets import succeed_task

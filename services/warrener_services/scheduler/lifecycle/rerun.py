@@ -33,7 +33,6 @@ from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
-from warrener_services.scheduler.lifecycle.lost_sites import unpin_if_site_lost
 from warrener_services.scheduler.lifecycle.map_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import (
     close_map,
@@ -45,6 +44,7 @@ from warrener_services.scheduler.lifecycle.maps import (
 )
 from warrener_services.scheduler.lifecycle.priority_inheritance import refresh_inherited_urgency
 from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
+from warrener_services.scheduler.lifecycle.sites import unpin_if_site_lost
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_replaced_items
 from warrener_services.scheduler.lifecycle.successors import (
     apply_upstream_result,

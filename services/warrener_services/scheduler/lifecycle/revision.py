@@ -37,10 +37,13 @@ from warrener.workflow.planning.revision import (
 )
 from warrener.workflow.planning.submission import get_run_context
 from warrener.workflow.spec.policy import has_flag
-from warrener_services.scheduler.dispatch.estimates import get_longest_paths
-from warrener_services.scheduler.handlers.submissions import deployment_problems, get_parent_deadline
-from warrener_services.scheduler.lifecycle.admission import get_queue_priority
-from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS, build_task_row
+from warrener_services.scheduler.lifecycle.admission import deployment_problems, get_queue_priority
+from warrener_services.scheduler.lifecycle.expansion import (
+    LARGE_RUN_TASKS,
+    build_task_row,
+    get_longest_paths,
+    get_parent_deadline,
+)
 from warrener_services.scheduler.lifecycle.maps import close_map, discard_items, get_map_row, save_items
 from warrener_services.scheduler.lifecycle.rerun import (
     InvalidStateError,

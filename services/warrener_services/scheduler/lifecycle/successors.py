@@ -23,7 +23,7 @@ from warrener.scheduling.joins import (
 )
 from warrener.workflow.planning.unresolved_spec import TaskResults, evaluate_switch, evaluate_when, resolve_spec
 from warrener.workflow.spec.policy import APPROVED_CAUSE, has_flag, parse_policy
-from warrener_services.scheduler.dispatch.attempt_specs import serialize_spec
+from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
 from warrener_services.scheduler.lifecycle.corrupt_tasks import fail_if_corrupt
 from warrener_services.scheduler.lifecycle.maps import (

@@ -15,7 +15,7 @@ from warrener.core.clock import Clock
 from warrener.core.ids import RunId
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningRunner
-from warrener_services.scheduler.state.large_runs import ChunkedExpansion
+from warrener_services.scheduler.state.runs import ChunkedExpansion
 from warrener_services.scheduler.state.validation import quarantine_row
 from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
 

@@ -13,7 +13,7 @@ from typing import Protocol
 from warrener.core.errors import FencedError, UnavailableError, describe_error
 from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.store import open_store
-from warrener_services.scheduler.state.large_runs import ExpansionChunk
+from warrener_services.scheduler.state.runs import ExpansionChunk
 
 _LENGTH_BYTES = 4
 """The size of the length prefix before each chunk on the pipe. A length of zero marks the end of the stream."""

@@ -29,9 +29,9 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import SubmissionPlanner
 from warrener.workflow.spec.schedule import render_schedule_params
 from warrener.workflow.templates.filters import EvaluationBudget
-from warrener_services.scheduler.dispatch.estimates import preload_run_times
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
 from warrener_services.scheduler.lifecycle.admission import OriginSlots, check_quota
+from warrener_services.scheduler.lifecycle.expansion import preload_run_times
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 MAX_PER_SCHEDULE = 100

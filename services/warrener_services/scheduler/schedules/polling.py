@@ -23,8 +23,7 @@ from warrener.workflow.spec.schedule import load_schedule
 from warrener_services.scheduler.handlers.commands import handle_command
 from warrener_services.scheduler.handlers.polling import POLL_INTERVAL
 from warrener_services.scheduler.handlers.submissions import format_expiry_reason
-from warrener_services.scheduler.schedules.backfills import advance_backfill
-from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, close_removed_schedule
+from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, advance_backfill, close_removed_schedule
 from warrener_services.scheduler.schedules.occurrences import OccurrenceBatch
 from warrener_services.scheduler.tick.tick import Tick
 

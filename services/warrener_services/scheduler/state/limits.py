@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from warrener.core.ids import TaskRef
 from warrener.core.task_queues import TaskQueue
-from warrener.db.rows.limits import RetainedLimitRow
+from warrener.db.base import Transaction
+from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, subtract_holds
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import (
     KEEP_FOR_ATTEMPT,
@@ -285,3 +286,11 @@ class LimitAllocations:
             self.relaxed_conditions.append((BLOCKED_BY_LIMIT, name))
         if not self.used[name]:
             del self.used[name]
+
+
+def refresh_limits(tx: Transaction, limits: LimitAllocations) -> Sequence[LimitHoldRow]:
+    """Reload the configured limits from the database, and return the holds on them."""
+    rows, holds = tx.limits.list_all(), tx.limits.list_holds()
+    limits.set_maximums(subtract_holds(rows, holds))
+    limits.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
+    return holds

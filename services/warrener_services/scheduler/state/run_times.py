@@ -11,15 +11,17 @@ The expected end times determine how many long tasks may be dispatched before th
 from __future__ import annotations
 
 import heapq
-from collections.abc import Container, Mapping
+import math
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import islice
 
 from warrener.core.ids import TaskRef
-from warrener.db.rows.tasks import RunTimeRow
+from warrener.db.rows.tasks import RunTimeRow, TaskRow
 from warrener.scheduling.credit import FREE_SOON_WINDOW
 from warrener.scheduling.placement.capacity import DEFAULT_SPREAD, estimate_p95_duration_s
+from warrener.workflow.spec.policy import parse_policy
 
 MIN_RUN_TIME_S = 0.01
 """Shorter run times are rounded up to this value, because the difference does not matter for scheduling."""
@@ -181,3 +183,51 @@ class ExpectedEndTracker:
 def compute_expected_end(now: datetime, seconds: float) -> datetime:
     """Return the expected end time of a task, capped so that a huge run time cannot overflow `datetime`."""
     return now + timedelta(seconds=min(seconds, 1e8))
+
+
+DEFAULT_DURATION_S = 1.0
+"""The expected run time of a task that has no history."""
+
+
+def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
+    """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
+    declared_s = parse_policy(row.policy).expected_duration_s
+    return history.get_expected_s(row.workflow, get_history_name(row)) if declared_s is None else declared_s
+
+
+def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
+    """Return an upper bound for an attempt's run time: its timeout, else its 95th percentile, else infinity."""
+    policy = parse_policy(row.policy)
+    if policy.timeout_s is not None:
+        return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
+    seconds = get_expected_s(history, row)
+    return math.inf if seconds is None else history.get_p95_s(row.workflow, get_history_name(row), seconds)
+
+
+def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
+    """Return the run time that decides whether a task may backfill reserved capacity.
+
+    A declared `expected_duration` without a timeout counts as infinite, because nothing enforces it.
+    """
+    policy = parse_policy(row.policy)
+    return (
+        math.inf
+        if policy.timeout_s is None and policy.expected_duration_s is not None
+        else get_max_duration_s(history, row)
+    )
+
+
+def get_history_name(row: TaskRow) -> str:
+    """Return the name under which a task's run times are recorded. All items of a map use the map's name."""
+    return row.name if row.parent is None else row.name.partition("[")[0]
+
+
+@dataclass(frozen=True, slots=True)
+class CriticalPaths:
+    """The critical path of each task in a definition, in seconds.
+
+    `version` is the version of the run time history that was used, or None if no history was needed.
+    """
+
+    version: int | None
+    seconds: Sequence[float]

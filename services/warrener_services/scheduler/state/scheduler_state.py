@@ -12,7 +12,6 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import NamedTuple
 
 import structlog
 
@@ -23,15 +22,10 @@ from warrener.db.rows.diagnostics import StaleReportRow
 from warrener.db.rows.host_restrictions import WorkerCrashRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.journal import EventFilter
 from warrener.messages.reports import AttemptReport, ReportBatch
 from warrener.messages.submissions import SubmissionResult
 from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.alerts import Alert
-from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.credit import smooth_rate
-from warrener.scheduling.ordering import QueueTimeAssigner
-from warrener.scheduling.placement.capacity import Vacancy
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.scheduling_key import parse_scheduling_key
@@ -39,14 +33,15 @@ from warrener.workflow.planning.submission import RunQuotaTracker
 from warrener.workflow.run_throttle import RunThrottle
 from warrener.workflow.scheduling_policy import ActivePolicy
 from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargets
-from warrener_services.scheduler.state.fair_share import FairShareUsage
-from warrener_services.scheduler.state.large_runs import ChunkedExpansion, RunCursors
+from warrener_services.scheduler.state.attempts import TaskQueueLoad
+from warrener_services.scheduler.state.events import EventState
 from warrener_services.scheduler.state.limits import LimitAllocations
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 from warrener_services.scheduler.state.maps import ActiveMaps
 from warrener_services.scheduler.state.peers import PeerSchedulers
-from warrener_services.scheduler.state.ready_queues import ReadyQueues
-from warrener_services.scheduler.state.run_times import ExpectedEndTracker, RunTimeHistory
+from warrener_services.scheduler.state.ready_queues import FairShareUsage, ReadyQueues
+from warrener_services.scheduler.state.run_times import CriticalPaths, RunTimeHistory
+from warrener_services.scheduler.state.runs import ChunkedExpansion, RunCursors
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory
 from warrener_services.scheduler.state.workers.pending_claims import PendingClaimBuffer
 from warrener_services.scheduler.state.workers.registry import SiteMonitor, WorkerRegistry
@@ -74,28 +69,6 @@ class CpuUsage:
             self.paused_owners = {key: until for key, until in self.paused_owners.items() if now < until}
 
 
-@dataclass(slots=True)
-class EventState:
-    """The event processor's circuits and subscriptions, which ticks reload once a second.
-
-    `probed` holds each circuit's `next_try_at` at the time of our last probe, and `probe_requested` holds when we last
-    requested permission to probe. Each subscription is a tuple of name, project and filter.
-    """
-
-    circuits: dict[str, Circuit] = field(default_factory=dict)
-    probed: dict[str, datetime | None] = field(default_factory=dict)
-    probe_requested: dict[str, datetime | None] = field(default_factory=dict)
-    probing_attempts: dict[AttemptRef, str] = field(default_factory=dict)
-    """The running attempts that keep retrying an unreachable target, with its circuit, which then needs no other probe.
-    """
-    subscriptions: Sequence[tuple[str, str, EventFilter]] = ()
-    read_at: datetime | None = None
-    has_wakeups: bool = True
-    """Whether the database may hold unprocessed wakeups."""
-    is_signalled: bool = False
-    """Whether another service has signalled that there is work for the event processor."""
-
-
 log = structlog.get_logger(__name__)
 
 _CLEANUP_INTERVAL = timedelta(minutes=1)
@@ -114,63 +87,6 @@ MAX_CACHED_DIGESTS = 10_000
 """The maximum number of definitions that the scheduler remembers as already stored."""
 DIGEST_CACHE_TTL = timedelta(minutes=1)
 """How long the scheduler remembers that a definition is stored. Definitions without runs are eventually deleted."""
-
-
-class WorkerReservation(NamedTuple):
-    """Capacity on a worker that is reserved for a ready task. `vacancy` was computed at time `at`."""
-
-    task: TaskRef
-    worker: str
-    vacancy: Vacancy
-    at: datetime
-
-
-@dataclass(slots=True)
-class TaskQueueLoad:
-    """Load statistics of one task queue: its in-flight slots, completion rate and mean run time."""
-
-    in_flight: int = 0
-    per_second: float = 0.0
-    mean_s: float = 0.0
-    completed: int = 0
-    finished: int = 0
-    typical_s: float = 0.0
-    """The recent mean run time. Unlike `mean_s`, it is already accurate after the first few tasks."""
-    expected_ends: ExpectedEndTracker = field(default_factory=ExpectedEndTracker)
-    arrivals: QueueTimeAssigner = field(default_factory=QueueTimeAssigner)
-    classes: Counter[str] = field(default_factory=Counter)
-    """The number of in-flight slots of each task class."""
-    reservations: dict[tuple[int, Hashable], WorkerReservation] = field(default_factory=dict)
-    """The worker reservations, by priority and requirement class."""
-    is_cut_short: bool = False
-    """Whether the last dispatch pass reached its step limit and left ready queues for the next pass."""
-    placement_method: str = ""
-    idle_since: datetime | None = None
-    """The value published as `QueueDemand.idle_since`."""
-    turn_since: datetime | None = None
-    """Since when the other schedulers have had to wait for this scheduler to dispatch its next task."""
-
-    def update_rate(self, elapsed_s: float) -> None:
-        """Update the completion rate with the completions since the last update."""
-        self.per_second = smooth_rate(self.per_second, self.completed, elapsed_s)
-        self.completed = 0
-
-    def record_completion(self, seconds: float) -> None:
-        self.completed += 1
-        self.mean_s += (seconds - self.mean_s) * 0.05
-        self.finished += 1
-        self.typical_s += (seconds - self.typical_s) * max(0.05, 1 / self.finished)
-
-
-@dataclass(frozen=True, slots=True)
-class CriticalPaths:
-    """The critical path of each task in a definition, in seconds.
-
-    `version` is the version of the run time history that was used, or None if no history was needed.
-    """
-
-    version: int | None
-    seconds: Sequence[float]
 
 
 @dataclass(slots=True)

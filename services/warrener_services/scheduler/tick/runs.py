@@ -24,7 +24,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.submission import build_definition_row
 from warrener.workflow.spec.policy import has_flag, parse_policy
-from warrener_services.scheduler.state.large_runs import ChunkedExpansion
+from warrener_services.scheduler.state.runs import ChunkedExpansion
 from warrener_services.scheduler.state.scheduler_state import DIGEST_CACHE_TTL, MAX_CACHED_DIGESTS, SchedulerState
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox

@@ -11,7 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.core.kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
-from warrener_services.scheduler.dispatch import estimates
+from warrener_services.scheduler.lifecycle import expansion
 
 PATHS = {  # The first task has the shortest path, so definition order would give the wrong result.
     "short": call(expected_duration=2),
@@ -127,13 +127,13 @@ def test_paths_are_recomputed_only_when_estimates_change(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     computed: list[int] = []
-    real = estimates.compute_upward_ranks
+    real = expansion.compute_upward_ranks
 
     def counted(needs: Any, expected_s: Any) -> list[float]:
         computed.append(len(needs))
         return real(needs, expected_s)
 
-    monkeypatch.setattr(estimates, "compute_upward_ranks", counted)
+    monkeypatch.setattr(expansion, "compute_upward_ranks", counted)
     harness.add_workers(FakeWorker("call-a", slots=100))
     harness.submit(UNSAID, *(RunSubmission(key=f"r{n}") for n in range(20)))
     assert computed == [3]

@@ -18,9 +18,8 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import ChangeSet
 from warrener.db.rows.commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import CancelRunsMessage
-from warrener_services.scheduler.handlers import commands
-from warrener_services.scheduler.lifecycle import chunked_writes
-from warrener_services.scheduler.state.large_runs import ReopenChunk
+from warrener_services.scheduler.handlers import chunked_writes, commands
+from warrener_services.scheduler.state.runs import ReopenChunk
 from warrener_services.scheduler.state.validation import quarantine_row
 
 TASKS = {

@@ -16,7 +16,6 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import ChangeSet
 from warrener.db.rows.commands import CommandAction, NewRunCommand
-from warrener_services.scheduler.lifecycle import lost_sites
 
 AFTER_S, LONG_S = 30, 60
 PAIR = {"a": job(), "b": job(needs=["a"])}
@@ -127,7 +126,7 @@ def test_cancelled_run_finishes_even_if_site_of_its_cleanup_is_lost(harness: Sch
 def test_poll_checks_few_runs_and_waiting_runs_do_not_block_others(
     harness: SchedulerHarness, sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lost_sites, "RUNS_PER_POLL", 1)
+    monkeypatch.setattr("warrener_services.scheduler.lifecycle.sites.RUNS_PER_POLL", 1)
     runs, failed = [], set()
     for description in ("wait", "fail", "fail"):
         runs.append(harness.submit({"a": job(), "b": job(needs=["a"], on_site_lost=description)}))

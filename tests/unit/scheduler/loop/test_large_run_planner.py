@@ -12,7 +12,7 @@ from warrener.core.clock import SystemClock
 from warrener.core.ids import RunId
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
 from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningJob
-from warrener_services.scheduler.state.large_runs import ChunkedExpansion, ExpansionChunk
+from warrener_services.scheduler.state.runs import ChunkedExpansion, ExpansionChunk
 
 
 @asynccontextmanager

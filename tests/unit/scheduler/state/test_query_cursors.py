@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from tests.support.databases import make_task_row
 from warrener.core.ids import RunId
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.state.large_runs import RunCursors
+from warrener_services.scheduler.state.runs import RunCursors
 
 RUN = RunId("0" * 16)
 

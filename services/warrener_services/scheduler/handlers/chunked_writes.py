@@ -28,7 +28,7 @@ from warrener_services.scheduler.lifecycle.expansion import CHUNK_BYTES
 from warrener_services.scheduler.lifecycle.pausing import end_pause
 from warrener_services.scheduler.lifecycle.rerun import reopen_run
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
-from warrener_services.scheduler.state.large_runs import ReopenChunk
+from warrener_services.scheduler.state.runs import ReopenChunk
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 

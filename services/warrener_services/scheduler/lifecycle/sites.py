@@ -1,0 +1,252 @@
+"""Pins runs to sites, decides where each task must run, and handles runs whose site is unavailable.
+
+A *location* is a site name, with a suffix if several directories use that name (see
+`state/workers/site_directories.py`). Decision record 040 explains the design.
+
+The first task that uses files pins its run to the site where it runs. If that task is lost with its host and no other
+task has succeeded there, the run needs nothing from the site. It is then unpinned, so that another site can take it.
+The same applies when all tasks that succeeded there are rerun.
+
+A run that stays pinned has ready tasks that cannot start. Those with `on_site_lost: fail` are failed here. Each
+scheduler cycles through its own runs at lost sites, a few per poll.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Collection, Iterable
+from datetime import timedelta
+
+from warrener.core.errors import FailureCause
+from warrener.core.ids import RunId
+from warrener.core.kinds import SITE_BOUND_KINDS
+from warrener.core.run_states import parse_site_name
+from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue, parse_queue_site, parse_task_queue
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, Transition
+from warrener.db.rows.commands import NewRunCommand, RunCommand
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.messages.dispatches import RunSite
+from warrener.workflow.spec.policy import has_flag, parse_policy
+from warrener_services.scheduler.state.validation import filter_valid_tasks
+from warrener_services.scheduler.state.workers.site_directories import build_stable_location
+from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
+from warrener_services.scheduler.tick.tick import Tick
+
+RUNS_PER_POLL, _TASKS_PER_POLL = 20, 1_000
+"""The maximum number of runs checked per poll, and the task count at which a poll stops. More would delay submissions.
+"""
+_IDLE_POLL_INTERVAL = timedelta(seconds=10)
+
+
+def poll_lost_sites(tick: Tick) -> None:
+    """Check the next few runs whose site is lost, at most once a second."""
+    state, monitor, lost_after = tick.state, tick.state.site_monitor, tick.config.site_lost_after
+    if not state.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
+        return
+    lost = monitor.find_silent(state.sites.values(), state.fleet, tick.now, lost_after)
+    if not lost or not state.peers.is_broker_healthy(tick.now, lost_after):
+        monitor.runs_to_check.clear()
+    elif not monitor.runs_to_check:
+        monitor.runs_to_check.extend(run for run, location in state.sites.items() if location in lost)
+        monitor.failing.clear()
+    _check_next_runs(tick, lost)
+    monitor.next_check_at = tick.now + (timedelta(seconds=1) if monitor.runs_to_check else _IDLE_POLL_INTERVAL)
+
+
+def _check_next_runs(tick: Tick, lost: set[str]) -> None:
+    state, tasks = tick.state, 0
+    for _ in range(min(RUNS_PER_POLL, len(state.site_monitor.runs_to_check))):
+        if tick.is_full or tasks >= _TASKS_PER_POLL:
+            break
+        name = tick.current_row = state.site_monitor.runs_to_check.popleft()
+        if state.sites.get(name) not in lost or name in state.paused or state.is_quarantined(name, tick.now):
+            continue
+        run = tick.runs.read_many({name})[name]
+        tasks += run.tasks
+        # Check the run again after this tick's changes to it are committed.
+        if tick.list_changed_in_run(name) or _fail_blocked_tasks(tick, run):
+            state.site_monitor.runs_to_check.append(name)
+    tick.current_row = None
+
+
+def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
+    """Fail a run's blocked tasks that have `on_site_lost: fail`, and return whether there were any.
+
+    If there were, their successors may become ready and need the same check.
+    """
+    ready = map(
+        tick.get_current,
+        filter_valid_tasks(tick.state, tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
+    )
+    # An autoscaled pool may start its first worker only when a task is ready, so the task itself must also have waited
+    # for the full timeout.
+    cutoff = tick.now if run.id in tick.state.site_monitor.failing else tick.now - tick.config.site_lost_after
+    blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)
+    failing = [row for row in blocked if parse_policy(row.policy).on_site_lost == "fail"]
+    for row in failing:
+        message = (
+            f"site {parse_site_name(run.site)}, which has the run's files, is unavailable; "
+            "start a worker there before retrying"
+        )
+        tick.transition(row, Transition.FAIL, cause=FailureCause.LOST, message=message)
+    if failing:
+        tick.state.site_monitor.failing.add(run.id)
+    return bool(failing)
+
+
+def unpin_lost_runs(tick: Tick) -> None:
+    """Unpin each run that lost an attempt in this tick from its site.
+
+    A run stays pinned if an in-flight or succeeded task has files there.
+    """
+    lost = tick.runs_with_lost_attempts & tick.state.sites.keys()
+    if not lost:
+        return
+    pinned = {row.run for row in tick.state.in_flight.values() if row.run in lost and uses_run_directory(row)}
+    pinned |= {row.run for row in tick.finished if row.state is TaskState.SUCCEEDED and uses_run_directory(row)}
+    pinned |= tick.tx.tasks.filter_runs_with_success(lost - pinned, SITE_BOUND_KINDS)
+    for run_id in sorted(lost - pinned):
+        run = tick.runs.get_for_update(run_id)
+        if run is not None:
+            run.site = None
+            del tick.state.sites[run_id]
+            request_rekey(tick, run_id)
+
+
+def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
+    """Unpin a run from its site if no worker is available there and no in-flight or succeeded task has files there."""
+    location = tick.state.sites.get(run.id)
+    if location is None or any(
+        uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows
+    ):
+        return
+    site = tick.state.fleet.site_directories.resolve_location(location)
+    if not any(
+        worker.site == site
+        for task_queue in SITE_BOUND_QUEUES
+        for worker in tick.state.fleet.list_available(task_queue, tick.now)
+    ):
+        run.site = None
+        del tick.state.sites[run.id]
+        request_rekey(tick, run.id)
+
+
+def uses_run_directory(row: TaskRow) -> bool:
+    """Return whether a task may use its run's directory."""
+    return row.task_queue in SITE_BOUND_QUEUES or has_flag(row.policy, "allows_cross_site")
+
+
+def get_required_location(tick: Tick, row: TaskRow) -> str | None:
+    """Return the location where a task must run, or None if it can run anywhere."""
+    location = tick.state.sites.get(row.run)
+    if location is None:
+        return row.site or None
+    location = tick.state.fleet.site_directories.resolve_location(location)
+    if row.site == parse_site_name(location) or (not row.site and row.task_queue in SITE_BOUND_QUEUES):
+        return location
+    return (
+        location
+        if has_flag(row.policy, "allows_cross_site") and _must_stay_at_site(tick, row, location)
+        else row.site or None
+    )
+
+
+def _must_stay_at_site(tick: Tick, row: TaskRow, location: str) -> bool:
+    """Return whether a job that could run at another site must wait for its run's location instead.
+
+    It must if its target has a worker at that location. It also must while no worker there is alive, because the
+    lost-site check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
+    """
+    fleet, now = tick.state.fleet, tick.now
+    if not row.site and any(worker.site == location for worker in fleet.list_available(row.task_queue, now)):
+        return True
+    site_workers = (worker for worker in fleet if worker.site == location and worker.kind in SITE_BOUND_KINDS)
+    return parse_policy(row.policy).on_site_lost != "wait" and not any(
+        fleet.is_alive(worker.name, now) for worker in site_workers
+    )
+
+
+def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
+    """Return an error if a workflow revision has moved a task away from the site of its run's directory."""
+    site = parse_site_name(tick.state.sites.get(row.run)) if row.site else ""
+    if site in ("", row.site) or parse_policy(row.policy).run_site != row.site:
+        return None
+    return f"its run's directory is at site {site}, and cannot move to site {row.site}; submit a new run instead"
+
+
+def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
+    """Pin a run to a location when the first task that uses the run's directory is claimed."""
+    if row.run in tick.state.sites or not uses_run_directory(row) or (run := tick.runs.get_for_update(row.run)) is None:
+        return
+    if named := parse_policy(row.policy).run_site:
+        location = (
+            location
+            if named == parse_site_name(location)
+            else build_stable_location(named, tick.state.fleet.site_directories.get_directory_suffix(named))
+        )
+    elif (
+        row.site or row.task_queue not in SITE_BOUND_QUEUES
+    ):  # The run's other tasks may have no workers at this location.
+        task_queues = SITE_BOUND_QUEUES.intersection(
+            parse_task_queue(ready_queue)
+            for ready_queue in tick.tx.tasks.list_run_ready_queues(run.id)
+            if not parse_queue_site(ready_queue)
+        )
+        eligible = _list_serving_locations(tick, task_queues)
+        location = eligible[0] if eligible and location not in eligible else location
+    run.site = tick.state.sites[row.run] = sys.intern(location)  # Many runs share a few location names.
+
+
+def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> list[str]:
+    """Return the sorted locations that have a live worker for every one of these task queues."""
+    fleet, served = tick.state.fleet, Counter[str]()
+    for task_queue in task_queues:
+        eligible = (
+            worker for worker in fleet.list_available(task_queue, tick.now) if fleet.is_alive(worker.name, tick.now)
+        )
+        served.update({build_stable_location(parse_site_name(worker.site), worker.directory_id) for worker in eligible})
+    return sorted(location for location, count in served.items() if count == len(task_queues))
+
+
+def get_cross_site_origin(tick: Tick, row: TaskRow, location: str) -> RunSite | None:
+    """Return the run's site if running a job at `location` makes it a cross-site job, otherwise None.
+
+    Two site names that refer to the same directory count as one site.
+    """
+    bound = tick.state.sites.get(row.run)
+    if bound is None or bound == location or not has_flag(row.policy, "allows_cross_site"):
+        return None
+    run_dir, worker_dir = map(tick.state.fleet.site_directories.get_directory_suffix, (bound, location))
+    if run_dir and run_dir == worker_dir:
+        return None
+    waits = parse_policy(row.policy).on_site_lost == "wait"
+    timeout_s = None if waits else tick.config.site_lost_after.total_seconds()
+    return RunSite(name=parse_site_name(bound), site_dir_id=run_dir, unreachable_timeout_s=timeout_s)
+
+
+_REKEY_BATCH_SIZE = 2_000
+
+
+def request_rekey(tick: Tick, run: RunId) -> None:
+    """Request new scheduling keys for a run's ready tasks, because what blocks their queues no longer applies."""
+    tick.changes.forwarded_commands.append(NewRunCommand(run, "rekey", tick.now))
+    tick.state.schedule_poll(tick.now)
+
+
+def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
+    """Recompute the scheduling keys of one batch of a run's ready tasks, and queue a command for the next batch."""
+    first = int(command.detail or 0)
+    stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
+    for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):
+        if (
+            row.state is TaskState.READY
+            and (scheduling_key := format_initial_key(tick.state, row)) != row.scheduling_key
+        ):
+            tick.update_task(row, scheduling_key=scheduling_key)
+    if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):
+        tick.changes.forwarded_commands.append(
+            NewRunCommand(run.id, "rekey", tick.now, detail=str(first + _REKEY_BATCH_SIZE))
+        )
+    return True
