@@ -1806,7 +1806,7 @@ components:
       - lost
       - target_down
       - poison
-      - refused
+      - rejected
       - cancelled
       title: FailureCause
       type: string
@@ -3482,7 +3482,7 @@ components:
 
         A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is
 
-        `running`, `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused`
+        `running`, `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `rejected`
 
         means that this worker is not allowed to access it.'
       properties:
@@ -3494,7 +3494,7 @@ components:
           - succeeded
           - failed
           - down
-          - refused
+          - rejected
           title: State
           type: string
         fingerprint:

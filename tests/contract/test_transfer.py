@@ -187,7 +187,7 @@ async def test_error_names_missing_source(testbed: TransferTestbed) -> None:
 async def test_destination_outside_run_directory_is_rejected(testbed: TransferTestbed, to: str) -> None:
     with pytest.raises(TaskFailedError) as failed:
         await testbed.transfer.fetch(testbed.holds("a", b"a"), testbed.run / to, sha256=None)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_symlink_in_destination_path_is_not_followed(testbed: TransferTestbed, tmp_path: Path) -> None:
@@ -197,7 +197,7 @@ async def test_symlink_in_destination_path_is_not_followed(testbed: TransferTest
     (testbed.run / "link").symlink_to(outside)
     with pytest.raises(TaskFailedError, match="symbolic link") as failed:
         await testbed.transfer.fetch(testbed.holds("a", b"a"), testbed.run / "link/a", sha256=None)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert list(outside.iterdir()) == []
 
 
@@ -236,7 +236,7 @@ async def test_deliver_succeeds_only_for_writable_schemes(testbed: TransferTestb
     if not STAGE_SCHEMES[testbed.scheme]:
         with pytest.raises(TaskFailedError) as failed:
             await testbed.transfer.deliver(testbed.run / "result", testbed.url("result"))
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
         return
     there = await testbed.transfer.deliver(testbed.run / "result", testbed.url("result"))
     assert (there.size_bytes, there.sha256) == (len(DATA), DIGEST)

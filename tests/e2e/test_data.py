@@ -135,7 +135,7 @@ def test_sensors_wait_and_reject_forbidden_paths_and_urls(
         file={"awaits": {"file": "/etc/passwd"}, "job": {"argv": ["true"]}},
         http={"awaits": {"http": f"{address}/health"}, "job": {"argv": ["true"]}},
     )
-    assert (tasks["waits"].state, tasks["file"].cause, tasks["http"].cause) == ("succeeded", "refused", "refused")
+    assert (tasks["waits"].state, tasks["file"].cause, tasks["http"].cause) == ("succeeded", "rejected", "rejected")
     assert ScriptedHttpHandler.statuses["/ready"] == []
 
 

@@ -123,7 +123,7 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
         client.call("sums.breaks", how="large").result(60)
     with pytest.raises(TaskFailedError, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:
         client.call("sums.ad", a=1).result(60)
-    assert raised.value.cause is FailureCause.REFUSED
+    assert raised.value.cause is FailureCause.REJECTED
     with pytest.raises(TaskFailedError) as raised:
         client.call("sums.wait_for", name="never", task={"timeout": 0.2}).result(60)
     assert raised.value.cause is FailureCause.TIMEOUT

@@ -170,7 +170,7 @@ async def test_permanent_rejection_fails_with_slurm_error_message(slurm, tmp_pat
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
     with pytest.raises(TaskFailedError, match=r"Slurm rejected the job: .*partition") as failed:
         await start(target, job("true"))
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert await target.list_jobs() == []
 
 
@@ -292,7 +292,7 @@ async def test_parallel_job_runs_on_all_its_nodes(slurm: SlurmServer, tmp_path: 
 async def test_host_without_batch_system_rejects_parallel_job(name: str, tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path)
     refusal = await worker.expect_failure(worker.make_assignment(resources={name: 2}))
-    assert refusal.cause == FailureCause.REFUSED
+    assert refusal.cause == FailureCause.REJECTED
     assert f"the job requests 2 {name}" in str(refusal)
 
 

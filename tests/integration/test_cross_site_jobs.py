@@ -200,7 +200,7 @@ async def test_missing_or_wrong_site_address_is_rejected_before_job_starts(sites
         west = await sites.west(**more)
         failed = await west.expect_failure(sites.make_cross_site_job(west, "true", outputs=["out"]))
         assert (failed.cause, description in str(failed), west.site.attempts_dir.exists()) == (
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             True,
             False,
         )

@@ -177,7 +177,7 @@ async def test_symlink_in_place_of_run_directory_is_not_followed(world: StagingT
     for source, to in ((f"{world.urls['file']}/data/", "in/"), ("in/", f"{world.urls['file']}/out/")):
         with pytest.raises(TaskFailedError, match="symbolic link") as failed:
             await world.stage(source, to)
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
     assert not read(tmp_path / "one")
 
 
@@ -187,7 +187,7 @@ async def test_symlinks_fifos_and_invalid_names_are_rejected_before_transfer(wor
     (world.places[way] / "data/link").symlink_to("/etc")
     with pytest.raises(TaskFailedError, match="symbolic link 'link'") as failed:
         await world.stage(f"{world.urls[way]}/data/", "in/")
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     (world.places[way] / "data/link").unlink()
     os.mkfifo(world.places[way] / "data/pipe")
     with pytest.raises(TaskFailedError, match="pipe"):

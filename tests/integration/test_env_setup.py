@@ -65,7 +65,7 @@ async def test_unknown_manager_is_rejected_and_error_lists_known_ones(tmp_path: 
     site = SiteLayout("here", tmp_path)
     with pytest.raises(TaskFailedError, match="expected 'venv'") as failed:
         await EnvExecutor(open_environments(site, environ={})).execute(assignment(site, {"manager": "conda"}, []))
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> None:

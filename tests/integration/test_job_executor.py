@@ -193,7 +193,7 @@ async def test_secrets_are_masked_in_output_logs_and_errors(worker):
 
 async def test_missing_secret_is_rejected_before_job_starts(worker):
     failed = await worker.expect_failure(worker.make_assignment("touch ran", secrets={"P": "secret://none"}))
-    assert failed.cause is FailureCause.REFUSED
+    assert failed.cause is FailureCause.REJECTED
     assert "the secret 'none'" in str(failed)
     assert not worker.site.attempts_dir.exists()
 
@@ -350,7 +350,7 @@ class TestRecovered:
         (worker.secrets / "db").unlink()
         next_instance = worker.restart()
         (left,) = await next_instance.executor.recover()
-        assert (await next_instance.expect_failure(left)).cause is FailureCause.REFUSED
+        assert (await next_instance.expect_failure(left)).cause is FailureCause.REJECTED
         assert worker.list_processes(left.ref) == []
 
     async def test_job_cancelled_before_reattaching_is_stopped(self, worker):
@@ -462,7 +462,7 @@ async def test_host_without_module_command_names_missing_module(worker):
 
 async def test_partition_option_is_rejected_without_batch_system(worker):
     failed = await worker.expect_failure(worker.make_assignment("true", options={"partition": "gpu"}))
-    assert failed.cause is FailureCause.REFUSED
+    assert failed.cause is FailureCause.REJECTED
     assert str(failed) == "the job sets the option partition, but its worker has no batch system; remove `options`"
 
 

@@ -87,7 +87,7 @@ async def test_symlinks_cannot_escape_root(testbed: ScpTestbed, tmp_path: Path) 
     for act, name in ((testbed.fetch, "link"), (testbed.fetch, "out/archive2"), (testbed.deliver, "out/new/b")):
         with pytest.raises(TaskFailedError, match="outside") as failed:
             await act(name)
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
     await testbed.fetch("sly")
     await testbed.deliver("link")
     assert ((testbed.run / "a").read_text(), secret.read_text()) == ("harmless", "secret")

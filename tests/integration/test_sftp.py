@@ -83,7 +83,7 @@ async def test_symlink_out_of_root_is_rejected(testbed: SftpTestbed, tmp_path: P
     for name in ("link", "out/secret"):
         with pytest.raises(TaskFailedError, match="is outside") as failed:
             await testbed.fetched(name)
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
     with pytest.raises(TaskFailedError, match="is outside"):
         await testbed.transfer.deliver(testbed.run / "b", f"{testbed.url}/out/new/b")
     assert not (tmp_path / "new").exists()
@@ -94,13 +94,13 @@ async def test_paths_outside_configured_roots_are_rejected(testbed: SftpTestbed,
     url = f"sftp://{testbed.host}{path.format(archive=testbed.archive)}"
     with pytest.raises(TaskFailedError) as failed:
         await testbed.transfer.fetch(url, testbed.run / "a", sha256=None)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_read_only_root_rejects_uploads(testbed: SftpTestbed, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_SFTP") as failed:
         await testbed.transfer.deliver(testbed.run / "b", f"sftp://{testbed.host}{tmp_path}/old/b")
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_upload_keeps_executable_bit_and_creates_directories(testbed: SftpTestbed) -> None:

@@ -106,13 +106,13 @@ async def test_paths_outside_roots_are_rejected(site: SiteLayout, directory: Pat
     local = site.get_run_dir(RUN) / "x"
     with pytest.raises(TaskFailedError) as failed:
         await transfer.fetch(url.format(folder=directory), local, sha256=None)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert "WARRENER_STAGE_ROOTS" in str(failed.value) or "'..'" in str(failed.value)
     local.parent.mkdir(parents=True, exist_ok=True)
     local.write_bytes(b"x")
     with pytest.raises(TaskFailedError) as failed:
         await transfer.deliver(local, url.format(folder=directory))
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_symlink_out_of_root_is_rejected(site: SiteLayout, directory: Path) -> None:
@@ -124,7 +124,7 @@ async def test_symlink_out_of_root_is_rejected(site: SiteLayout, directory: Path
             await open_transfers(site, roots=(directory,))["file"].fetch(
                 f"file:{path}", site.get_run_dir(RUN) / "x", sha256=None
             )
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_root_may_be_symlink(site: SiteLayout, directory: Path) -> None:
@@ -198,7 +198,7 @@ async def test_read_only_root_rejects_deliveries(site: SiteLayout, directory: Pa
     await transfer.fetch("file:a", local, sha256=None)
     with pytest.raises(TaskFailedError, match="may write") as failed:
         await transfer.deliver(local, f"file:{directory}/b")
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert not (directory / "b").exists()
 
 
@@ -253,7 +253,7 @@ async def refusal(transfer: HttpTransfer, site: SiteLayout, url: str) -> TaskFai
 async def test_private_addresses_are_rejected_unless_allowed(site: SiteLayout, web: WebServer) -> None:
     web.pages["/a"] = FakeResponse(b"a")
     failed = await refusal(HttpTransfer(site), site, web.url("/a"))
-    assert failed.cause is FailureCause.REFUSED
+    assert failed.cause is FailureCause.REJECTED
     assert "WARRENER_STAGE_HOSTS" in str(failed)
     assert web.hosts == []
     assert await fetch(http(site, web), site, web.url("/a")) == b"a"
@@ -277,7 +277,7 @@ async def test_host_with_any_private_address_is_rejected(site: SiteLayout) -> No
         return ["93.184.215.14", "169.254.169.254"]
 
     failed = await refusal(HttpTransfer(site, resolve=resolve), site, "http://rebind.example/latest/meta-data")
-    assert failed.cause is FailureCause.REFUSED
+    assert failed.cause is FailureCause.REJECTED
     assert "169.254.169.254" in str(failed)
 
 
@@ -289,8 +289,8 @@ async def test_redirects_are_followed_and_each_is_checked(site: SiteLayout, web:
     web.pages["/round"] = FakeResponse(status=307, headers={"Location": "/round"})
     assert await fetch(http(site, web), site, web.url("/here")) == b"a"
     (site.get_run_dir(RUN) / "x").unlink()
-    assert (await refusal(http(site, web), site, web.url("/inside"))).cause is FailureCause.REFUSED
-    assert (await refusal(http(site, web), site, web.url("/file"))).cause is FailureCause.REFUSED
+    assert (await refusal(http(site, web), site, web.url("/inside"))).cause is FailureCause.REJECTED
+    assert (await refusal(http(site, web), site, web.url("/file"))).cause is FailureCause.REJECTED
     assert "more than 5 redirects" in str(await refusal(http(site, web), site, web.url("/round")))
 
 
@@ -351,14 +351,14 @@ async def test_download_of_unknown_size_may_use_half_of_free_space(web: WebServe
 
 async def test_url_with_password_is_rejected_without_echoing_it(site: SiteLayout) -> None:
     failed = await refusal(HttpTransfer(site), site, "https://user:hunter2@data.example/a")
-    assert failed.cause is FailureCause.REFUSED
+    assert failed.cause is FailureCause.REJECTED
     assert "hunter2" not in str(failed)
 
 
 async def test_delivery_over_http_is_rejected(site: SiteLayout, web: WebServer) -> None:
     with pytest.raises(TaskFailedError) as failed:
         await http(site, web).deliver(site.get_run_dir(RUN) / "x", web.url("/x"))
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_cancelled_fetch_leaves_no_partial_file(site: SiteLayout, web: WebServer) -> None:
@@ -435,7 +435,7 @@ async def test_invalid_items_are_rejected(site: SiteLayout, directory: Path, ite
     executor = StageExecutor(open_transfers(site, roots=(directory,)))
     with pytest.raises(TaskFailedError, match=text) as failed:
         await executor.execute(assignment(site, [item], []))
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:

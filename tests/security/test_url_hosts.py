@@ -18,7 +18,7 @@ NO_HOSTS = (
 async def test_invalid_host_is_rejected(url: str) -> None:
     with pytest.raises(TaskFailedError) as failed:
         await resolve_allowed_addresses(parse_url(url).host, 80, frozenset())
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert "secret" not in str(failed.value)
 
 

@@ -162,7 +162,7 @@ class FailureCause(StrEnum):
     TARGET_DOWN = "target_down"
     POISON = "poison"  # Three worker instances died while running the task. It is not retried automatically.
     # The worker rejected the task, for example for an unknown function or a path outside its allowed directories.
-    REFUSED = "refused"
+    REJECTED = "rejected"
     CANCELLED = "cancelled"  # The attempt was stopped on request.
 
 

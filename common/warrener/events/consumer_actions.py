@@ -119,7 +119,7 @@ def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:
     raw = body["raw"].encode(errors="surrogateescape")
     if (size_bytes := body.get("size_bytes", len(raw))) > max_bytes:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"the event has {size_bytes:,} bytes, and max_bytes is {max_bytes:,}"
+            FailureCause.REJECTED, f"the event has {size_bytes:,} bytes, and max_bytes is {max_bytes:,}"
         )
     with wrap_template_errors("the event is not valid JSON"):
         value = from_json(raw, allow_inf_nan=False)
@@ -279,7 +279,7 @@ class ConsumerActions:
         journal, run_factory = self._journal, self._run_factory
         if self._deployed is None:
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"map.run: the workflow {self._action['run']} is not deployed; deploy it, and replay the event",
             )
         owner, definition = self._deployed

@@ -238,7 +238,7 @@ class EventProcessor:
                 if request.circuit and result.state == "down":
                     record_failure(journal, request.circuit, result.message)
             for circuit in {
-                request.circuit for request, result in results.values() if result.state not in ("down", "refused")
+                request.circuit for request, result in results.values() if result.state not in ("down", "rejected")
             }:
                 if circuit:
                     close_circuit(journal, circuit)
@@ -342,7 +342,7 @@ def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
         rows.interests.delete_where(wait=wait.name)
         waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"
-        end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(WakeReason.REFUSED, message))
+        end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(WakeReason.REJECTED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
         rows.consumers.put(consumer._replace(due_at=journal.now + _QUARANTINE_DURATION, blocked=message))

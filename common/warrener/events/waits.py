@@ -103,7 +103,7 @@ def check_waits(
 def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: WaitRow, result: ConditionResult) -> None:
     """End a wait and wake its task."""
     reason, message, value = (
-        result.reason or WakeReason.REFUSED,
+        result.reason or WakeReason.REJECTED,
         to_single_line(result.message, _MAX_MESSAGE_LENGTH),
         dump_json(result.value),
     )
@@ -136,7 +136,7 @@ def _check_conditions(
         if total_length > _MAX_VALUE_LENGTH:
             return [ConditionResult(WakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE)] * len(conditions)
         if sum(item.search_count for item in found) > _MAX_SEARCHES:
-            return [ConditionResult(WakeReason.REFUSED, _TOO_MANY_SEARCHES_MESSAGE)] * len(conditions)
+            return [ConditionResult(WakeReason.REJECTED, _TOO_MANY_SEARCHES_MESSAGE)] * len(conditions)
     return found
 
 

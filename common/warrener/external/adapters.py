@@ -97,7 +97,7 @@ class HttpAdapter(ExternalAdapter):
                 f"the response is not JSON with the field '{self._options.id_field}', "
                 "and a job may have started; see the option id_field"
             )
-            raise TaskFailedError(FailureCause.REFUSED, message)
+            raise TaskFailedError(FailureCause.REJECTED, message)
         return LaunchedJob(id=found)
 
     async def poll(self, job: LaunchedJob) -> SensorResult:
@@ -136,7 +136,7 @@ class HttpAdapter(ExternalAdapter):
         }
         if not all(token.isascii() and token.isprintable() and token == token.strip() for token in secrets.values()):
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 "a secret in the headers must be one line of ASCII, without leading or trailing whitespace",
             )
         sent = {"Accept": "application/json", **configured_headers, **secrets, **headers}
@@ -202,7 +202,7 @@ class CommandAdapter(ExternalAdapter):
         }
         if not (output := await self._run_script("launch", variables, from_end=True)):
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 "the launch script did not print a job ID as its last line; a job may have started",
             )
         return LaunchedJob(id=output.splitlines()[-1].strip())

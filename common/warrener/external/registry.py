@@ -69,7 +69,7 @@ def get_adapter(system: str) -> type[ExternalAdapter]:
             f"or begin the name with one of {', '.join(get_entry_points(ADAPTER_GROUP))}"
         )
         raise TaskFailedError(
-            FailureCause.REFUSED, f"no adapter for {system} is installed; {advice}, as in http-{system}"
+            FailureCause.REJECTED, f"no adapter for {system} is installed; {advice}, as in http-{system}"
         )
     return found
 

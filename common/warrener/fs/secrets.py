@@ -21,7 +21,7 @@ def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> st
         reader: The name of the calling service, for error messages.
 
     Raises:
-        TaskFailedError: If the secret is missing, invalid, or accessible to other users. The cause is `REFUSED`, and
+        TaskFailedError: If the secret is missing, invalid, or accessible to other users. The cause is `REJECTED`, and
             the message never contains the value.
     """
     name = reference.removeprefix(SECRET_PREFIX)
@@ -47,4 +47,4 @@ def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> st
 
 
 def _build_secret_error(name: str, reason: str) -> TaskFailedError:
-    return TaskFailedError(FailureCause.REFUSED, f"the secret {name[:80]!r}: {reason}")
+    return TaskFailedError(FailureCause.REJECTED, f"the secret {name[:80]!r}: {reason}")

@@ -37,11 +37,11 @@ class SensorResult(MessageModel):
     """The result of a sensor check.
 
     A file or URL is `present` or `absent`, and its `fingerprint` changes whenever it is modified. An external job is
-    `running`, `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `refused`
+    `running`, `succeeded`, `failed` or `absent`. `down` means that the target is currently unreachable, and `rejected`
     means that this worker is not allowed to access it.
     """
 
-    state: Literal["present", "absent", "running", "succeeded", "failed", "down", "refused"]
+    state: Literal["present", "absent", "running", "succeeded", "failed", "down", "rejected"]
     fingerprint: Annotated[MessageText, SanitizeForStorage] = ""
     message: Annotated[MessageText, SanitizeForStorage] = ""
     output: Json = None

@@ -249,7 +249,7 @@ _AUTOMATIC_RETRY_HINT = (
 _NEVER_RETRIED_HINT = "is never retried, because another attempt would fail in the same way; remove it"
 UNCOUNTED_CAUSES = {
     **dict.fromkeys(("lost", "preempted", "target_down"), _AUTOMATIC_RETRY_HINT),
-    **dict.fromkeys(("template", "refused", "cancelled", "poison"), _NEVER_RETRIED_HINT),
+    **dict.fromkeys(("template", "rejected", "cancelled", "poison"), _NEVER_RETRIED_HINT),
 }
 """The causes that do not count against `retry`, each with the error shown if a workflow names it."""
 

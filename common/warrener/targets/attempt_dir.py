@@ -120,7 +120,7 @@ def create_directories(directory: Path, names: Iterable[str]) -> None:
 def _write_nested_file(top: int, name: str, text: str) -> None:
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if name.startswith("/") or ".." in parts or not parts:
-        raise TaskFailedError(FailureCause.REFUSED, f"files: {name[:80]!r} must be a path inside the run directory")
+        raise TaskFailedError(FailureCause.REJECTED, f"files: {name[:80]!r} must be a path inside the run directory")
     mode = 0o777 if text.startswith("#!") else 0o666  # Make scripts executable, so that they can be run by name.
     directory = os.dup(top)
     try:
@@ -130,7 +130,7 @@ def _write_nested_file(top: int, name: str, text: str) -> None:
         write_atomically(directory, parts[-1], text.encode("utf-8", "surrogateescape"), mode=mode)
     except OSError as error:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"files: {name[:80]!r} cannot be written in the run directory: {error.strerror}"
+            FailureCause.REJECTED, f"files: {name[:80]!r} cannot be written in the run directory: {error.strerror}"
         ) from error
     finally:
         os.close(directory)

@@ -271,7 +271,7 @@ class Target(Protocol):
             A handle for the job, or `JobPostponed` if the target cannot accept it right now.
 
         Raises:
-            TaskFailedError: With the cause `REFUSED` if the job's inline files are invalid, or `ERROR` if the job
+            TaskFailedError: With the cause `REJECTED` if the job's inline files are invalid, or `ERROR` if the job
                 cannot be started.
         """
         ...

@@ -341,13 +341,13 @@ class LocalTarget:
 def _reject_cluster_options(job: Job) -> None:
     if job.options:
         message = f"the job sets the option {min(job.options)}, but its worker has no batch system; remove `options`"
-        raise TaskFailedError(FailureCause.REFUSED, message)
+        raise TaskFailedError(FailureCause.REJECTED, message)
     for name, number in (("nodes", job.resources.nodes), ("tasks", job.resources.tasks)):
         if (number or 1) > 1:
             message = (
                 f"the job requests {number} {name}, but its worker has no batch system; choose a `target` that has one"
             )
-            raise TaskFailedError(FailureCause.REFUSED, message)
+            raise TaskFailedError(FailureCause.REJECTED, message)
 
 
 def _prepare_attempt(

@@ -88,14 +88,14 @@ async def resolve_allowed_addresses(
             FailureCause.STAGE, f"the host {host} cannot be found: {explain_connection_error(describe_error(error))}"
         ) from error
     except UnicodeError as error:  # A label of the name is empty or longer than 63 characters.
-        raise TaskFailedError(FailureCause.REFUSED, f"{host[:100]!r} is not a valid host name") from error
+        raise TaskFailedError(FailureCause.REJECTED, f"{host[:100]!r} is not a valid host name") from error
     display_host = f"[{host}]" if ":" in host else host
     if display_host.lower() in allowed or f"{display_host.lower()}:{port}" in allowed:
         return addresses
     for address in addresses:
         if not is_public(ip_address(address.partition("%")[0])):
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"{display_host}:{port} has the address {address}, which is not public, and staging only "
                 "connects to public addresses; an operator can allow this host in WARRENER_STAGE_HOSTS",
             )

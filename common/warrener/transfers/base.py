@@ -5,7 +5,7 @@ Every implementation guarantees the following:
 * The destination file is created by an atomic rename, after its checksum has been verified and it has been synced. A
   partial file is never visible.
 * Paths stay below their roots, even through symlinks. A path that leads outside raises `TaskFailedError` with the cause
-  `REFUSED`.
+  `REJECTED`.
 * A transfer may keep connections open, for example one per host, until it is closed.
 * Any other failure raises `TaskFailedError` with the cause `STAGE`. The message names the source, the destination and
   the reason: a missing file, a checksum mismatch with both digests, a full disk with the space needed, an HTTP status,
@@ -208,6 +208,6 @@ class Transfer(AsyncCloseable, FileReader, Protocol):
             observer: Wraps the source, for example to report progress.
 
         Raises:
-            TaskFailedError: If the transfer fails. The cause is `REFUSED` if the scheme is read-only.
+            TaskFailedError: If the transfer fails. The cause is `REJECTED` if the scheme is read-only.
         """
         ...

@@ -164,7 +164,7 @@ def _validate_entry(entry: DirectoryEntry, directory: str, location: str) -> Non
 
 
 def _build_rejection(location: str, reason: str) -> TaskFailedError:
-    return TaskFailedError(FailureCause.REFUSED, f"cannot stage {location}: it {reason}")
+    return TaskFailedError(FailureCause.REJECTED, f"cannot stage {location}: it {reason}")
 
 
 log = structlog.get_logger(__name__)

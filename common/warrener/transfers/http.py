@@ -106,7 +106,7 @@ class HttpTransfer(AsyncCloseable):
         observer: TransferObserver = pass_through,  # noqa: ARG002
     ) -> TransferredFile:
         raise TaskFailedError(
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             f"cannot deliver {source} to {destination}: HTTP uploads are not supported; deliver to a file: URL",
         )
 
@@ -215,24 +215,24 @@ def redact_url(url: httpx.URL) -> str:
 
 
 def parse_url(text: str) -> httpx.URL:
-    """Parse and validate an HTTP or HTTPS URL. Raises `TaskFailedError` with the cause `REFUSED` if it is invalid."""
+    """Parse and validate an HTTP or HTTPS URL. Raises `TaskFailedError` with the cause `REJECTED` if it is invalid."""
     try:
         url = httpx.URL(text)
         _ = url.host  # An invalid IDNA name (`xn--`) is only detected when the host is accessed.
     except (httpx.InvalidURL, ValueError) as error:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"{text[:200]!r} is not a URL; write it as https://host/path"
+            FailureCause.REJECTED, f"{text[:200]!r} is not a URL; write it as https://host/path"
         ) from error
     if url.userinfo:
         raise TaskFailedError(
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             f"the URL for {url.host} contains a user or password; remove it, "
             "because workflows are stored and displayed",
         )
     if url.scheme not in DEFAULT_PORTS or not url.host:
-        raise TaskFailedError(FailureCause.REFUSED, f"{redact_url(url)} is not an http: or https: URL with a host")
+        raise TaskFailedError(FailureCause.REJECTED, f"{redact_url(url)} is not an http: or https: URL with a host")
     if url.port is not None and url.port not in range(2**16):
-        raise TaskFailedError(FailureCause.REFUSED, f"the URL for {url.host} has an invalid port (maximum: 65535)")
+        raise TaskFailedError(FailureCause.REJECTED, f"the URL for {url.host} has an invalid port (maximum: 65535)")
     return url
 
 
@@ -250,7 +250,7 @@ def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_
         raise TaskFailedError(FailureCause.STAGE, f"{redact_url(current_url)} redirects to an invalid URL") from error
     if current_url.scheme == "https" and next_url.scheme == "http":
         raise TaskFailedError(
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             f"{redact_url(current_url)} redirects from https to insecure http: {redact_url(next_url)}",
         )
     return parse_url(str(next_url))
@@ -300,7 +300,7 @@ class RestrictedHttpClient:
         Redirects are followed only for a GET request without custom headers.
 
         Raises:
-            TaskFailedError: If the URL is invalid or not allowed. The cause is `REFUSED`.
+            TaskFailedError: If the URL is invalid or not allowed. The cause is `REJECTED`.
             TargetDownError: If the server is unreachable, too slow or overloaded, or returns a server error.
         """
         url = current_url = parse_url(address)
@@ -317,14 +317,14 @@ class RestrictedHttpClient:
                             return await _read_response(response, max_bytes)
                         current_url = get_redirect_url(response, current_url, url)
         except TaskFailedError as error:
-            raise error if error.cause is FailureCause.REFUSED else TargetDownError(f"{url.host}: {error}") from None
+            raise error if error.cause is FailureCause.REJECTED else TargetDownError(f"{url.host}: {error}") from None
         except (TimeoutError, httpx.TimeoutException) as error:
             raise TargetDownError(f"{url.host} did not respond within {REQUEST_TIMEOUT_S:g} s") from error
         except httpx.HTTPError as error:
             raise TargetDownError(
                 f"{url.host} cannot be reached: {explain_connection_error(describe_error(error))}"
             ) from error
-        raise TaskFailedError(FailureCause.REFUSED, f"{redact_url(url)} redirects more than {MAX_REDIRECTS} times")
+        raise TaskFailedError(FailureCause.REJECTED, f"{redact_url(url)} redirects more than {MAX_REDIRECTS} times")
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:

@@ -53,7 +53,7 @@ class LocalFileStore(Protocol):
     is_remote: bool = False
 
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
-        """Resolve a location to a file. Raises `TaskFailedError` with the cause `REFUSED` if it is not allowed."""
+        """Resolve a location to a file. Raises `TaskFailedError` with the cause `REJECTED` if it is not allowed."""
         ...
 
     @asynccontextmanager
@@ -268,7 +268,7 @@ def _resolve_in_roots(url: str, roots: Sequence[Path], access: str) -> ConfinedP
         return found
     allowed = ", ".join(str(root) for root in roots) or "none"
     raise TaskFailedError(
-        FailureCause.REFUSED,
+        FailureCause.REJECTED,
         f"{url} is outside the directories that staging may {access} ({allowed}): "
         "add its directory to the worker's WARRENER_STAGE_ROOTS, or use another URL scheme",
     )
@@ -278,11 +278,11 @@ def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
     """Convert a path below a run directory to a `ConfinedPath`.
 
     Raises:
-        TaskFailedError: If the path is anywhere else. The cause is `REFUSED`.
+        TaskFailedError: If the path is anywhere else. The cause is `REJECTED`.
     """
     file = confine_path(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
     if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run directory and a file in it
-        raise TaskFailedError(FailureCause.REFUSED, f"{path} is not inside a run directory in {runs}")
+        raise TaskFailedError(FailureCause.REJECTED, f"{path} is not inside a run directory in {runs}")
     return file
 
 
@@ -292,7 +292,7 @@ def _parse_file_url(url: str) -> str:
         host, slash, rest = path[2:].partition("/")
         if host not in ("", "localhost"):
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"{url} names the host {host!r}, but a file: URL cannot have a host; write file:/path",
             )
         path = slash + rest

@@ -52,18 +52,18 @@ def confine_path(root: Path, relative: str) -> ConfinedPath:
     """Convert a path relative to a root to a `ConfinedPath`.
 
     Raises:
-        TaskFailedError: If the path leaves the root or names a directory. The cause is `REFUSED`.
+        TaskFailedError: If the path leaves the root or names a directory. The cause is `REJECTED`.
     """
     if relative.startswith("/") or "\0" in relative:
-        raise TaskFailedError(FailureCause.REFUSED, f"the path {relative!r} must be relative to {root}")
+        raise TaskFailedError(FailureCause.REJECTED, f"the path {relative!r} must be relative to {root}")
     names = tuple(name for name in relative.split("/") if name not in ("", "."))
     if ".." in names:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"the path {relative!r} may not contain '..': it must stay below {root}"
+            FailureCause.REJECTED, f"the path {relative!r} may not contain '..': it must stay below {root}"
         )
     if not names or relative.endswith(("/", "/.")):
         raise TaskFailedError(
-            FailureCause.REFUSED, f"the path {relative!r} names a directory: add the name of the file"
+            FailureCause.REJECTED, f"the path {relative!r} names a directory: add the name of the file"
         )
     return ConfinedPath(root, names)
 
@@ -84,7 +84,7 @@ def open_parent_dir(file: ConfinedPath, *, create: bool = False) -> Iterator[int
 
     Raises:
         OSError: If a system call fails.
-        TaskFailedError: If the path contains a symlink. The cause is `REFUSED`.
+        TaskFailedError: If the path contains a symlink. The cause is `REJECTED`.
     """
     if create:
         file.root.mkdir(parents=True, exist_ok=True)
@@ -104,7 +104,7 @@ def open_source(file: ConfinedPath) -> int:
 
     Raises:
         OSError: If the file cannot be opened or is a directory.
-        TaskFailedError: If the path contains a symlink or names a special file. The cause is `REFUSED`.
+        TaskFailedError: If the path contains a symlink or names a special file. The cause is `REJECTED`.
     """
     with open_parent_dir(file) as directory:
         try:
@@ -121,7 +121,7 @@ def open_source(file: ConfinedPath) -> int:
     os.close(descriptor)
     if stat.S_ISDIR(mode):
         raise IsADirectoryError(errno.EISDIR, "it is a directory", str(file))
-    raise TaskFailedError(FailureCause.REFUSED, f"{file} is a pipe, a socket or a device, not a file")
+    raise TaskFailedError(FailureCause.REJECTED, f"{file} is a pipe, a socket or a device, not a file")
 
 
 def _open_child_dir(directory: int, name: str, file: ConfinedPath, depth: int, *, create: bool) -> int:
@@ -150,7 +150,7 @@ def _reject_symlink(error: OSError, directory: int, file: ConfinedPath, depth: i
     if stat.S_ISLNK(mode):
         link = file.root.joinpath(*file.names[:depth])
         raise TaskFailedError(
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             f"{link} is a symbolic link, and staging does not follow links; use the path of its target",
         ) from error
 
@@ -187,7 +187,7 @@ class StagingRoots:
         resolved = file.root.resolve().joinpath(*file.names)
         if any(resolved.is_relative_to(directory) for directory in self.forbidden):
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"{file} is in one of Warrener's own directories, which staging cannot read or write",
             )
         return file

@@ -135,7 +135,7 @@ class ScpTransfer(AsyncCloseable):
                 await session.send_values(root.directory, path, name)
                 if (await session.expect_reply("inside|outside"))[0] == "outside":
                     raise TaskFailedError(
-                        FailureCause.REFUSED, f"{url} resolves to a path outside {root.host}{root.directory}"
+                        FailureCause.REJECTED, f"{url} resolves to a path outside {root.host}{root.directory}"
                     )
                 yield session
         except UnavailableError as error:

@@ -157,6 +157,6 @@ async def run_sensor_check(executor: SensorExecutor, check: SensorCheck) -> Sens
     except TimeoutError:
         return SensorResult(state="down", message=f"no response within {SENSOR_CHECK_TIMEOUT_S:g} s")
     except TaskFailedError as error:
-        return SensorResult(state="refused" if error.cause is FailureCause.REFUSED else "down", message=str(error))
+        return SensorResult(state="rejected" if error.cause is FailureCause.REJECTED else "down", message=str(error))
     except Exception as error:  # noqa: BLE001 - adapters are third-party code
         return SensorResult(state="down", message=describe_error(error))

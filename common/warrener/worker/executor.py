@@ -88,7 +88,7 @@ class Assignment:
         """Validate the task spec in the dispatch, whose templates are already rendered, against a model.
 
         Raises:
-            TaskFailedError: If the spec is invalid. The cause is `REFUSED`, and the message lists the problems.
+            TaskFailedError: If the spec is invalid. The cause is `REJECTED`, and the message lists the problems.
         """
         try:
             return model.model_validate(self.dispatch.body)
@@ -98,7 +98,7 @@ class Assignment:
                 for problem in error.errors(include_url=False)[:5]
             ]
             subject = f"the {self.dispatch.task_kind} of task {self.dispatch.task_name}"
-            raise TaskFailedError(FailureCause.REFUSED, f"{subject}: {'; '.join(problems)}") from None
+            raise TaskFailedError(FailureCause.REJECTED, f"{subject}: {'; '.join(problems)}") from None
 
 
 @runtime_checkable
@@ -118,7 +118,7 @@ class SensorExecutor(Protocol):
         """Run one sensor check.
 
         Raises:
-            TaskFailedError: With the cause `REFUSED`, to fail the waiting task. Any other exception means that the
+            TaskFailedError: With the cause `REJECTED`, to fail the waiting task. Any other exception means that the
                 check is temporarily impossible.
         """
         ...

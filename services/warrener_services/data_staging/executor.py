@@ -210,14 +210,14 @@ class StageExecutor:
         transfer = self._transfers.get(scheme)
         if transfer is None:
             known = ", ".join(f"{name}:" for name in sorted(self._transfers))
-            raise TaskFailedError(FailureCause.REFUSED, f"this worker supports the URL schemes {known}, not {scheme}:")
+            raise TaskFailedError(FailureCause.REJECTED, f"this worker supports the URL schemes {known}, not {scheme}:")
         return transfer
 
     def _get_writer(self, url: str) -> FileWriter:
         backend = self._get_transfer(url)
         if not isinstance(backend, FileWriter):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"cannot stage to {_redact_location(url)}: its URL scheme is read-only"
+                FailureCause.REJECTED, f"cannot stage to {_redact_location(url)}: its URL scheme is read-only"
             )
         return backend
 
@@ -226,7 +226,7 @@ class StageExecutor:
         backend = self._get_transfer(location) if has_scheme(location) else run
         if not isinstance(backend, DirectoryStore):
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"cannot stage {_redact_location(location)}: its URL scheme only supports single files",
             )
         return backend
@@ -286,7 +286,7 @@ def _incoming_paths(items: Sequence[StageItemSpec], arrived: Sequence[Sequence[T
 
 def _build_collision_error(location: str) -> TaskFailedError:
     return TaskFailedError(
-        FailureCause.REFUSED, f"two items have the destination {location}: give each a different name"
+        FailureCause.REJECTED, f"two items have the destination {location}: give each a different name"
     )
 
 

@@ -43,7 +43,7 @@ async def check_file_sensor(transfers: Mapping[str, Transfer], check: SensorChec
     )
     if not isinstance(files, FileTransfer) or not location.startswith("file:"):
         raise TaskFailedError(
-            FailureCause.REFUSED, "a file sensor needs a path or a file: URL; use an http: sensor for web URLs"
+            FailureCause.REJECTED, "a file sensor needs a path or a file: URL; use an http: sensor for web URLs"
         )
     if (found := await asyncio.to_thread(_stat, files, location)) is None:
         return SensorResult(state="absent")

@@ -30,7 +30,7 @@ class EnvExecutor:
         if environment is None:
             known = ", ".join(sorted(self._environments))
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"this worker does not support the environment manager {manager!r}; supported: {known}",
             )
         built = await environment.build(spec, log=assignment.log, run=assignment.dispatch.run)

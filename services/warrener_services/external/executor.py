@@ -98,7 +98,7 @@ class ExternalJobExecutor:
             f"{assignment.dispatch.run}."
         ):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"{self.name} has no functions; write external: {{name: {self.name}}}"
+                FailureCause.REJECTED, f"{self.name} has no functions; write external: {{name: {self.name}}}"
             )
         key = hashlib.sha256(f"launch {token}".encode()).hexdigest()[:32]
         callback = self._gateway and f"{self._gateway}{API_PREFIX}/callbacks/{token}"

@@ -125,7 +125,7 @@ class CrossSiteFileStager:
         assert dispatch.run_site is not None
         if (name := dispatch.run_site.name) not in self._sites:
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"the run directory is at site {name}, which this worker cannot access; if that is the right "
                 f"site, set WARRENER_OTHER_SITES={name}=ssh://HOST/DIRECTORY on the worker, "
                 "where DIRECTORY is that site's WARRENER_SITE_ROOT",
@@ -151,7 +151,7 @@ class CrossSiteFileStager:
                         f"WARRENER_OTHER_SITES points to a different directory at site {site.name} than the "
                         "one that the run uses"
                     )
-                    raise TaskFailedError(FailureCause.REFUSED, message)
+                    raise TaskFailedError(FailureCause.REJECTED, message)
                 return await operation()
             except DiskFullError as error:
                 report_wait(f"waiting for disk space: {error}")

@@ -416,7 +416,7 @@ def _reject_local_environment(spec: JobSpec) -> None:
             "environments cannot be built on SSH targets; use an `application` that the target defines, "
             "or a command that is installed on it"
         )
-        raise TaskFailedError(FailureCause.REFUSED, message)
+        raise TaskFailedError(FailureCause.REJECTED, message)
 
 
 def _require_environment(environment: str) -> None:
@@ -424,7 +424,7 @@ def _require_environment(environment: str) -> None:
     if not Path(environment).is_dir():
         message = "it was removed, or built at another site; use `site` to choose where an env task runs"
         raise TaskFailedError(
-            FailureCause.REFUSED, f"the job's environment {environment} is not on this host: {message}"
+            FailureCause.REJECTED, f"the job's environment {environment} is not on this host: {message}"
         )
 
 

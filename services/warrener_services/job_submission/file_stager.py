@@ -90,7 +90,7 @@ class JobFileStager:
                 "code is only sent to an SSH target together with a job's files; "
                 "declare the job's `inputs` or `outputs`"
             )
-            raise TaskFailedError(FailureCause.REFUSED, message)
+            raise TaskFailedError(FailureCause.REJECTED, message)
         await self._code_fetcher.install(
             spec.code, dispatch.code_address, report_wait, self._site.get_run_dir(dispatch.run, dispatch.project)
         )

@@ -70,7 +70,7 @@ def get_base_env() -> dict[str, str]:
 
 
 def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
-    """Build the job for a dispatch. Raises `TaskFailedError` with the cause `REFUSED` if a secret is missing."""
+    """Build the job for a dispatch. Raises `TaskFailedError` with the cause `REJECTED` if a secret is missing."""
     env = {**base, **spec.env}
     if spec.environment is not None:
         home = spec.environment.path

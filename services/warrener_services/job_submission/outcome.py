@@ -74,7 +74,7 @@ def _check_target_failure(status: JobFinished | JobLost) -> None:
     if isinstance(status, JobLost) and status.is_target_fault:
         raise TaskFailedError(FailureCause.LOST, status.reason)
     if isinstance(status, JobFinished) and status.stop_reason == "refused":
-        raise TaskFailedError(FailureCause.REFUSED, status.error or "the target will never run the job")
+        raise TaskFailedError(FailureCause.REJECTED, status.error or "the target will never run the job")
 
 
 def _raise_failure(cause: FailureCause, summary: str, status: JobFinished, stderr_tail: str) -> NoReturn:

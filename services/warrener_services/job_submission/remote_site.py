@@ -33,7 +33,7 @@ _RECONNECT_DELAY_S = 1.0
 """How long a failed login applies to all jobs. Otherwise each of thousands of waiting jobs would try its own."""
 MAX_CONCURRENT_CHUNKS = 8
 PROBE_INTERVAL_S = 20.0
-_TRUSTED_CAUSES = (FailureCause.REFUSED, FailureCause.LOST)
+_TRUSTED_CAUSES = (FailureCause.REJECTED, FailureCause.LOST)
 _MAX_ERROR_CHARS = 1_000
 
 

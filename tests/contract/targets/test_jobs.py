@@ -27,7 +27,7 @@ async def test_job_runs_in_its_directory_with_its_inline_files(target, job):
 async def test_files_outside_job_directory_are_rejected(target, job, name):
     with pytest.raises(TaskFailedError) as failed:
         await start(target, job("true", files={name: "x"}))
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert await target.list_jobs() == []
 
 

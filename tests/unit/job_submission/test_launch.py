@@ -85,4 +85,4 @@ def test_jobs_inherit_only_allowlisted_variables_from_worker(monkeypatch):
 def test_invalid_job_spec_is_rejected_with_location():
     with pytest.raises(TaskFailedError, match="the job of task fit: nonsense") as failed:
         assignment(order(nonsense=1)).parse_spec(JobSpec)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED

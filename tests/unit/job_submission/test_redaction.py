@@ -36,7 +36,7 @@ def test_secret_is_file_content_without_trailing_newline(secrets):
 def test_unsafe_secret_is_rejected_without_leaking_value(secrets, name):
     with pytest.raises(TaskFailedError) as failed:
         read_secret(f"secret://{name}", secrets)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
     assert "canary" not in str(failed.value)
 
 

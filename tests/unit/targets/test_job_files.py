@@ -28,7 +28,7 @@ class TestFiles:
     def test_path_outside_run_directory_is_rejected(self, tmp_path, name):
         with pytest.raises(TaskFailedError) as failed:
             write_job_files(tmp_path / "run", {name: "x"})
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
         assert list((tmp_path / "run").rglob("*x")) == []
 
     def test_symlink_out_of_run_directory_is_not_followed(self, tmp_path):
@@ -77,5 +77,5 @@ class TestFiles:
         (tmp_path / "folder").mkdir()
         with pytest.raises(TaskFailedError, match="'folder' cannot be written") as failed:
             write_job_files(tmp_path, {"folder": "x"})
-        assert failed.value.cause is FailureCause.REFUSED
+        assert failed.value.cause is FailureCause.REJECTED
         assert {path.name for path in tmp_path.iterdir()} == {"data", ".data.warrener-new", "folder"}

@@ -43,7 +43,7 @@ async def test_allowlisted_host_may_have_private_address(entry: str) -> None:
 async def test_allowlist_entry_with_port_applies_only_to_that_port() -> None:
     with pytest.raises(TaskFailedError) as failed:
         await resolve_allowed_addresses("data.example", 80, frozenset({"data.example:81"}), loopback)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_unresolvable_host_is_retriable_failure() -> None:

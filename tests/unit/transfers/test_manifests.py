@@ -88,7 +88,7 @@ async def test_unsafe_names_and_special_files_are_rejected(seen: DirectoryEntry,
 
     with pytest.raises(TaskFailedError, match=text) as failed:
         await list_matching_files(odd, "sftp://host/data/")
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_listing_stops_at_limits_on_entries_and_depth() -> None:

@@ -57,7 +57,7 @@ def test_symlinks_cannot_redirect_reads_or_writes_outside_root(text: str) -> Non
 def test_path_that_is_not_file_below_root_is_rejected(text: str) -> None:
     with pytest.raises(TaskFailedError) as failed:
         confine_path(Path("/r"), text)
-    assert failed.value.cause is FailureCause.REFUSED
+    assert failed.value.cause is FailureCause.REJECTED
 
 
 def test_root_is_matched_by_whole_path_components(tmp_path: Path) -> None:

@@ -57,7 +57,7 @@ class WakeReason(StrEnum):
     FAILED = "failed"
     TIMEOUT = "timeout"
     TEMPLATE = "template"
-    REFUSED = "refused"
+    REJECTED = "rejected"
     UPSTREAM_FAILED = "upstream_failed"
 
 

@@ -63,7 +63,7 @@ def check_run_window(
     """Check the members of a run window.
 
     Raises:
-        TaskFailedError: With the cause `REFUSED`, if the window can never be satisfied.
+        TaskFailedError: With the cause `REJECTED`, if the window can never be satisfied.
     """
     cache_key = wait.project, dump_json(condition), dump_json(progress.get("members"))
     found = check_context.get_or_compute(
@@ -76,7 +76,7 @@ def check_run_window(
         ):
             check_context.cache["new", wait.root] = set()
             raise TaskFailedError(
-                FailureCause.REFUSED, f"the runs wait for each other in a cycle: {format_cycle(cycle)}"
+                FailureCause.REJECTED, f"the runs wait for each other in a cycle: {format_cycle(cycle)}"
             )
     return found
 
@@ -191,7 +191,7 @@ def _resolve_members(
             f"{condition['workflow']} has {count_text} runs from {format_timestamp(start)} to {format_timestamp(end)}"
         )
         raise TaskFailedError(
-            FailureCause.REFUSED, f"the window {condition['runs']} can never be met: {message}; choose another window"
+            FailureCause.REJECTED, f"the window {condition['runs']} can never be met: {message}; choose another window"
         )
     return {member_type: members}
 

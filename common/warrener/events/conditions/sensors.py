@@ -97,8 +97,8 @@ def check_sensor(
     )
     request = SensorRequest(check, TaskKind.STAGE.value, condition.get("site"), _get_host_circuit(location))
     result, pending = poll_sensor(check_context, wait, request, condition["every"] * SECOND, progress)
-    if result is not None and result.state == "refused":
-        return ConditionResult(WakeReason.REFUSED, f"{display_location}: {result.message}")
+    if result is not None and result.state == "rejected":
+        return ConditionResult(WakeReason.REJECTED, f"{display_location}: {result.message}")
     if result is not None and result.state != "down":
         signature, checked_at = [result.state, result.fingerprint], pending.progress["seen_at"]
         since = progress["since"] if progress.get("mark") == signature else checked_at
@@ -195,9 +195,9 @@ def _check_external_job(
         )
     if cancel_reason:
         until = datetime.fromisoformat(progress["ends_since"]) + _CANCEL_TIMEOUT
-    if (result is not None and result.state == "refused") or (until is not None and now >= until):
+    if (result is not None and result.state == "rejected") or (until is not None and now >= until):
         return ConditionResult(
-            WakeReason.REFUSED,
+            WakeReason.REJECTED,
             f"{job} {cancel_reason or 'cannot be polled'}, and may still be running: {pending.message}",
         )
     recheck_at = min(filter(None, (pending.recheck_at, until)), default=None)

@@ -120,7 +120,7 @@ class BatchAttemptStarter:
             return JobHandle(ref, note)
         await asyncio.to_thread(disk.remove_attempt_dir, directory)
         if isinstance(result, SubmitRejected):
-            raise TaskFailedError(FailureCause.REFUSED, result.reason)
+            raise TaskFailedError(FailureCause.REJECTED, result.reason)
         return JobPostponed(result.reason, self._submitter.get_retry_delay_s())
 
     async def _submit(self, ref: AttemptRef, job: Job, note: str) -> StoredBatch | SubmitDeferred | SubmitRejected:

@@ -91,7 +91,7 @@ class RunDirectoryHandler:
                 f"WARRENER_OTHER_SITES logs in to site {self._site.name} as a different user than the site's "
                 "workers run as"
             )
-            raise TaskFailedError(FailureCause.REFUSED, message)
+            raise TaskFailedError(FailureCause.REJECTED, message)
         return read_regular_file(file, 100).decode(errors="replace").strip()
 
 

@@ -52,7 +52,7 @@ def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> t
     """Parse a URL, and return its location and the root that contains it.
 
     Raises:
-        TaskFailedError: If the URL is invalid or no root allows the access. The cause is `REFUSED`.
+        TaskFailedError: If the URL is invalid or no root allows the access. The cause is `REJECTED`.
     """
     location = _parse_location(url)
     for root in roots:
@@ -60,7 +60,7 @@ def resolve_location(roots: Sequence[SftpRoot], url: str, *, writing: bool) -> t
             return location, root
     allowed = ", ".join(f"{root.host}{root.directory}" for root in roots if root.is_writable or not writing)
     raise TaskFailedError(
-        FailureCause.REFUSED,
+        FailureCause.REJECTED,
         f"{url} is outside the directories that staging may {'write' if writing else 'read'} on SSH hosts "
         f"({allowed or 'none'}): an operator can add its directory to the worker's WARRENER_STAGE_SFTP",
     )
@@ -78,16 +78,16 @@ def _parse_location(url: str) -> SftpLocation:
         host, port = parts.hostname, parts.port
     except ValueError as error:
         raise TaskFailedError(
-            FailureCause.REFUSED, f"{url[:200]!r} is not a URL; write it as {scheme}://host/path"
+            FailureCause.REJECTED, f"{url[:200]!r} is not a URL; write it as {scheme}://host/path"
         ) from error
     path = unquote(parts.path)
     if not host or "\0" in path or ".." in path.split("/") or path.endswith("/"):
         raise TaskFailedError(
-            FailureCause.REFUSED, f"{url[:200]!r} does not name a file; write it as {scheme}://host/path, without '..'"
+            FailureCause.REJECTED, f"{url[:200]!r} does not name a file; write it as {scheme}://host/path, without '..'"
         )
     if parts.username is not None or parts.query or parts.fragment:
         raise TaskFailedError(
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             f"{host}: {scheme}: URLs cannot contain a user, ? or #; encode these characters as %3F and %23",
         )
     return SftpLocation(host, port, posixpath.normpath(path))

@@ -227,7 +227,7 @@ class SftpTransfer(AsyncCloseable):
         found = str(await session.realpath(path))
         if not is_within(found, self._real_roots[root]):
             raise TaskFailedError(
-                FailureCause.REFUSED, f"{url} resolves to {found}, which is outside {root.host}{root.directory}"
+                FailureCause.REJECTED, f"{url} resolves to {found}, which is outside {root.host}{root.directory}"
             )
         return found
 

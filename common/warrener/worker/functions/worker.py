@@ -82,7 +82,7 @@ class RegisteredFunction:
         enforced, and values are passed exactly as the workflow gives them.
 
         Raises:
-            TaskFailedError: If the arguments do not match. The cause is `REFUSED`, and the message names the mismatch.
+            TaskFailedError: If the arguments do not match. The cause is `REJECTED`, and the message names the mismatch.
         """
         if isinstance(args, dict) and self.required <= args.keys() <= self.keyword_parameters:
             return (), args
@@ -94,9 +94,9 @@ class RegisteredFunction:
                 self.signature.bind(*args)
                 return tuple(args), {}
         except TypeError as error:
-            raise TaskFailedError(FailureCause.REFUSED, self._format_binding_error(args, error)) from error
+            raise TaskFailedError(FailureCause.REJECTED, self._format_binding_error(args, error)) from error
         raise TaskFailedError(
-            FailureCause.REFUSED,
+            FailureCause.REJECTED,
             f"{self.name}: args must be an object of keyword arguments or a list, not {args!r:.80}",
         )
 
@@ -264,7 +264,7 @@ class CallExecutor:
         body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
         if function is None:
-            raise TaskFailedError(FailureCause.REFUSED, self._format_unknown_function(str(body.get("function", ""))))
+            raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(str(body.get("function", ""))))
         args, kwargs = function.bind(body.get("args", {}))
         if function.isolate or assignment.dispatch.isolated:
             assignment.failure_note = "" if function.isolate else _FORCED_ISOLATION_REMARK

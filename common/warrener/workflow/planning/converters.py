@@ -104,7 +104,7 @@ class _ConverterInserter:
         label, converter = next(candidates, ("", None))
         if converter is None:
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"{format_name(writer)} ({first.system}) writes {' and '.join(first.writes)}, but "
                 f"{format_name(reader)} ({second.system}) reads {' or '.join(second.reads)}; install a "
                 f"converter ({CONVERTER_GROUP}), put a task between them, or set reads: [] if no data is passed",
@@ -127,7 +127,7 @@ class _ConverterInserter:
                 raise ValueError(problem.message)
         if name in self._raw_tasks:
             raise TaskFailedError(
-                FailureCause.REFUSED,
+                FailureCause.REJECTED,
                 f"the task name {format_name(name)} is needed for a converter task; rename the existing task",
             )
         self._result[name] = task

@@ -90,7 +90,7 @@ def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
         tick.transition(row, Transition.FAIL, cause=FailureCause.TEMPLATE, message=fault)
         return
     if (fault := check_site_conflict(tick, row)) is not None:
-        tick.transition(row, Transition.FAIL, cause=FailureCause.REFUSED, message=fault)
+        tick.transition(row, Transition.FAIL, cause=FailureCause.REJECTED, message=fault)
         return
     _enforce_start_timeout(tick, row)
 

@@ -31,7 +31,7 @@ _CAUSE_EXPLANATIONS: dict[str, str] = {
     FailureCause.ENV: "The environment could not be built: a package is missing, or the package index is unreachable.",
     FailureCause.TEMPLATE: "A workflow template could not be rendered with the upstream outputs that it received.",
     FailureCause.LOST: "The task's worker crashed or lost its connection.",
-    FailureCause.REFUSED: "The worker refused the task, for example because the function is unknown or a path is "
+    FailureCause.REJECTED: "The worker rejected the task, for example because the function is unknown or a path is "
     "outside its allowed directories.",
 }
 

@@ -110,7 +110,7 @@ async def test_sync_and_async_functions_accept_keyword_or_positional_arguments()
 async def test_invalid_call_is_rejected_with_reason(function: str, args: Any, text: str) -> None:
     with pytest.raises(TaskFailedError, match=text) as caught:
         await call(function, args)
-    assert caught.value.cause is FailureCause.REFUSED
+    assert caught.value.cause is FailureCause.REJECTED
 
 
 @pytest.mark.parametrize(

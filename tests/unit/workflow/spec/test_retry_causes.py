@@ -9,7 +9,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 
 WORKFLOW = {
     "workflow": "w",
-    "defaults": {"retry": {"on": ["refused"]}},
+    "defaults": {"retry": {"on": ["rejected"]}},
     "tasks": {"a": {"job": {"argv": ["true"]}, "retry": {"count": 1, "on": ["exit", "lost"]}}},
 }
 
@@ -18,7 +18,7 @@ def test_unsupported_retry_cause_is_rejected_with_location_and_reason():
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse(WORKFLOW)
     template, lost = caught.value.problems
-    assert template.startswith("defaults.retry.on[0]: 'refused' is never retried")
+    assert template.startswith("defaults.retry.on[0]: 'rejected' is never retried")
     assert lost.startswith(
         "tasks.a.retry.on[1]: 'lost' is retried automatically and does not count against `retry`; remove it"
     )
