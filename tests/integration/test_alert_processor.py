@@ -28,7 +28,6 @@ from warrener.db.base import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.store import SqlStore, open_store
 from warrener.membership.base import Member, MemberStatus
-from warrener.membership.snapshot import MembershipEvent, MembershipEventType
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
@@ -36,6 +35,7 @@ from warrener_services.gossip.alerting.health_alerts import OutageAlerts, get_mo
 from warrener_services.gossip.alerting.processor import AlertProcessor, AlertProcessorConfig, AlertProcessorDependencies
 from warrener_services.gossip.alerting.routes import load_alert_router
 from warrener_services.gossip.alerting.smtp import SmtpSender
+from warrener_services.gossip.snapshot import MembershipEvent, MembershipEventType
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),

@@ -32,16 +32,16 @@ from warrener.membership.serf.rpc.protocol import (
     SerfTimeoutError,
     StreamOverflowError,
 )
-from warrener.membership.snapshot import (
+from warrener.messages.base import decode, encode
+from warrener.messages.control import MemberInfo, MembershipUpdate
+from warrener.messages.heartbeats import HeartbeatRequest
+from warrener_services.gossip.publisher import MembershipPublisher
+from warrener_services.gossip.snapshot import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
     apply_membership_change,
 )
-from warrener.messages.base import decode, encode
-from warrener.messages.control import MemberInfo, MembershipUpdate
-from warrener.messages.heartbeats import HeartbeatRequest
-from warrener_services.gossip.publisher import MembershipPublisher
 
 pytestmark = pytest.mark.serf
 

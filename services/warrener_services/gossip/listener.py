@@ -10,7 +10,7 @@ from typing import Protocol
 
 import structlog
 
-from warrener.membership.snapshot import MembershipEvent
+from warrener_services.gossip.snapshot import MembershipEvent
 
 
 class HealthListener(Protocol):

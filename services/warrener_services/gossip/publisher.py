@@ -25,17 +25,17 @@ from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableEr
 from warrener.core.ids import new_token
 from warrener.membership import tags
 from warrener.membership.base import Member, Membership, MembershipChange, MemberStatus
-from warrener.membership.snapshot import (
-    MembershipEvent,
-    MembershipEventType,
-    MembershipSnapshot,
-    apply_membership_change,
-)
 from warrener.messages.base import MAX_NAMED_ITEMS, encode
 from warrener.messages.control import MemberInfo, MembershipUpdate
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.supervision import run_with_restarts
 from warrener_services.gossip.listener import HealthListener, NullHealthListener, OutageTracker
+from warrener_services.gossip.snapshot import (
+    MembershipEvent,
+    MembershipEventType,
+    MembershipSnapshot,
+    apply_membership_change,
+)
 
 log = structlog.get_logger(__name__)
 

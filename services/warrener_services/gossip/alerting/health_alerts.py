@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.membership.base import Member
-from warrener.membership.snapshot import MembershipEvent, MembershipEventType
 from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
 from warrener.scheduling.alerts import Alert, AlertKind
+from warrener_services.gossip.snapshot import MembershipEvent, MembershipEventType
 
 FLAP_THRESHOLD = 3
 FLAP_WINDOW = timedelta(minutes=10)

@@ -36,7 +36,6 @@ from warrener.core.errors import FencedError, InvalidMessageError, StoreRejected
 from warrener.core.ids import new_token
 from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.store import open_store
-from warrener.membership.snapshot import MembershipEvent
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage
 from warrener.runtime.crash_points import crash_point
@@ -51,6 +50,7 @@ from warrener_services.gossip.alerting.routes import AlertRouter, get_owner_addr
 from warrener_services.gossip.alerting.sender import FallbackNotificationSender, NotificationSender, RetryingStore
 from warrener_services.gossip.alerting.smtp import SmtpSender
 from warrener_services.gossip.listener import HealthListener
+from warrener_services.gossip.snapshot import MembershipEvent
 
 log = structlog.get_logger(__name__)
 

@@ -8,15 +8,15 @@ import pytest
 
 from warrener.core.kinds import TaskKind
 from warrener.membership.base import Member, MembershipChange, MemberStatus
-from warrener.membership.snapshot import (
+from warrener.membership.tags import QUERY_ONLY_TAG, WorkerTag, format_worker_tag
+from warrener.scheduling.alerts import AlertKind
+from warrener_services.gossip.alerting.health_alerts import MemberAlerts, OutageAlerts, get_monitored_components
+from warrener_services.gossip.snapshot import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
     apply_membership_change,
 )
-from warrener.membership.tags import QUERY_ONLY_TAG, WorkerTag, format_worker_tag
-from warrener.scheduling.alerts import AlertKind
-from warrener_services.gossip.alerting.health_alerts import MemberAlerts, OutageAlerts, get_monitored_components
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 A = Member("a", MemberStatus.ALIVE, "10.0.0.1:7946", {"site": "lab"})

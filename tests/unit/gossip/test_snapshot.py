@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.membership.base import Member, MembershipChange, MemberStatus
-from warrener.membership.snapshot import (
+from warrener_services.gossip.snapshot import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
