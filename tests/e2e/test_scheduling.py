@@ -100,10 +100,10 @@ def test_operator_can_hold_limit_previously_allocated_to_scheduler(terminal: Ter
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
 
-def test_why_explains_limit_weight_rate_limit_and_cancel_reason(terminal: Terminal, directory: Path) -> None:
+def test_why_explains_limit_units_rate_limit_and_cancel_reason(terminal: Terminal, directory: Path) -> None:
     terminal.check_output("admin", "limits", "set", "disk", "2")
     terminal.check_output("admin", "limits", "hold", "disk", "--for", "2h")
-    heavy = terminal.submit(write(directory, "limits: {name: disk, weight: 2}")).split()[0]
+    heavy = terminal.submit(write(directory, "limits: {name: disk, units: 2}")).split()[0]
     wait_until_sync(lambda: "units in use, and it needs 2" in terminal.check_output("why", heavy, "--json"))
     assert "Ready tasks that need more than this: 1." in terminal.check_output("admin", "limits", "set", "disk", "1")
     terminal.check_output("cancel", heavy, "--reason", "no room")

@@ -410,7 +410,7 @@ async def test_stage_task_transfers_in_and_out_and_reports_files(
     ]
     for _ in range(2):
         output = await executor.execute(assignment(site, items, printed))
-    assert output["folder"] == str(site.get_run_dir(RUN))
+    assert output["directory"] == str(site.get_run_dir(RUN))
     assert output["files"][0]["path"] == "data/in.bin"
     assert output["files"][0]["size_bytes"] == 48_200
     assert output["files"][2] == {

@@ -29,7 +29,7 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 
 _MAX_STEPS = 400
-_LOOP = {"i": "{{ iteration }}", "former": "{{ former | default(0) }}"}
+_LOOP = {"i": "{{ iteration }}", "previous_output": "{{ previous_output | default(0) }}"}
 _APPROVE = {"timeout": "4s", "default": "approve"}
 
 

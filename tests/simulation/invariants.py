@@ -263,7 +263,7 @@ class InvariantChecker:
             over = need.state in FINAL_TASK_STATES and (need.state is not TaskState.CANCELLED or is_propagated)
             has_begun = need.attempt > 0 or upstream in maps or need.state is TaskState.SUCCEEDED
             # A map that had items is cleaned up, even if an upstream failure ends it.
-            state = TaskState.FAILED if condition == "began" and maps.get(upstream) else need.state
+            state = TaskState.FAILED if condition == "started" and maps.get(upstream) else need.state
             edges[n].append(
                 reference_joins.evaluate_edge(condition, state, need.case, has_begun=has_begun) if over else None
             )

@@ -166,7 +166,7 @@ def _generate_policy(rng: Random) -> dict[str, Any]:
     if rng.random() < 0.1:
         task["start_timeout"] = "5s"
     if rng.random() < 0.2:
-        task["limits"] = rng.choice(("tape", "seat:a", ["tape", {"name": "seat:b", "weight": 2}]))
+        task["limits"] = rng.choice(("tape", "seat:a", ["tape", {"name": "seat:b", "units": 2}]))
     elif rng.random() < 0.1:
         task["limits"] = rng.choice(("api", {"name": "seat:c", "keep": "task"}, "seat:d"))
     if rng.random() < 0.25:

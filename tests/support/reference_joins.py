@@ -11,11 +11,11 @@ _UNSUCCESSFUL = ("failed", "expired", "cancelled", "upstream_failed")
 
 def evaluate_edge(on: str | None, state: TaskState, chosen: str | None, *, has_begun: bool = True) -> str:
     """Classify an edge as "kept", "void", "broken" or "neutral", given the final state of its upstream task."""
-    if on == "over":
+    if on == "finished":
         return "neutral"
     only = {
         "failed": ("failed", "expired"), "skipped": ("skipped",),
-        "began": ("succeeded", "failed", "cancelled") if has_begun else (),
+        "started": ("succeeded", "failed", "cancelled") if has_begun else (),
     }  # fmt: skip
     if on in only:
         return "kept" if state in only[on] else "void"

@@ -187,7 +187,7 @@ class HoldView(ResponseModel):
 
     id: LongString
     name: LongString
-    weight: Int64
+    units: Int64
     by: LongString
     reason: LongString = ""
     at: UtcDatetime
@@ -203,7 +203,7 @@ class HoldRequest(RequestModel):
     seconds: float = Field(
         ge=1, le=366 * 86_400, allow_inf_nan=False, description="The duration of the hold in seconds, counted from now."
     )
-    weight: int = Field(default=1, ge=1, le=1_000_000, strict=True)
+    units: int = Field(default=1, ge=1, le=1_000_000, strict=True)
     by: Annotated[str, SanitizeForStorage] = Field(
         default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
     )

@@ -180,8 +180,8 @@ class DependencyView(ResponseModel):
     condition: LongString = Field(
         default="succeeded",
         description="The condition under which the task runs: `succeeded`, `failed`, `done`, `skipped`, or "
-        "`case:many,few`. `each` is an item-by-item dependency between maps, and `well` links two such items. "
-        "`began` and `over` are the conditions of cleanup tasks.",
+        "`case:many,few`. `each` is an item-by-item dependency between maps. "
+        "`started` and `finished` are the conditions of cleanup tasks.",
     )
 
 

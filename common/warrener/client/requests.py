@@ -374,9 +374,9 @@ def build_set_limit(name: str, reason: str, by: str | None, **fields: Json) -> H
     )
 
 
-def build_hold(name: str, seconds: float, weight: int, reason: str, hold_id: str | None) -> HttpRequest:
+def build_hold(name: str, seconds: float, units: int, reason: str, hold_id: str | None) -> HttpRequest:
     """Build the request that creates a hold on a limit, or renews the hold `hold_id`."""
-    body = {"seconds": seconds, "weight": weight, "by": get_default_owner(), "reason": reason}
+    body = {"seconds": seconds, "units": units, "by": get_default_owner(), "reason": reason}
     return HttpRequest("PUT", build_path("limits", name, "holds", hold_id or secrets.token_hex(6)), body=body)
 
 

@@ -490,7 +490,7 @@ retained_limits = Table(
     Column("run", Text, nullable=False),
     Column("n", Integer, nullable=False),
     Column("name", Text, nullable=False),
-    Column("weight", Integer, nullable=False),
+    Column("units", Integer, nullable=False),
     Column("shard", SmallInteger, nullable=False),
     Column("at", Timestamp, nullable=False),
     PrimaryKeyConstraint("run", "n", "name"),
@@ -501,7 +501,7 @@ holds = Table(
     metadata,
     Column("id", Text, primary_key=True),
     Column("name", Text, nullable=False),  # The name of the limit.
-    Column("weight", Integer, nullable=False),
+    Column("units", Integer, nullable=False),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("at", Timestamp, nullable=False),
@@ -527,7 +527,7 @@ limit_allocations = Table(
     Column("size", Integer, nullable=False),  # The units of the limit that this scheduler's attempts may use.
     Column("used", Integer, nullable=False),  # The units that were in use when the row was written.
     Column("wanted", Integer, nullable=False),  # The additional units that the waiting tasks need.
-    Column("max_weight", Integer, nullable=False),  # The most units that a single waiting task needs.
+    Column("max_units", Integer, nullable=False),  # The most units that a single waiting task needs.
     Column("starved_rounds", Integer, nullable=False),  # Consecutive rounds without room for that task.
     PrimaryKeyConstraint("name", "scheduler"),
 )

@@ -53,7 +53,7 @@ ON_SUCCEEDED, ON_CASE = "succeeded", "case"
 """The default edge condition, and the prefix of conditions on switch cases, such as `case:many,none`."""
 ON_EACH = "each"
 """The condition of an edge between two maps, where each item depends on the corresponding upstream item."""
-ON_STARTED, ON_FINISHED = "began", "over"
+ON_STARTED, ON_FINISHED = "started", "finished"
 """Internal conditions that users cannot write.
 
 `ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.

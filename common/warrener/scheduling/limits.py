@@ -31,10 +31,10 @@ T = TypeVar("T")
 
 
 class LimitUse(NamedTuple):
-    """A task's use of a limit. `weight` is the amount, and `keep` says whether it is held per attempt or per task."""
+    """A task's use of a limit. `keep` says whether it is held per attempt or per task."""
 
     name: str
-    weight: int
+    units: int
     keep: str = KEEP_FOR_ATTEMPT
 
 
@@ -79,20 +79,20 @@ class LimitAllocation(NamedTuple):
         size: The amount of the limit that is allocated to the scheduler.
         used: The amount that its attempts are using.
         wanted: The additional amount that its waiting tasks need.
-        max_weight: The largest amount that one of its waiting tasks needs.
-        starved_rounds: The number of consecutive rebalances in which `size` was less than `max_weight`.
+        max_units: The largest amount that one of its waiting tasks needs.
+        starved_rounds: The number of consecutive rebalances in which `size` was less than `max_units`.
     """
 
     size: int = 0
     used: int = 0
     wanted: int = 0
-    max_weight: int = 0
+    max_units: int = 0
     starved_rounds: int = 0
 
     @property
     def is_starved(self) -> bool:
         """Whether the allocation is too small for one of the waiting tasks."""
-        return self.wanted > 0 and self.size < self.max_weight
+        return self.wanted > 0 and self.size < self.max_units
 
 
 class LimitShare(NamedTuple):
@@ -105,8 +105,8 @@ class LimitShare(NamedTuple):
 def format_limit_uses(uses: Iterable[LimitUse]) -> str:
     """Serialize a task's limits to one string, such as `licence,tape*2,writer!task`."""
     return ",".join(
-        name + f"*{weight}" * (weight != 1) + f"!{keep}" * (keep != KEEP_FOR_ATTEMPT)
-        for name, weight, keep in sorted(uses)
+        name + f"*{units}" * (units != 1) + f"!{keep}" * (keep != KEEP_FOR_ATTEMPT)
+        for name, units, keep in sorted(uses)
     )
 
 
@@ -115,7 +115,7 @@ def parse_limit_uses(text: str) -> tuple[LimitUse, ...]:
     """Parse the output of `format_limit_uses`."""
     split_parts = (part.partition("!") for part in text.split(",") if part)
     parts = ((*use.partition("*"), keep) for use, _, keep in split_parts)
-    return tuple(LimitUse(name, int(weight or 1), keep or KEEP_FOR_ATTEMPT) for name, _, weight, keep in parts)
+    return tuple(LimitUse(name, int(units or 1), keep or KEEP_FOR_ATTEMPT) for name, _, units, keep in parts)
 
 
 def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:
@@ -138,7 +138,7 @@ def get_limit_maximum(name: str, maximums: Mapping[str, int]) -> int | None:
 
 
 def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> list[str]:
-    """Return an error for each limit that is undefined or smaller than a task's weight, up to a maximum number.
+    """Return an error for each limit that is undefined or smaller than what a task needs, up to a maximum number.
 
     A limit of 0 is only temporarily closed, so it is not an error.
     """
@@ -146,10 +146,10 @@ def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> l
     problems = (
         f"there is no limit {name}{suggest_name(name, maximums)}; set one: `warrener admin limits set {name} 5`"
         if maximum is None
-        else f"a task needs {weight} units of the limit {name}, whose maximum is {maximum}; request fewer, "
+        else f"a task needs {units} units of the limit {name}, whose maximum is {maximum}; request fewer, "
         "or raise the limit"
-        for (name, weight, _), maximum in known
-        if maximum is None or 0 < maximum < weight
+        for (name, units, _), maximum in known
+        if maximum is None or 0 < maximum < units
     )
     return list(dict.fromkeys(islice(problems, _MAX_PROBLEMS)))
 
@@ -177,14 +177,14 @@ def compute_limit_share(
     if any(other.wanted for other in others):
         needs = own.used + own.wanted
         fair, rest = divmod(maximum * needs, needs + sum(other.used + other.wanted for other in others))
-        cap = max(fair + (rest > 0), own.max_weight)
+        cap = max(fair + (rest > 0), own.max_units)
         if not own.is_starved:
-            cap = min(fair, maximum - sum(other.max_weight for other in others if other.is_starved))
-        elif free < own.max_weight or any(
+            cap = min(fair, maximum - sum(other.max_units for other in others if other.is_starved))
+        elif free < own.max_units or any(
             other.is_starved and other.starved_rounds > own.starved_rounds + 1 for other in others
         ):
             cap = 0  # A partial allocation would be useless, or another scheduler has waited longer.
-    if keep_idle_share and not own.used and in_use >= own.max_weight:
-        cap = max(cap, own.max_weight)
+    if keep_idle_share and not own.used and in_use >= own.max_units:
+        cap = max(cap, own.max_units)
     cap = max(0, min(cap, free))
     return LimitShare(max(in_use, cap), cap)

@@ -404,7 +404,7 @@ def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[Limit
     for use in fields.limits:
         task_use = task_uses.get(use.name, use)
         yield LimitUse(
-            use.name, max(use.weight, task_use.weight), use.keep if task_use.keep == KEEP_FOR_ATTEMPT else task_use.keep
+            use.name, max(use.units, task_use.units), use.keep if task_use.keep == KEEP_FOR_ATTEMPT else task_use.keep
         )
 
 

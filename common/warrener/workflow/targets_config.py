@@ -462,7 +462,7 @@ class _TargetApplier:
         if problems:
             return task
         if "template" in task.spec:
-            spec = {**task.spec, "terms": settings._asdict()}
+            spec = {**task.spec, "target_settings": settings._asdict()}
         else:
             spec = apply_target_settings(task.spec, settings, ("tasks", task.name, "job"), problems)
         policy, policy_text = self._get_policy(task, settings.target)

@@ -302,6 +302,6 @@ def _build_output(arrived: Sequence[Json], directory: Path) -> Json:
     for file in arrived:
         remaining_bytes -= len(json.dumps(file)) + 2
         if remaining_bytes < 0:
-            return {"files": files, "omitted": len(arrived) - len(files), "folder": str(directory)}
+            return {"files": files, "omitted": len(arrived) - len(files), "directory": str(directory)}
         files.append(file)
-    return {"files": files, "folder": str(directory)}
+    return {"files": files, "directory": str(directory)}

@@ -79,7 +79,7 @@ def _compute_task_digest(plan: RunPlan, task: TaskPlan, known: Mapping[int, str]
     spec = dict(task.spec)
     if task.is_unresolved:  # Leave out task numbers, which change when other tasks are added or removed.
         for_each = {name: value for name, value in spec.get("for_each", {}).items() if name not in ("of", "first")}
-        spec |= {"ends": None, "for_each": for_each}
+        spec |= {"task_numbers": None, "for_each": for_each}
     needs = sorted([plan.tasks[n].name, task.conditions.get(n) or "", known[n]] for n in task.needs)
     content = dump_json([task.kind.value, spec, needs, [text for _, text in task.items]])
     return hashlib.sha256(content.encode()).hexdigest()[:32]

@@ -87,7 +87,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
         top: dict[str, Any] = {"class": rng.choice(("urgent", "batch", "batch"))}
         match rng.choice(("limits", "kept", "gpus", "key")):
             case "limits":
-                both = ["tape", {"name": "seat", "weight": 3}]
+                both = ["tape", {"name": "seat", "units": 3}]
                 tasks = {
                     "a": self._make_job("-s seat", limits="seat"),
                     "b": self._make_job("tape", "seat", limits=both),

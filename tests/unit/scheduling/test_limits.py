@@ -78,7 +78,7 @@ def test_only_first_few_unknown_limits_are_reported() -> None:
     assert len(check_limit_uses([LimitUse(f"licenc{n}", 1) for n in range(50_000)], bounds)) == 10
 
 
-def test_weight_above_limit_is_rejected_unless_limit_is_zero() -> None:
+def test_units_above_limit_is_rejected_unless_limit_is_zero() -> None:
     assert (
         "needs 4 units of the limit tape, whose maximum is 3" in check_limit_uses([LimitUse("tape", 4)], {"tape": 3})[0]
     )

@@ -61,9 +61,9 @@ class Worker:
         }
         self.several.record_demand(SchedulerDemand(scheduler="s", task_queues=task_queues))
 
-    def begin(self, task_queue: str, weight: int = 1) -> Dispatch:
+    def begin(self, task_queue: str, slots: int = 1) -> Dispatch:
         self._n += 1
-        dispatch = self._owner.make_dispatch(self._n, kind=TaskKind.JOB, slots=weight)
+        dispatch = self._owner.make_dispatch(self._n, kind=TaskKind.JOB, slots=slots)
         self.members[task_queue].slots.acquire(dispatch)
         return dispatch
 
@@ -106,7 +106,7 @@ def test_busy_slot_moves_once_free_and_is_not_offered_meanwhile(worker: Worker) 
 
 
 def test_task_larger_than_its_shrunken_queue_returns_all_its_slots(worker: Worker) -> None:
-    heavy = worker.begin("env", weight=3)
+    heavy = worker.begin("env", slots=3)
     worker.record_demand(job=50)
     worker.several.rebalance()
     worker.members["env"].slots.release(heavy)

@@ -18,7 +18,7 @@ FILE = parse_scheduling_policy(
         "classes": {
             "urgent": {"allow": ["ops"]},
             "default": {"max_priority": 6},
-            "io": {"limits": {"name": "disk", "weight": 2}},
+            "io": {"limits": {"name": "disk", "units": 2}},
         },
         "rules": [
             {"when": "owner == 'bot'", "class": "urgent", "priority": 8},

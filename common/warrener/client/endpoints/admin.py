@@ -269,14 +269,14 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, EmailAddressApi):
         )
 
     def hold_limit(
-        self, name: str, seconds: float, *, weight: int = 1, reason: str = "", hold: str | None = None
+        self, name: str, seconds: float, *, units: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
         """Hold units of a limit for a period of time, or renew an existing hold.
 
         Args:
             name: The name of the limit.
             seconds: How long the hold lasts, counted from now.
-            weight: The number of units to hold.
+            units: The number of units to hold.
             reason: The reason to record.
             hold: The ID of the hold to renew. By default, a new hold is created.
 
@@ -286,7 +286,7 @@ class AdminApi(DataApi, ScheduleApi, CodePackageApi, EmailAddressApi):
         Raises:
             ConflictError: If the limit cannot accommodate the hold, or `hold` belongs to another limit.
         """
-        return responses.parse_view(HoldView, self._send(requests.build_hold(name, seconds, weight, reason, hold)))
+        return responses.parse_view(HoldView, self._send(requests.build_hold(name, seconds, units, reason, hold)))
 
     def release_limit(self, name: str, hold: str) -> HoldView:
         """Release a hold on a limit before it expires.
@@ -581,14 +581,14 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncEm
         )
 
     async def hold_limit(
-        self, name: str, seconds: float, *, weight: int = 1, reason: str = "", hold: str | None = None
+        self, name: str, seconds: float, *, units: int = 1, reason: str = "", hold: str | None = None
     ) -> HoldView:
         """Hold units of a limit for a period of time, or renew an existing hold.
 
         Args:
             name: The name of the limit.
             seconds: How long the hold lasts, counted from now.
-            weight: The number of units to hold.
+            units: The number of units to hold.
             reason: The reason to record.
             hold: The ID of the hold to renew. By default, a new hold is created.
 
@@ -598,9 +598,7 @@ class AsyncAdminApi(AsyncDataApi, AsyncScheduleApi, AsyncCodePackageApi, AsyncEm
         Raises:
             ConflictError: If the limit cannot accommodate the hold, or `hold` belongs to another limit.
         """
-        return responses.parse_view(
-            HoldView, await self._send(requests.build_hold(name, seconds, weight, reason, hold))
-        )
+        return responses.parse_view(HoldView, await self._send(requests.build_hold(name, seconds, units, reason, hold)))
 
     async def release_limit(self, name: str, hold: str) -> HoldView:
         """Release a hold on a limit before it expires.

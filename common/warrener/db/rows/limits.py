@@ -31,7 +31,7 @@ class RetainedLimitRow(NamedTuple):
     run: RunId
     n: int
     name: str
-    weight: int
+    units: int
     shard: int
     at: datetime
 
@@ -41,7 +41,7 @@ class LimitHoldRow(NamedTuple):
 
     id: str
     name: str
-    weight: int
+    units: int
     by: str
     reason: str
     at: datetime
@@ -166,7 +166,7 @@ def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> d
     maximums = {limit.name: limit.maximum for limit in rows}
     for hold in holds:
         if (maximum := get_limit_maximum(hold.name, maximums)) is not None:
-            maximums[hold.name] = max(0, maximum - hold.weight)
+            maximums[hold.name] = max(0, maximum - hold.units)
     return maximums
 
 
@@ -174,9 +174,9 @@ def compute_limit_usage(in_flight: Iterable[LimitedTaskCount], retained: Iterabl
     """Return the units of each limit that are used by in-flight attempts or retained by tasks."""
     used: Counter[str] = Counter()
     for count in in_flight:
-        for name, weight, keep in parse_limit_uses(parse_queue_limits(count.ready_queue)):
+        for name, units, keep in parse_limit_uses(parse_queue_limits(count.ready_queue)):
             if keep == KEEP_FOR_ATTEMPT:
-                used[name] += weight * count.tasks
+                used[name] += units * count.tasks
     for limit in retained:
-        used[limit.name] += limit.weight
+        used[limit.name] += limit.units
     return used

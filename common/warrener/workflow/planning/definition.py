@@ -41,8 +41,8 @@ from warrener.workflow.planning.graph import (
     compute_reachability,
     find_cycle_problems,
     list_spec_templates,
+    make_generator_edge_neutral,
     validate_finally_tasks,
-    with_neutral_adder,
 )
 from warrener.workflow.planning.plan import (
     ParsedForEach,
@@ -522,7 +522,7 @@ def _parse_tasks(
             problems.extend(find_file_conflicts(workflow.tasks, edges, reachability, workflow.groups))
     if problems:
         return ()
-    edges = [with_neutral_adder(task, own, numbers) for task, own in zip(workflow.tasks, edges, strict=True)]
+    edges = [make_generator_edge_neutral(task, own, numbers) for task, own in zip(workflow.tasks, edges, strict=True)]
     tasks, all_edges = add_cleanup_edges(workflow.tasks, edges, problems)
     parsed = _map_by_spec(tasks, lambda n: _parse_task(n, tasks[n], all_refs[n], numbers, problems), problems)
     return tuple(_bind_task(shared, n, tasks[n].name, all_edges[n]) for n, shared in enumerate(parsed))

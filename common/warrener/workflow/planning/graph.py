@@ -370,17 +370,17 @@ def build_edges(
     return dict(sorted(found.items())) if len(found) > 1 else found
 
 
-def with_neutral_adder(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
+def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
     """Return a task's edges, adjusted so that the task that generated it cannot satisfy the join on its own."""
-    adder = numbers.get(task.generated_by or "")
+    generator = numbers.get(task.generated_by or "")
     if (
-        adder is None
-        or adder not in edges
+        generator is None
+        or generator not in edges
         or len(edges) == 1
         or task.policy.join not in (JoinMode.ANY, JoinMode.NONE_FAILED)
     ):
         return edges
-    return {**edges, adder: ON_FINISHED}
+    return {**edges, generator: ON_FINISHED}
 
 
 def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[Problem]:

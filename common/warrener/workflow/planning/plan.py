@@ -129,7 +129,7 @@ class RunPlan:
 def _renumber_task(task: TaskPlan, new_numbers: Sequence[int], numbers: Mapping[str, int]) -> TaskPlan:
     spec, text = task.spec, task.spec_json
     if task.is_unresolved:
-        spec = {**spec, "ends": {name: numbers[name] for name in spec["ends"]}}
+        spec = {**spec, "task_numbers": {name: numbers[name] for name in spec["task_numbers"]}}
         if "of" in (for_each := spec.get("for_each", {})):
             spec["for_each"] = {**for_each, "of": new_numbers[for_each["of"]], "first": new_numbers[for_each["first"]]}
         text = dump_json(spec)

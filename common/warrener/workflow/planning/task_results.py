@@ -37,7 +37,7 @@ def load_task_results(
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if the outputs of a map are too large in total.
     """
-    numbers = unresolved_spec["ends"]
+    numbers = unresolved_spec["task_numbers"]
     refs = {name: TaskRef(run, n) for name, n in numbers.items()}
     found = tx.tasks.get_results([ref for ref in refs.values() if ref not in dirty_tasks])
     found |= {ref: (dirty_tasks[ref].state, dirty_tasks[ref].output) for ref in refs.values() if ref in dirty_tasks}

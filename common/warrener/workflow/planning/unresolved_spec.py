@@ -89,7 +89,7 @@ def build_unresolved_spec(
         "template": dict(plan.spec),
         "task": plan.name,
         "kind": plan.kind.value,
-        "ends": dict(task.task_numbers),
+        "task_numbers": dict(task.task_numbers),
         "known": {
             "params": dict(params)
             if "*" in references.params
@@ -97,7 +97,7 @@ def build_unresolved_spec(
             "run": {name: context["run"][name] for name in sorted(references.run)},
         },
         **({"attempt": True} if references.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
-        **({"attempt": True, "so_far": {}} if uses_run_status else {}),
+        **({"attempt": True, "run_status": {}} if uses_run_status else {}),
         **({"attempt": True, **task.data} if task.data else {}),
         **{name: value for name, value in extra.items() if value is not None},
     }
@@ -116,7 +116,7 @@ def build_item_spec(
         spec["when"] = fields["when"]
     # The templates stay unresolved, because the upstream item may be rerun with a different output.
     if upstream_item is not None:
-        spec |= {"ends": {**unresolved_spec["ends"], fields["task"]: upstream_item}, "attempt": True}
+        spec |= {"task_numbers": {**unresolved_spec["task_numbers"], fields["task"]: upstream_item}, "attempt": True}
     return spec
 
 
@@ -234,8 +234,8 @@ def resolve_spec(
     context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
     spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
     body = {} if problems else validate_spec(kind, spec, path, problems)
-    if "terms" in unresolved_spec and not problems:
-        body = apply_target_settings(body, parse_target_settings(unresolved_spec["terms"]), path, problems)
+    if "target_settings" in unresolved_spec and not problems:
+        body = apply_target_settings(body, parse_target_settings(unresolved_spec["target_settings"]), path, problems)
     if problems:
         messages = (f"{format_path(to_source_path(problem.path)[2:])}: {problem.message}" for problem in problems[:5])
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {'; '.join(messages)}")
@@ -247,8 +247,8 @@ def build_context(
 ) -> dict[str, Json]:
     """Return the values of all names that the expressions in an unresolved spec can use."""
     values = unresolved_spec["known"]
-    if "so_far" in unresolved_spec:
-        values = {**values, "run": {**values["run"], **unresolved_spec["so_far"]}}
+    if "run_status" in unresolved_spec:
+        values = {**values, "run": {**values["run"], **unresolved_spec["run_status"]}}
     if "awaited" in unresolved_spec:
         values = {**values, "awaited": unresolved_spec["awaited"]}
     if "tokens" in unresolved_spec.get("passed", ()):

@@ -242,8 +242,8 @@ def _walk_chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
         name = str(next(followed, "")) if isinstance(needs, (list, tuple)) else ""
 
 
-FIRST_ITERATION_CONTEXT = {"iteration": 1, "former": None}
-"""The extra variables of a `repeat` task in its first iteration. `former` is the previous iteration's output."""
+FIRST_ITERATION_CONTEXT = {"iteration": 1, "previous_output": None}
+"""The extra variables of a `repeat` task in its first iteration."""
 
 
 class RepeatSpec(SpecModel):

@@ -151,7 +151,7 @@ _LIMIT: Schema = {
         _build_object(
             {
                 "name": _build_string("The name of the limit."),
-                "weight": {
+                "units": {
                     "type": "integer",
                     "minimum": 1,
                     "default": 1,
@@ -354,7 +354,8 @@ _TASK_PROPERTIES: Schema = {
             },
             required=("max",),
         ),
-        "description": "Runs the task in a loop. Templates can use `iteration`, and `former` for the previous output.",
+        "description": "Runs the task in a loop. Templates can use `iteration`, "
+        "and `previous_output` for the previous output.",
     },
     "generates_tasks": {
         "type": "boolean",

@@ -59,7 +59,7 @@ from warrener.workflow.templates.compiler import compile_template
 
 
 def _parse_limits(value: Json) -> tuple[LimitUse, ...]:
-    """Parse `limits`. Each entry is a name, or a mapping with `name`, `weight` and `keep`."""
+    """Parse `limits`. Each entry is a name, or a mapping with `name`, `units` and `keep`."""
     if isinstance(value, tuple):
         return value
     found: dict[str, LimitUse] = {}
@@ -73,14 +73,14 @@ def _parse_limits(value: Json) -> tuple[LimitUse, ...]:
 
 def _parse_limit(raw: Json) -> LimitUse:
     fields = raw if isinstance(raw, dict) else {"name": raw}
-    name, weight, keep = fields.get("name"), fields.get("weight", 1), fields.get("keep", KEEP_FOR_ATTEMPT)
+    name, units, keep = fields.get("name"), fields.get("units", 1), fields.get("keep", KEEP_FOR_ATTEMPT)
     if (
-        fields.keys() - {"name", "weight", "keep"}
+        fields.keys() - {"name", "units", "keep"}
         or not isinstance(name, str)
         or not (LIMIT_NAME_PATTERN.fullmatch(name) or TEMPLATE_OPEN in name)
     ):
         raise ValueError(
-            f"expected names such as licence, or {{name: tape, weight: 2, keep: task}}, got {describe_value(raw)}"
+            f"expected names such as licence, or {{name: tape, units: 2, keep: task}}, got {describe_value(raw)}"
         )
     if TEMPLATE_OPEN in name:
         validate_submit_time_template(name)
@@ -88,14 +88,14 @@ def _parse_limit(raw: Json) -> LimitUse:
             raise ValueError("a templated limit name must begin with a fixed prefix, as in writer:{{ … }}")
     if name.startswith(QUOTA_PREFIX):
         raise ValueError(f"limits named {QUOTA_PREFIX}… are reserved for the quotas of owners")
-    if type(weight) is not int or not 1 <= weight <= MAX_LIMIT_VALUE:
+    if type(units) is not int or not 1 <= units <= MAX_LIMIT_VALUE:
         raise ValueError(
-            f"the weight of {format_name(name)} must be a whole number from 1 to {MAX_LIMIT_VALUE:,}, "
-            f"got {describe_value(weight)}"
+            f"the units of {format_name(name)} must be a whole number from 1 to {MAX_LIMIT_VALUE:,}, "
+            f"got {describe_value(units)}"
         )
     if keep not in KEEP_SCOPES:
         raise ValueError(f"keep: expected attempt or task, got {describe_value(keep)}")
-    return LimitUse(name, weight, keep)
+    return LimitUse(name, units, keep)
 
 
 def get_limit_family(name: str) -> str:
@@ -391,11 +391,11 @@ def _normalize_retry(retry: Json) -> dict[str, Json] | None:
 
 
 def _merge_limits(*uses: LimitUse) -> tuple[LimitUse, ...]:
-    """Return each limit once, with its greatest weight and its longest `keep`."""
+    """Return each limit once, with its largest `units` and its longest `keep`."""
     found: dict[str, LimitUse] = {}
     for use in uses:
         other = found.get(use.name, use)
         found[use.name] = LimitUse(
-            use.name, max(use.weight, other.weight), use.keep if other.keep == KEEP_FOR_ATTEMPT else other.keep
+            use.name, max(use.units, other.units), use.keep if other.keep == KEEP_FOR_ATTEMPT else other.keep
         )
     return tuple(found.values())

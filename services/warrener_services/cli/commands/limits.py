@@ -110,7 +110,7 @@ def hold_limit(
     name: LimitArgument,
     *,
     duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to hold it, e.g. 2h.")],
-    weight: Annotated[int, typer.Option(min=1, help="The number of units to hold.")] = 1,
+    units: Annotated[int, typer.Option(min=1, help="The number of units to hold.")] = 1,
     reason: Annotated[str, typer.Option(help="A reason to show to other users.")] = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -129,20 +129,20 @@ def hold_limit(
     except ValueError as error:
         raise InvalidRequestError(f"--for: {error}") from None
     with Client() as client:
-        held = client.hold_limit(name, _PENDING_HOLD_S, weight=weight, reason=reason)
+        held = client.hold_limit(name, _PENDING_HOLD_S, units=units, reason=reason)
         for poll_count in itertools.count():
             if (
                 held.granted
-                and (held := client.hold_limit(name, seconds, weight=weight, reason=reason, hold=held.id)).granted
+                and (held := client.hold_limit(name, seconds, units=units, reason=reason, hold=held.id)).granted
             ):
                 break
             if poll_count == _QUIET_POLLS:
                 print_stderr(f"waiting for tasks to finish; `warrener admin limits show {name}` lists them")
             time.sleep(_POLL_INTERVAL_S)
-            held = client.hold_limit(name, _PENDING_HOLD_S, weight=weight, reason=reason, hold=held.id)
+            held = client.hold_limit(name, _PENDING_HOLD_S, units=units, reason=reason, hold=held.id)
     print_json(held) if as_json else print_line(held.id)
     print_stderr(
-        f"You hold {weight} of {name} for {duration}. To release it early: "
+        f"You hold {units} of {name} for {duration}. To release it early: "
         f"warrener admin limits release {name} {held.id}"
     )
 
@@ -163,7 +163,7 @@ def release_limit(
 
     with Client() as client:
         done = client.release_limit(name, hold)
-    print_json(done) if as_json else print_line(f"Released {done.weight} of {name}.")
+    print_json(done) if as_json else print_line(f"Released {done.units} of {name}.")
 
 
 @limits.command("show")
@@ -183,7 +183,7 @@ def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     print_line(f"{found.name}: {found.used} of {_format_maximum(found.maximum)} in use, {found.waiting} waiting")
     for item in found.holds:
         has = (
-            f"holds {item.weight} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}"
+            f"holds {item.units} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}"
             if item.granted
             else "is waiting for it"
         )

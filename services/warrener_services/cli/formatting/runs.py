@@ -17,7 +17,7 @@ from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState
 from warrener.messages.usage import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.alerts import strip_control_characters
-from warrener.scheduling.joins import ON_EACH, ON_FINISHED, ON_SUCCEEDED
+from warrener.scheduling.joins import ON_EACH, ON_SUCCEEDED
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -73,7 +73,7 @@ _OPTION_LABELS = {
     "skip_downstream": "without downstream tasks",
     "fresh_items": "with fresh items",
 }
-_CONDITION_LABELS = {ON_EACH: "item by item", ON_FINISHED: "ended"}
+_CONDITION_LABELS = {ON_EACH: "item by item"}
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 
 

@@ -136,8 +136,8 @@ def _compute_spans(
         bounds = [for_each.get("max_parallel"), *map(definition.groups.get, task.policy.groups)]
         if task.kind not in WORKERLESS_KINDS:
             bounds.append(slots(parse_task_queue(task.task_queue)) // task.slots)
-        for name, weight, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
-            bounds.append((row.maximum or 0) // weight if (row := find_limit_entry(name, limits)) is not None else None)
+        for name, units, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
+            bounds.append((row.maximum or 0) // units if (row := find_limit_entry(name, limits)) is not None else None)
         size = _count_items(plan, task)
         waves = math.ceil(size / min(filter(None, bounds), default=size or 1))
         head_start_s = spans[for_each["of"]].tail_s if "of" in for_each else 0.0
@@ -172,8 +172,8 @@ def _count_slots(explainer: PlacementExplainer, task_queue: TaskQueue) -> int:
 
 def _format_limits(task: TaskPlan) -> str:
     return ", ".join(
-        f"{weight} of " * (weight > 1) + name + f" (held for the whole {keep})" * (keep != KEEP_FOR_ATTEMPT)
-        for name, weight, keep in parse_limit_uses(parse_queue_limits(task.task_queue))
+        f"{units} of " * (units > 1) + name + f" (held for the whole {keep})" * (keep != KEEP_FOR_ATTEMPT)
+        for name, units, keep in parse_limit_uses(parse_queue_limits(task.task_queue))
     )
 
 
@@ -215,8 +215,8 @@ def _list_lower_bounds(
     for task in plan.tasks:
         items = _count_items(plan, task)
         work[parse_task_queue(task.task_queue)] += items * task.slots * durations_s[task.n]
-        for name, weight, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
-            taken[name] += items * weight * durations_s[task.n]
+        for name, units, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
+            taken[name] += items * units * durations_s[task.n]
             starts[name] += items
     for task_queue, slot_s in work.items():
         if slots := _count_slots(explainer, task_queue):
@@ -246,8 +246,8 @@ def _list_blockers(
         parse_task_queue(task.task_queue), task.slots, task.policy.task_class
     ):
         yield reserve_conflict
-    for name, weight, _ in uses:
-        if (view := find_limit_entry(name, limits)) is not None and view.used + weight > (view.maximum or 0):
+    for name, units, _ in uses:
+        if (view := find_limit_entry(name, limits)) is not None and view.used + units > (view.maximum or 0):
             yield f"the limit {name} currently has too little capacity: {view.used:,} of {view.maximum or 0:,} in use"
 
 

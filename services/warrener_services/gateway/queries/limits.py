@@ -27,12 +27,12 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
     demand = tx.limits.count_limited_tasks()
     used = compute_limit_usage((item for item in demand if item.in_flight), tx.limits.list_retained())
     for hold in tx.limits.list_holds():
-        used[hold.name] += hold.weight
+        used[hold.name] += hold.units
     waiting, oversized = Counter[str](), Counter[str]()
     for item in demand:
-        for name, weight, _ in () if item.in_flight else parse_limit_uses(parse_queue_limits(item.ready_queue)):
+        for name, units, _ in () if item.in_flight else parse_limit_uses(parse_queue_limits(item.ready_queue)):
             waiting[name] += item.tasks
-            oversized[name] += item.tasks * (weight > (get_limit_maximum(name, bounds) or 0))
+            oversized[name] += item.tasks * (units > (get_limit_maximum(name, bounds) or 0))
     found = []
     for name in sorted(rows.keys() | used.keys() | waiting.keys()):
         row = rows.get(name)
@@ -80,7 +80,7 @@ def list_hold_views(tx: Transaction, name: str) -> list[HoldView]:
     free = get_limit_maximum(name, load_limit_maximums(tx.limits)) or 0
     free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
     return [
-        HoldView(**item._asdict(), granted=(free := free - item.weight) >= 0)
+        HoldView(**item._asdict(), granted=(free := free - item.units) >= 0)
         for item in tx.limits.list_holds()
         if item.name == name
     ]
@@ -94,20 +94,20 @@ def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
 
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Describe the first of a task's limits that has no capacity for it. Return `None` if all have capacity."""
-    for name, weight, keep in parse_limit_uses(task.limits):
+    for name, units, keep in parse_limit_uses(task.limits):
         if keep != KEEP_FOR_ATTEMPT and keep[0] in parse_scheduling_key(task.scheduling_key).flags:
             continue  # The task already holds this limit.
         view = views.get(name)
         if view is None or view.maximum is None:
             return f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`"
-        if weight > view.maximum:
+        if units > view.maximum:
             return (
-                f"it needs {weight} units of the limit {name}, whose maximum is {view.maximum}; "
-                f"raise it with `warrener admin limits set {name} {weight}`"
+                f"it needs {units} units of the limit {name}, whose maximum is {view.maximum}; "
+                f"raise it with `warrener admin limits set {name} {units}`"
             )
-        if view.used + weight > view.maximum:
+        if view.used + units > view.maximum:
             message = f"its limit {name} has {view.used} of {view.maximum} units in use"
-            message += f", and it needs {weight}" if weight > 1 else ""
+            message += f", and it needs {units}" if units > 1 else ""
             return f"{message}; `warrener admin limits show {name}` lists the holders"
     return None
 

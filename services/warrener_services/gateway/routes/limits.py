@@ -95,20 +95,20 @@ async def hold_limit(name: LimitNameParam, hold: HoldIdParam, request: HoldReque
                 f"there is no individual limit {format_name(name)!r}{suggest_name(name, bounds.keys() - {name})}"
             )
         others = [row for row in holds if row.id != hold and row.until > now]
-        if (held := sum(row.weight for row in others)) + request.weight > maximum:
+        if (held := sum(row.units for row in others)) + request.units > maximum:
             by = (
                 f", and {format_list([row.by for row in others])} hold{'s' * (len(others) == 1)} {held}"
                 if others
                 else ""
             )
-            raise ConflictError(f"cannot hold {request.weight} of the limit {name}: its maximum is {maximum}{by}")
+            raise ConflictError(f"cannot hold {request.units} of the limit {name}: its maximum is {maximum}{by}")
         if any(row.name != name for row in holds):
             raise ConflictError(f"hold {hold} belongs to another limit; choose a different ID")
         since = next((row.at for row in holds if row.id == hold), now)
         tx.limits.release_hold(hold)
         tx.limits.add_hold(
             LimitHoldRow(
-                hold, name, request.weight, request.by, request.reason, since, now + timedelta(seconds=request.seconds)
+                hold, name, request.units, request.by, request.reason, since, now + timedelta(seconds=request.seconds)
             )
         )
         return _get_hold_view(tx, name, hold)

@@ -105,14 +105,14 @@ class DispatchBudget:
             ),
         )
 
-    def leaves_reserves_free(self, weight: int, *, is_boosted: bool) -> bool:
-        """Return whether a task that needs `weight` slots can start without using reserved slots.
+    def leaves_reserves_free(self, slots: int, *, is_boosted: bool) -> bool:
+        """Return whether a task that needs `slots` slots can start without using reserved slots.
 
         A task that is too large ever to satisfy this may start when no other unreserved slot is in use. If `is_boosted`
         is set, the starvation guard chose the task, and a single-slot task may then take a reserved slot.
         """
         is_alone = self._may_start_alone and not self._in_flight + self.dispatched
-        return self.dispatched + weight <= self.credit.free or (is_boosted and weight == 1) or is_alone
+        return self.dispatched + slots <= self.credit.free or (is_boosted and slots == 1) or is_alone
 
     def exceeds_open_slots(self, slots: int, task_class: str) -> bool:
         """Return whether a task is so large that it would need slots that are strictly reserved for other classes."""

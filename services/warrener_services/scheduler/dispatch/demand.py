@@ -177,7 +177,7 @@ def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand,
     state = tick.state
     load = state.queue_loads.get(task_queue)
     ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))
-    weights = [row.slots for row in ready]
+    task_slots = [row.slots for row in ready]
     sites: Counter[str] = Counter()
     if task_queue in SITE_BOUND_QUEUES:
         for row in ready:
@@ -186,9 +186,9 @@ def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand,
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(
         update={
-            "queued": sum(weights),
+            "queued": sum(task_slots),
             "sites": dict(sites.most_common(_MAX_SITES)),
-            "max_task_slots": max([max_task_slots, *weights]),
+            "max_task_slots": max([max_task_slots, *task_slots]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), MAX_DURATION_S),
             "method": load.placement_method if load else "",
             "mean_s": load.typical_s if load else 0.0,

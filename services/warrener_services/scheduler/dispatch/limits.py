@@ -106,7 +106,7 @@ def rebalance_allocations(
         if name not in maximums and not own.used and not own.wanted:
             maximum = 0  # Names that match a wildcard limit are short-lived, so an idle one is released entirely.
         share = compute_limit_share(maximum, own, in_use, list(allocations.values()), keep_idle_share=awaits)
-        awaits |= own.is_starved and own.max_weight + sum(entry.used for entry in allocations.values()) <= maximum
+        awaits |= own.is_starved and own.max_units + sum(entry.used for entry in allocations.values()) <= maximum
         own = own._replace(size=share.size if None not in leaders else max(share.size, previous.size))  # noqa: PLW2901
         if (updated := own._replace(starved_rounds=previous.starved_rounds + 1 if own.is_starved else 0)) != previous:
             new[name] = updated
@@ -165,7 +165,7 @@ def acquire_limits(tick: Tick, row: TaskRow, ready_queue: TaskQueue) -> None:
     tick.fence_all_shards()
     limits.record_start(row, ready_queue, tick.now)
     uses = [use for use in limits.list_needed(row) if use.keep != KEEP_FOR_ATTEMPT]
-    retained = [RetainedLimitRow(row.run, row.n, use.name, use.weight, row.shard, tick.now) for use in uses]
+    retained = [RetainedLimitRow(row.run, row.n, use.name, use.units, row.shard, tick.now) for use in uses]
     for limit in retained:
         limits.retain(limit)
         tick.changes.retained_limits.append(limit)

@@ -278,7 +278,7 @@ def _collect_child_outputs(tick: Tick, child: RunRow) -> str:
     rows |= {row.ref: row for row in tick.finished if row.run == child.id and row.parent is None}
     numbers = {row.name: row.n for row in rows.values() if row.state is TaskState.SUCCEEDED}
     try:
-        results = tick.get_upstream_results(child.id, {"ends": numbers})
+        results = tick.get_upstream_results(child.id, {"task_numbers": numbers})
     except TaskFailedError:  # The outputs of a single map are already too large.
         return dump_json({"run": child.id})
     text = dump_json({"run": child.id, "outputs": {name: result["output"] for name, result in results.items()}})

@@ -99,7 +99,7 @@ def _start_next_iteration(tick: Tick, row: TaskRow, unresolved_spec: dict[str, A
     iteration = unresolved_spec["item"]["iteration"]
     unresolved_spec = {
         **unresolved_spec,
-        "item": {**unresolved_spec["item"], "iteration": iteration + 1, "former": output},
+        "item": {**unresolved_spec["item"], "iteration": iteration + 1, "previous_output": output},
     }
     # Its `awaits` conditions may depend on the iteration, so they must be checked again.
     unresolved_spec.get("passed", {}).pop("met", None)

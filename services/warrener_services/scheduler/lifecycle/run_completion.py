@@ -32,13 +32,13 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def reads_run_outcome(row: TaskRow) -> bool:
     """Return whether a task is a `finally` task that reads its run's outcome or the results of other tasks."""
-    return row.templated and has_flag(row.policy, "is_finally") and "so_far" in json.loads(row.spec)
+    return row.templated and has_flag(row.policy, "is_finally") and "run_status" in json.loads(row.spec)
 
 
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
     """Write the run's outcome so far into the spec of a `finally` task, if the task reads it."""
     if reads_run_outcome(row):
-        tick.replace_spec(row, dump_json({**json.loads(row.spec), "so_far": outcome._asdict()}), templated=True)
+        tick.replace_spec(row, dump_json({**json.loads(row.spec), "run_status": outcome._asdict()}), templated=True)
 
 
 def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:

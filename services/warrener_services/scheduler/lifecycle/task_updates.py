@@ -67,7 +67,8 @@ def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
     return (
         "for_each" in old
         and get_item_source(old) == get_item_source(new)
-        and new["ends"].items() <= old["ends"].items()  # Any other dependency may not have finished yet.
+        and new["task_numbers"].items()
+        <= old["task_numbers"].items()  # Any other dependency may not have finished yet.
         and all(has_flag(row.policy, flag) == has_flag(source.policy, flag) for flag in ("is_finally", "is_cleanup"))
     )
 
@@ -133,7 +134,9 @@ def _iter_item_specs(
             yield (
                 row,
                 build_item_spec(
-                    unresolved_spec, item_spec["item"][fields["as"]], upstream_item=item_spec["ends"][fields["task"]]
+                    unresolved_spec,
+                    item_spec["item"][fields["as"]],
+                    upstream_item=item_spec["task_numbers"][fields["task"]],
                 ),
             )
             continue

@@ -292,9 +292,9 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
     With `join: any`, another dependency may have finished since the lookup and changed the key.
     """
     try:
-        return not unresolved_spec["ends"] or _compute_cache_key(tick, row, unresolved_spec)[1] == unresolved_spec[
-            "passed"
-        ].get("key")
+        return not unresolved_spec["task_numbers"] or _compute_cache_key(tick, row, unresolved_spec)[
+            1
+        ] == unresolved_spec["passed"].get("key")
     except TaskFailedError:
         return False
 

@@ -48,14 +48,14 @@ class LimitDemand(NamedTuple):
     @property
     def can_starve(self) -> bool:
         """Whether a task needs more at one time than a single finishing task releases."""
-        return self.is_heavy or sum(use.weight for use in self.uses) > 1
+        return self.is_heavy or sum(use.units for use in self.uses) > 1
 
 
 class _OverdueQueue(NamedTuple):
-    """A ready queue that was overtaken for too long. Tasks up to its `priority` must leave `weight` of a limit free."""
+    """A ready queue that was overtaken for too long. Tasks up to its `priority` must leave `units` of a limit free."""
 
     ready_queue: TaskQueue
-    weight: int
+    units: int
     priority: int
 
 
@@ -114,19 +114,19 @@ class LimitAllocations:
 
     def count(self, limits: str, attempts: int) -> None:
         """Add the usage of some attempts with these limits. A negative number releases it."""
-        for name, weight, keep in parse_limit_uses(limits):
+        for name, units, keep in parse_limit_uses(limits):
             if keep == KEEP_FOR_ATTEMPT:
-                self._add_usage(name, weight * attempts)
+                self._add_usage(name, units * attempts)
 
     def retain(self, limit: RetainedLimitRow) -> None:
-        self.retained.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.weight
-        self._add_usage(limit.name, limit.weight)
+        self.retained.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.units
+        self._add_usage(limit.name, limit.units)
 
     def release(self, holder: TaskRef) -> Iterable[str]:
         """Release the limits that a task retains, and return their names."""
         retained = self.retained.pop(holder, {})
-        for name, weight in retained.items():
-            self._add_usage(name, -weight)
+        for name, units in retained.items():
+            self._add_usage(name, -units)
         return retained
 
     def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
@@ -148,7 +148,7 @@ class LimitAllocations:
         Returns:
             The block condition and the key for `ReadyQueues.block`, or None if the task can start.
         """
-        for name, weight, _ in self.list_needed(row):
+        for name, units, _ in self.list_needed(row):
             first = self.overdue.get(name)
             passes = (
                 first is None
@@ -156,10 +156,10 @@ class LimitAllocations:
                 or row.priority > first.priority
                 or self.retains_any(row)
             )
-            required = weight if first is None or passes else weight + first.weight
+            required = units if first is None or passes else units + first.units
             if self.used[name] + required > self.caps.get(name, 0):
                 return (BLOCKED_BY_LIMIT, name), (
-                    weight,
+                    units,
                     first is not None and first.ready_queue == ready_queue,
                     self.retains_any(row),
                 )
@@ -211,7 +211,7 @@ class LimitAllocations:
         for ready_queue, demand in nsmallest(_MAX_OVERDUE, old, key=lambda entry: (-entry[1].priority, entry[1].since)):
             if all(use.name not in self.overdue for use in demand.uses) and has_worker(ready_queue):
                 self.overdue |= {
-                    name: _OverdueQueue(ready_queue, weight, demand.priority) for name, weight, _ in demand.uses
+                    name: _OverdueQueue(ready_queue, units, demand.priority) for name, units, _ in demand.uses
                 }
 
     def _is_overtaken(self, demand: LimitDemand) -> bool:
@@ -224,8 +224,8 @@ class LimitAllocations:
             if name in self.last_acquired_at and self.last_acquired_at[name] >= demand.since
         }
         return bool(passed) and all(
-            weight + self.used[name] * (name not in passed) <= (get_limit_maximum(name, self.maximums) or 0)
-            for name, weight, _ in demand.uses
+            units + self.used[name] * (name not in passed) <= (get_limit_maximum(name, self.maximums) or 0)
+            for name, units, _ in demand.uses
         )
 
     def are_strict(self, limits: str) -> bool:
@@ -239,23 +239,22 @@ class LimitAllocations:
         """Return how many more tasks with these limits could start if no other scheduler used the limits."""
         uses = parse_limit_uses(limits)
         remaining = (
-            max(0, (get_limit_maximum(name, self.maximums) or 0) - self.used[name]) // weight
-            for name, weight, _ in uses
+            max(0, (get_limit_maximum(name, self.maximums) or 0) - self.used[name]) // units for name, units, _ in uses
         )
         return min(remaining, default=MAX_LIMIT_VALUE)
 
     def build_requests(self) -> dict[str, tuple[LimitAllocation, int]]:
         """Return, for each limit that is used or needed, this scheduler's request and the most that it may be using."""
-        wanted, max_weights = Counter[str](), Counter[str]()
+        wanted, max_units = Counter[str](), Counter[str]()
         for demand in list(self.demands.values()):
-            for name, weight, _ in demand.uses:
+            for name, units, _ in demand.uses:
                 # Skip tasks that exceed the maximum, or other schedulers would set capacity aside for them in vain.
-                if weight <= (get_limit_maximum(name, self.maximums) or 0):
-                    wanted[name] = min(wanted[name] + weight * demand.tasks, 1_000 * MAX_LIMIT_VALUE)
-                    max_weights[name] = max(max_weights[name], weight)
+                if units <= (get_limit_maximum(name, self.maximums) or 0):
+                    wanted[name] = min(wanted[name] + units * demand.tasks, 1_000 * MAX_LIMIT_VALUE)
+                    max_units[name] = max(max_units[name], units)
         return {
             name: (
-                LimitAllocation(0, self.used[name], wanted[name], max_weights[name]),
+                LimitAllocation(0, self.used[name], wanted[name], max_units[name]),
                 max(self.used[name], self.caps.get(name, 0)),
             )
             for name in self.caps.keys() | self.used.keys() | wanted.keys()
@@ -280,9 +279,9 @@ class LimitAllocations:
             else []
         )
 
-    def _add_usage(self, name: str, weight: int) -> None:
-        self.used[name] += weight
-        if weight < 0:
+    def _add_usage(self, name: str, units: int) -> None:
+        self.used[name] += units
+        if units < 0:
             self.relaxed_conditions.append((BLOCKED_BY_LIMIT, name))
         if not self.used[name]:
             del self.used[name]

@@ -74,14 +74,14 @@ def test_audit_entries_are_printed(
 
 def test_graph_describes_dependency_conditions(capsys: pytest.CaptureFixture[str]) -> None:
     tasks = [TASK, *(TASK.model_copy(update={"n": n, "name": name}) for n, name in enumerate(("drop", "next"), 1))]
-    needs = [("drop", "began"), ("next", "over")]
+    needs = [("drop", "started"), ("next", "finished")]
     print_graph(
         RUN.model_copy(update={"tasks": tasks}),
         [DependencyView(task=name, needs="plot", condition=condition) for name, condition in needs],
     )
     out = capsys.readouterr().out
-    assert "if plot began" in out
-    assert "if plot ended" in out
+    assert "if plot started" in out
+    assert "if plot finished" in out
 
 
 def test_older_audit_entries_are_shown_as_count(capsys: pytest.CaptureFixture[str]) -> None:

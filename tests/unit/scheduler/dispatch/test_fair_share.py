@@ -161,8 +161,8 @@ def test_backfill_leaves_strict_reserve_free() -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 3, "strict": True}}})
     cluster.add_worker("a", 8)
     # The first task runs, the second gets a reservation, and the third would fit into the remaining slots.
-    for weight, timeout, priority in [(4, "1h", 5), (5, "1h", 5), (4, "1m", 4)]:
-        cluster.submit(sleep_jobs(1, 50, slots=weight, timeout=timeout), priority=priority)
+    for slots, timeout, priority in [(4, "1h", 5), (5, "1h", 5), (4, "1m", 4)]:
+        cluster.submit(sleep_jobs(1, 50, slots=slots, timeout=timeout), priority=priority)
         cluster.run_for(3)
     assert len(cluster.starts) == 1
 

@@ -79,7 +79,7 @@ class SharedLimitModel:
     def in_flight(self) -> int:
         standing = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
         return sum(
-            use.weight * one.tasks for one in standing for use in parse_limit_uses(parse_queue_limits(one.ready_queue))
+            use.units * one.tasks for one in standing for use in parse_limit_uses(parse_queue_limits(one.ready_queue))
         )
 
     def _take(self, one: Scheduler, *, everything: bool = False) -> None:

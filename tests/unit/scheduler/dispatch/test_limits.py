@@ -87,7 +87,7 @@ def test_task_acquires_all_of_its_limits_or_none(harness: SchedulerHarness, work
     set_limit(harness, "licence", 1)
     set_limit(harness, "tape", 3)
     holder = harness.submit({"a": job(limits=["licence"])})
-    both = harness.submit({"a": job(limits=["licence", {"name": "tape", "weight": 2}])})
+    both = harness.submit({"a": job(limits=["licence", {"name": "tape", "units": 2}])})
     tapes = submit(harness, 4, limits=["tape"])
     (dispatch, *_) = harness.dispatches
     assert ordered(harness) == [holder, *tapes[:3]]
@@ -166,7 +166,7 @@ def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
 
 
 def test_workflow_with_too_many_ready_queues_is_rejected() -> None:
-    tasks = {f"a{n}": job(limits=[{"name": "licence", "weight": n + 1}]) for n in range(1_001)}
+    tasks = {f"a{n}": job(limits=[{"name": "licence", "units": n + 1}]) for n in range(1_001)}
     with pytest.raises(InvalidWorkflowError, match="more than 1,000 different combinations"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
 
@@ -179,7 +179,7 @@ def test_attempts_in_leaderless_shard_still_count_against_limit(harness: Schedul
     harness.transact(lambda tx: tx.shards.release({shard: harness.epochs[shard]}))
     stored = {one: epoch for one, epoch in harness.epochs.items() if one != shard}
     # The scheduler's reloaded state does not include the attempt in the released shard.
-    request = {"tape": (LimitAllocation(wanted=3, max_weight=1), 0)}
+    request = {"tape": (LimitAllocation(wanted=3, max_units=1), 0)}
     assert harness.transact(lambda tx: rebalance_allocations(tx, "scheduler-a", stored, request)) == {"tape": (2, 3)}
 
 
@@ -197,7 +197,7 @@ def test_schedulers_each_holding_one_of_two_limits_do_not_swap_them_forever(harn
     )
     had_both = set()
     for who in [*caps] * 12:
-        request = {name: (LimitAllocation(wanted=1, max_weight=1), cap) for name, cap in caps[who].items()}
+        request = {name: (LimitAllocation(wanted=1, max_units=1), cap) for name, cap in caps[who].items()}
         epochs = {
             row.shard: row.epoch for row in harness.transact(lambda tx: tx.shards.list_all()) if row.leader == who
         }

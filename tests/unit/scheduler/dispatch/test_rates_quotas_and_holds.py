@@ -48,7 +48,7 @@ def test_small_tasks_overtake_large_task_only_until_starvation_timeout(cluster: 
     cluster.apply_policy(starvation_timeout="10s")
     cluster.set_limit("tape", 3)
     cluster.submit({f"t{n}": sleep_job(3 if n > 2 else n + 1, limits="tape") for n in range(99)})
-    heavy = cluster.submit(sleep_jobs(1, 1, limits={"name": "tape", "weight": 3}))
+    heavy = cluster.submit(sleep_jobs(1, 1, limits={"name": "tape", "units": 3}))
     cluster.run_for(20)
     assert 10 < cluster.list_starts(heavy)[0].at_s < 18
 
@@ -84,7 +84,7 @@ def test_limit_is_not_reserved_needlessly(
     cluster.set_limit("tape", 2)
     cluster.submit(sleep_jobs(1, 999, limits=["tape", "writer:x"]))
     cluster.run_for(2)
-    cluster.submit(sleep_jobs(1, 1, limits=[{"name": "tape", "weight": 2}, *also], **heavy))
+    cluster.submit(sleep_jobs(1, 1, limits=[{"name": "tape", "units": 2}, *also], **heavy))
     light = cluster.submit(sleep_jobs(9, 1, limits="tape"))
     cluster.run_for(15)
     assert (len(cluster.list_starts(light)) < 9) == is_kept
@@ -154,7 +154,7 @@ class LimitFaultScenario:
     def submit(self) -> None:
         rng, keep = self.rng, self.rng.choice(("attempt", "attempt", "task", "task"))
         names = rng.choice((["tape"], ["seat"], ["tape", "seat"]))
-        limits = [{"name": name, "weight": rng.randint(1, LIMIT_SIZES[name]), "keep": keep} for name in names]
+        limits = [{"name": name, "units": rng.randint(1, LIMIT_SIZES[name]), "keep": keep} for name in names]
         tasks = sleep_jobs(2, rng.choice((5, 10)), fails=rng.random() < 0.3, retry={"count": 1, "delay": 1}, lease=10)
         self.runs[self.cluster.submit(tasks, top={"defaults": {"limits": limits}})] = limits
 
@@ -174,12 +174,12 @@ class LimitFaultScenario:
     def is_over(self) -> bool:
         """Assert that no limit is exceeded, and return whether all runs have finished."""
         taken = {
-            (limit["name"], limit["weight"], one.dispatch.ref)
+            (limit["name"], limit["units"], one.dispatch.ref)
             for one in self.cluster.running
             for limit in self.runs[one.dispatch.run]
         }
         for name, maximum in LIMIT_SIZES.items():
-            assert sum(weight for its, weight, _ in taken if its == name) <= maximum
+            assert sum(units for its, units, _ in taken if its == name) <= maximum
         return not self.cluster.running and all(
             self.cluster.first_scheduler.transact(lambda tx: tx.runs.get_finished_flags(self.runs)).values()
         )
@@ -197,7 +197,7 @@ def test_no_limit_is_exceeded_or_leaked_under_random_faults(seed: int) -> None:
     cluster.run_for(900, error.is_over)
     assert error.is_over()
     whole = cluster.submit(
-        sleep_jobs(1, 5, limits=[{"name": name, "weight": maximum} for name, maximum in LIMIT_SIZES.items()])
+        sleep_jobs(1, 5, limits=[{"name": name, "units": maximum} for name, maximum in LIMIT_SIZES.items()])
     )
     cluster.run_for(200, lambda: cluster.list_starts(whole))
     assert cluster.list_starts(whole), "a part of a limit is lost"

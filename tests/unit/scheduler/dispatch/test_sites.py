@@ -103,12 +103,10 @@ def test_tasks_waiting_for_their_site_do_not_block_others(harness: SchedulerHarn
     assert len({dispatch.task for dispatch in harness.dispatches}) == 1 + (west.slots if site == "west" else 0)
 
 
-@pytest.mark.parametrize(("named", "weight"), [({"site": "west"}, 4), ({}, 1)])
-def test_full_site_does_not_leave_other_site_idle(
-    harness: SchedulerHarness, named: dict[str, str], weight: int
-) -> None:
+@pytest.mark.parametrize(("named", "slots"), [({"site": "west"}, 4), ({}, 1)])
+def test_full_site_does_not_leave_other_site_idle(harness: SchedulerHarness, named: dict[str, str], slots: int) -> None:
     east, west = hired(harness, "east"), hired(harness, "west")
-    harness.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], slots=weight, **named) for n in range(250)})
+    harness.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], slots=slots, **named) for n in range(250)})
     done(harness, west, "a")
     for _ in range(4):
         harness.advance(seconds=1)

@@ -45,20 +45,20 @@ def wait_under_load(cluster: ClusterHarness, task: dict[str, Any], load: dict[st
     return run
 
 
-@pytest.mark.parametrize(("weight", "schedulers"), [(1, 1), (3, 1), (3, 2)])
-def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(weight: int, schedulers: int) -> None:
+@pytest.mark.parametrize(("slots", "schedulers"), [(1, 1), (3, 1), (3, 2)])
+def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(slots: int, schedulers: int) -> None:
     cluster = two_workers(schedulers=schedulers)
     assert cluster.list_starts(
         wait_under_load(
-            cluster, sleep_job(1, slots=weight, expected_duration="100ms"), {"expected_duration": 2, "timeout": 20}, 15
+            cluster, sleep_job(1, slots=slots, expected_duration="100ms"), {"expected_duration": 2, "timeout": 20}, 15
         )
     )
 
 
-@pytest.mark.parametrize("weight", [1, 3])
-def test_task_without_deadline_is_not_starved_by_tasks_with_deadlines(weight: int) -> None:
+@pytest.mark.parametrize("slots", [1, 3])
+def test_task_without_deadline_is_not_starved_by_tasks_with_deadlines(slots: int) -> None:
     cluster = two_workers()
-    assert cluster.list_starts(wait_under_load(cluster, sleep_job(1, slots=weight), {"deadline": "1h"}, 20))
+    assert cluster.list_starts(wait_under_load(cluster, sleep_job(1, slots=slots), {"deadline": "1h"}, 20))
 
 
 def test_lifo_class_overtakes_task_only_until_starvation_timeout() -> None:
@@ -116,13 +116,13 @@ def test_older_run_is_dispatched_first_after_restart(harness: SchedulerHarness) 
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["old"]
 
 
-@pytest.mark.parametrize("weight", [6, 7])
-def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(weight: int) -> None:
+@pytest.mark.parametrize("slots", [6, 7])
+def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(slots: int) -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 2}}})
     cluster.add_worker("a", 8)
     cluster.submit({"first": sleep_job(19, timeout=20)})
     cluster.run_for(2)
-    heavy = cluster.submit({"heavy": sleep_job(1, slots=weight)})
+    heavy = cluster.submit({"heavy": sleep_job(1, slots=slots)})
     cluster.run_for(2)
     cluster.submit(
         {

@@ -30,7 +30,7 @@ SETTINGS: dict[str, Any] = {
     "retry": {"count": 2, "delay": "1s"},
     "on_lost": "hold",
     "on_site_lost": "fail",
-    "limits": [{"name": "db:{{ params.db }}", "weight": 2}],
+    "limits": [{"name": "db:{{ params.db }}", "units": 2}],
     "class": "batch",
     "requires": ["cpus > 1"],
     "prefer": ["cpus > 8"],

@@ -16,7 +16,7 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.workflow.planning.definition import WorkflowDefinition
 
 REFINE = call(
-    args={"n": "{{ iteration }}", "last": "{{ former | default(0) }}"},
+    args={"n": "{{ iteration }}", "last": "{{ previous_output | default(0) }}"},
     repeat={"until": "output > 5", "max": 4, "delay": "1s"},
 )
 
@@ -134,7 +134,7 @@ def test_sub_workflow_can_be_repeated(harness: SchedulerHarness, call_worker: Fa
             "tasks.t.repeat: allowed only for env, stage, job, call and workflow tasks, and not together with for_each",
         ),
         (call(repeat={"max": 2, "until": "outptu"}), "outptu"),
-        (call(args={"x": "{{ former }}"}), "former"),
+        (call(args={"x": "{{ previous_output }}"}), "previous_output"),
     ],
 )
 def test_invalid_repeat_is_rejected(task: dict[str, Any], description: str) -> None:

@@ -42,8 +42,8 @@ def list_published_demands(harness: SchedulerHarness) -> list[SchedulerDemand]:
     return [hint for hint in harness.hints if isinstance(hint, SchedulerDemand)]
 
 
-def heavy(number: int, weight: int = 3) -> dict[str, object]:
-    return {f"t{n}": {**call(), "slots": weight} for n in range(number)}
+def heavy(number: int, slots: int = 3) -> dict[str, object]:
+    return {f"t{n}": {**call(), "slots": slots} for n in range(number)}
 
 
 # ── Runs in other shards ──────────────────────────────────────────────────────────────────────────────────────────

@@ -27,7 +27,7 @@ def test_cleanup_task_waits_for_all_direct_dependents_of_its_task() -> None:
         "other": CALL,
         "drop": {**CALL, "cleanup": {"of": "make"}},
     }
-    assert edges(tasks)["drop"] == {"make": "began", "use": "over"}
+    assert edges(tasks)["drop"] == {"make": "started", "use": "finished"}
 
 
 @pytest.mark.parametrize(

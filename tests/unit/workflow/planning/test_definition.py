@@ -145,7 +145,7 @@ def test_planned_specs_validate_against_worker_models():
 
 def test_unresolved_spec_survives_json_round_trip():
     plot = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
-    assert plot.spec["ends"] == {"python": 0}
+    assert plot.spec["task_numbers"] == {"python": 0}
     stored = json.loads(json.dumps(plot.spec))
     assert with_outputs(stored, {"python": BUILT}) == with_outputs(plot.spec, {"python": BUILT})
 
@@ -737,7 +737,7 @@ def test_spec_invalid_for_every_attempt_is_rejected_at_submission():
         plan({"t": {"job": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}}})
 
 
-@pytest.mark.parametrize("template", ["{{ former | default({}) }}", "{{ {} }}", "{{ [attempt] }}"])
+@pytest.mark.parametrize("template", ["{{ previous_output | default({}) }}", "{{ {} }}", "{{ [attempt] }}"])
 def test_template_invalid_for_every_run_is_rejected_at_parse_time(template):
     task = {"job": {"argv": ["a"], "env": {"F": template}}, "repeat": {"max": 2}}
     assert only_problem({"t": task}).startswith("tasks.t.job.env.F: expected text, got a ")
