@@ -41,7 +41,7 @@ class PluginGroup(Generic[T]):
     Attributes:
         group: The entry point group, such as `warrener.transfers`.
         noun: What error messages call one implementation, such as `transfer`.
-        base: The class that every implementation must inherit from.
+        base: The class that every implementation must inherit from or, with `load_instance`, be an instance of.
     """
 
     group: str
@@ -59,6 +59,13 @@ class PluginGroup(Generic[T]):
             PluginError: If no package or several packages register the name, if the import fails, or if the object is
                 not a subclass of `base`.
         """
+        return cast("type[T]", self._load(name, "a subclass", _is_subclass))
+
+    def load_instance(self, name: str) -> T:
+        """Like `load`, for an interface whose entry points refer to instances of `base` instead of subclasses."""
+        return cast("T", self._load(name, "an instance", isinstance))
+
+    def _load(self, name: str, relation: str, is_valid: Callable[[object, type], bool]) -> object:
         matches = [one for one in list_entry_points() if (one.group, one.name) == (self.group, name)]
         if not matches:
             raise PluginError(
@@ -80,9 +87,13 @@ class PluginGroup(Generic[T]):
                 f"({type(error).__name__}: {error}). Repair or uninstall its package."
             ) from error
         assert isinstance(self.base, type)
-        if not (isinstance(loaded, type) and issubclass(loaded, self.base)):
+        if not is_valid(loaded, self.base):
             raise PluginError(
-                f"The {self.noun} {name!r} ({entry_point.value}) is not a subclass of "
+                f"The {self.noun} {name!r} ({entry_point.value}) is not {relation} of "
                 f"{self.base.__module__}.{self.base.__qualname__}. Repair or uninstall its package."
             )
-        return cast("type[T]", loaded)
+        return loaded
+
+
+def _is_subclass(loaded: object, base: type) -> bool:
+    return isinstance(loaded, type) and issubclass(loaded, base)

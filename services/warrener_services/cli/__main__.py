@@ -1,8 +1,4 @@
-"""The entry point of the `warrener` command.
-
-Command modules must not import heavy modules at the top level. Each command imports what it needs when it runs, so that
-`warrener --help` responds quickly.
-"""
+"""The entry point of the `warrener` command. The commands themselves are loaded through entry points."""
 
 from __future__ import annotations
 
@@ -13,57 +9,27 @@ import sys
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperGroup
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
-from warrener_services.cli.commands import (
-    alerts,
-    archive,
-    autoscaler,
-    backfills,
-    backup,
-    cache,
-    circuits,
-    clean,
-    config,
-    consumers,
-    datasets,
-    dead_letters,
-    deploy,
-    discover,
-    doctor,
-    emails,
-    events,
-    health,
-    import_,
-    init,
-    limits,
-    policy,
-    provenance,
-    relay,
-    run_control,
-    runs,
-    schedules,
-    serve,
-    submit,
-    subscriptions,
-    targets,
-    tasks,
-    workers,
-)
-from warrener_services.cli.groups import create_command_groups
+from warrener_services.cli.groups import ExtensibleGroup
 
 _EPILOG = "Get started: run `warrener up`, then `warrener submit FILE --watch`."
 
 _COMMON_COMMANDS = ("up", "submit", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy")
+_MORE_COMMANDS = ("tasks", "workflows", "data", "events", "workers", "admin", "config", "serve")
+"""The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
 
-class _RootCommandGroup(TyperGroup):
+class _RootCommandGroup(ExtensibleGroup):
     """The root command group. It has a compact help screen, and rewords the pydantic errors that Typer would show."""
 
+    def __init__(self, **attributes: Any) -> None:
+        super().__init__(**attributes)
+        self.add_entry_points("")
+
     def list_commands(self, ctx: Any) -> list[str]:
-        others = [name for name in super().list_commands(ctx) if name not in _COMMON_COMMANDS]
-        return [*_COMMON_COMMANDS, *sorted(others, key=lambda name: name == "serve")]
+        del ctx
+        return list(dict.fromkeys([*_COMMON_COMMANDS, *_MORE_COMMANDS, *self.commands]))
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Print the help without Typer's panels, so that it fits on one screen."""
@@ -74,7 +40,7 @@ class _RootCommandGroup(TyperGroup):
             if index in headings:
                 lines += ["", typer.style(headings[index], bold=True)]
             summary = (self.commands[name].help or "").partition("\n")[0]
-            lines.append(f"  {name:<11}{summary}")
+            lines.append(f"  {name:<10} {summary}")
         options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))
         lines += ["", f"Options: {options}", "Every command has --help, with examples.", self.epilog or ""]
         typer.echo("\n".join(lines))
@@ -120,19 +86,6 @@ def _top(
     ] = False,
 ) -> None:
     pass
-
-
-# The order of the modules determines the order of the commands in each group, and the first is the group's default.
-_groups = create_command_groups(app)
-for _module in (
-    runs, tasks, run_control, provenance,
-    schedules, init, import_, submit, deploy, backfills,
-    datasets, events, consumers, cache, subscriptions,
-    workers, autoscaler, config,
-    doctor, health, backup, clean, serve, discover, relay,
-    alerts, emails, policy, limits, targets, circuits, dead_letters, archive,
-):  # fmt: skip
-    _module.register(_groups)
 
 
 def main() -> None:

@@ -1,16 +1,68 @@
-"""The command groups of the CLI. Each command module adds its commands to them in its `register` function."""
+"""The plug-in interface of the CLI: commands and groups, and their loading through entry points.
+
+An entry point in the group `warrener.commands` refers to a Typer application. Its name is the command line with dots
+for spaces, so `runs.provenance` adds `warrener runs provenance`. A module is imported only when its command runs or is
+listed in a help screen. To keep the help fast, command modules import heavy libraries inside their functions.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import typer
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
+
+from warrener.plugins import PluginError, PluginGroup
+
+COMMANDS = PluginGroup("warrener.commands", "command", typer.Typer)
 
 
-class DefaultCommandGroup(TyperGroup):
+def command(epilog: str | None = None) -> Callable[[Callable[..., None]], typer.Typer]:
+    """Return a decorator that turns a function into a command for an entry point.
+
+    The function's parameters are the command's arguments and options, and its docstring is the help.
+
+    Args:
+        epilog: The text after the options in the help, usually examples. It may contain Rich markup.
+    """
+
+    def create_command(function: Callable[..., None]) -> typer.Typer:
+        app = typer.Typer(add_completion=False, rich_markup_mode="rich")
+        app.command(epilog=epilog)(function)
+        return app
+
+    return create_command
+
+
+def create_group(help_text: str, epilog: str | None = None, *, has_default: bool = True) -> typer.Typer:
+    """Create a group of commands for an entry point. Other entry points can add commands to it.
+
+    Args:
+        help_text: One line that describes the group.
+        epilog: The text after the commands in the help, usually examples. It may contain Rich markup.
+        has_default: Whether the group runs its first command if none is named. Otherwise it shows its help.
+    """
+    return typer.Typer(
+        cls=_DefaultCommandGroup if has_default else ExtensibleGroup,
+        callback=lambda: None,  # Without a callback, Typer turns a group with one command into that command.
+        help=help_text,
+        epilog=epilog,
+        no_args_is_help=not has_default,
+        add_completion=False,
+        rich_markup_mode="rich",
+    )
+
+
+class ExtensibleGroup(TyperGroup):
+    """A group that has the commands of entry points in addition to its own."""
+
+    def add_entry_points(self, prefix: str) -> None:
+        """Add the commands whose entry points are named `prefix` plus one word, without importing them."""
+        self.commands = _LazyCommands(self.commands, prefix)  # type: ignore[assignment]  # Typer only reads it.
+
+
+class _DefaultCommandGroup(ExtensibleGroup):
     """A group that runs its first command if none is named, so that `runs --json` means `runs list --json`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -20,110 +72,49 @@ class DefaultCommandGroup(TyperGroup):
         return super().parse_args(ctx, args)
 
 
-def create_group(help_text: str, epilog: str | None = None, *, has_default: bool = True) -> typer.Typer:
-    """Create a command group. Without a subcommand, it runs its first command if `has_default`, or shows its help."""
-    return typer.Typer(
-        cls=DefaultCommandGroup if has_default else TyperGroup,
-        help=help_text,
-        epilog=epilog,
-        no_args_is_help=not has_default,
-        rich_markup_mode="rich",
+class _LazyCommands(Mapping[str, Any]):
+    """A group's own commands, followed by those of its entry points, which are loaded on first access."""
+
+    def __init__(self, own: Mapping[str, Any], prefix: str) -> None:
+        self._loaded, self._prefix = dict(own), prefix
+        names = (name.removeprefix(prefix) for name in COMMANDS.list_names() if name.startswith(prefix))
+        self._names = [*own, *(name for name in names if "." not in name and name not in own)]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __getitem__(self, name: str) -> Any:
+        if name in self._names and name not in self._loaded:
+            self._loaded[name] = _load_command(self._prefix + name)
+            self._loaded[name].name = name
+        return self._loaded[name]
+
+
+def _load_command(path: str) -> Any:
+    """Load a command or group. If that fails, return a substitute that reports the error when it is run."""
+    try:
+        loaded = typer.main.get_command(COMMANDS.load_instance(path))
+    except PluginError as error:
+        return _create_broken_command(error)
+    except Exception as error:  # noqa: BLE001 - a plug-in's mistake must not break the help or other commands
+        message = f"The command {path!r} is invalid ({type(error).__name__}: {error}). Repair or uninstall its package."
+        return _create_broken_command(PluginError(message))
+    if isinstance(loaded, ExtensibleGroup):
+        loaded.add_entry_points(f"{path}.")
+    return loaded
+
+
+def _create_broken_command(error: PluginError) -> TyperCommand:
+    def fail() -> None:
+        raise error
+
+    return TyperCommand(
+        None,
+        callback=fail,
+        help="Unavailable. Run it to see why.",
+        add_help_option=False,
+        context_settings={"allow_extra_args": True, "ignore_unknown_options": True},
     )
-
-
-def add_command_group(
-    parent: typer.Typer, name: str, help_text: str, epilog: str, commands: Mapping[str, Callable[..., None]]
-) -> None:
-    """Add a group with the given commands, of which the first is the default."""
-    group = create_group(help_text, epilog)
-    for command_name, command in commands.items():
-        group.command(command_name)(command)
-    parent.add_typer(group, name=name)
-
-
-_RUNS_EPILOG = """
-[bold]Examples[/bold]
-  warrener runs                    # short for `warrener runs list`
-  warrener runs --state failed
-  warrener runs pause last
-
-See also the top-level commands submit, status, why, cancel and rerun.
-"""
-
-_TASKS_EPILOG = """
-[bold]Examples[/bold]
-  warrener tasks list last --state failed
-  warrener tasks approve 01h8xk2m/review
-
-To inspect one task, use `warrener status RUN/TASK` and `warrener logs RUN/TASK`.
-"""
-
-_WORKFLOWS_EPILOG = """
-[bold]Examples[/bold]
-  warrener workflows                   # short for `warrener workflows list`
-  warrener workflows init pipeline
-  warrener workflows trigger nightly
-
-See also the top-level commands validate, submit and deploy.
-"""
-
-_DATA_EPILOG = """
-[bold]Examples[/bold]
-  warrener data                    # short for `warrener data list`
-  warrener data announce sst/2026-03-01 --uri file:/data/sst-0301.nc
-  warrener data show sst
-"""
-
-_EVENTS_EPILOG = """
-[bold]Examples[/bold]
-  warrener events signal paid --key order-7
-  warrener events ingest granules < events.jsonl
-"""
-
-_WORKERS_EPILOG = """
-[bold]Examples[/bold]
-  warrener workers                 # short for `warrener workers list`
-  warrener workers show job-node1
-  warrener workers drain --host node7 --wait
-"""
-
-_ADMIN_EPILOG = """
-[bold]Examples[/bold]
-  warrener admin doctor
-  warrener admin limits set licence 5
-  warrener admin backup /backups/monday
-"""
-
-
-@dataclass(frozen=True, slots=True)
-class CommandGroups:
-    """The root command and the top-level groups that several command modules share."""
-
-    root: typer.Typer
-    runs: typer.Typer
-    tasks: typer.Typer
-    workflows: typer.Typer
-    data: typer.Typer
-    events: typer.Typer
-    workers: typer.Typer
-    admin: typer.Typer
-
-
-def create_command_groups(root: typer.Typer) -> CommandGroups:
-    """Create the empty top-level groups and add them to the root command."""
-    groups = {
-        "runs": create_group("List runs, and pause, resume or update them.", _RUNS_EPILOG),
-        "tasks": create_group("List, skip, approve and add the tasks of a run.", _TASKS_EPILOG, has_default=False),
-        "workflows": create_group("Create and import workflows; manage schedules and backfills.", _WORKFLOWS_EPILOG),
-        "data": create_group("Manage data sets, their triggers and the result cache.", _DATA_EPILOG),
-        "events": create_group(
-            "Send events, and manage event sources and subscriptions.", _EVENTS_EPILOG, has_default=False
-        ),
-        "workers": create_group("List and drain workers, and inspect the autoscaler.", _WORKERS_EPILOG),
-        "admin": create_group(
-            "Operate the installation: doctor, alerts, limits, backups, ...", _ADMIN_EPILOG, has_default=False
-        ),
-    }
-    for name, group in groups.items():
-        root.add_typer(group, name=name)
-    return CommandGroups(root, **groups)

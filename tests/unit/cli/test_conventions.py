@@ -22,7 +22,13 @@ WITHOUT_JSON = {
     "up": "it runs services",
     "tasks defer": "prints only a token",
     "events subscriptions read": "prints lines of JSON anyway",
-    "serve": "it runs services",
+    **{
+        f"serve {service}": "it runs a service"
+        for service in (
+            *("scheduler", "gateway", "gossip", "env_setup", "data_staging", "job_submission"),
+            *("agent", "autoscaler", "external", "worker"),
+        )
+    },
     "admin archive show": "prints lines of JSON anyway",
     "admin archive export": "prints lines of JSON anyway",
 }

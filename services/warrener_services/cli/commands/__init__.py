@@ -1,1 +1,1 @@
-"""The commands for data sets, events, the cache, circuits and subscriptions."""
+"""The commands of the core. The `warrener.commands` entry points in pyproject.toml say where each one appears."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -32,11 +32,6 @@ AlertIdArgument = Annotated[
 ]
 
 alerts = create_group("List and acknowledge alerts, and test their delivery.", _EPILOG)
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(alerts, name="alerts")
 
 
 @alerts.command("list")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -61,11 +61,6 @@ ArchivedRunsArgument = Annotated[
 ]
 
 archive = create_group("Inspect, export and restore archived runs.", _EPILOG)
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(archive, name="archive")
 
 
 @archive.command("list")

@@ -1,4 +1,4 @@
-"""`warrener workers autoscaler`: show the autoscaler's pools and validate its configuration."""
+"""`warrener workers autoscaler`, `warrener serve autoscaler` and `warrener serve worker`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.commands.serve import read_cluster_settings, run_service_and_exit
+from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -21,11 +22,6 @@ _EPILOG = """
 """
 
 autoscaler = create_group("Show the autoscaler's worker pools, and validate its rules.", _EPILOG)
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.workers.add_typer(autoscaler, name="autoscaler")
 
 
 @autoscaler.command("status")
@@ -98,3 +94,48 @@ def check(
     print_line(
         f"{path} is valid: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}."
     )
+
+
+@command()
+def serve_autoscaler() -> None:
+    """Start and stop workers to match the backlog.
+
+    Example: WARRENER_AUTOSCALER=autoscaler.yaml warrener serve autoscaler
+    """
+    from warrener_services.autoscaler.__main__ import run
+
+    run_service_and_exit("autoscaler", run, read_cluster_settings())
+
+
+_WORKER_EPILOG = """
+[bold]Example[/bold]
+  WARRENER_SLOTS=16 warrener serve worker --kinds env:1-4,stage,job:2
+
+Slots move to the kind with a backlog. For example, `job:2-8` gives jobs between 2 and 8 slots.
+"""
+
+
+@command(_WORKER_EPILOG)
+def serve_worker(
+    *,
+    kinds: Annotated[str | None, typer.Option(metavar="KINDS", help="The task kinds. Default: env,stage,job.")] = None,
+    app: Annotated[
+        list[str] | None, typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve this module's functions.")
+    ] = None,
+    rebalance_interval: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="The minimum time between slot moves. Default: 3s.")
+    ] = None,
+) -> None:
+    """Run several kinds of task in one process, with shared slots."""
+    from warrener.core.errors import InvalidSettingsError
+    from warrener.scheduling.retries import parse_duration
+    from warrener.worker.multi_kind import REBALANCE_COOLDOWN
+    from warrener_services.cli.launch.multi_kind_worker import DEFAULT_KINDS, create_multi_kind_worker
+
+    settings = read_cluster_settings()
+    try:
+        interval = REBALANCE_COOLDOWN if rebalance_interval is None else parse_duration(rebalance_interval)
+    except ValueError as error:
+        raise InvalidSettingsError(f"--rebalance-interval: {error}") from error
+    run = create_multi_kind_worker(kinds or DEFAULT_KINDS, app or [], interval, settings)
+    run_service_and_exit("worker", lambda _: run(), settings)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
@@ -32,11 +32,6 @@ backfills = create_group("Run a scheduled workflow for past dates.", _EPILOG, ha
 _BackfillArgument = Annotated[
     str, typer.Argument(metavar="BACKFILL", help="A backfill ID, from `warrener workflows show`.")
 ]
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.workflows.add_typer(backfills, name="backfills")
 
 
 @backfills.command("create", epilog=_EPILOG)

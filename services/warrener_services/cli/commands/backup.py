@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 _BACKUP_EPILOG = """
@@ -27,12 +27,7 @@ started after the backup are stopped, and their reports are stored as stale repo
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.command(epilog=_BACKUP_EPILOG)(backup)
-    groups.admin.command(epilog=_RESTORE_EPILOG)(restore)
-
-
+@command(_BACKUP_EPILOG)
 def backup(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory to create. It must not exist.")],
     *,
@@ -55,6 +50,7 @@ def backup(
     )
 
 
+@command(_RESTORE_EPILOG)
 def restore(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="A directory written by `warrener admin backup`.")],
     *,

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups, add_command_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, ProjectOption, fetch_all_pages, print_result
 
 _EPILOG = """\
@@ -19,17 +19,10 @@ A task with [bold]cache: true[/bold] reuses the result of an identical task, or 
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    add_command_group(
-        groups.data,
-        "cache",
-        "Inspect and invalidate cached task results.",
-        _EPILOG,
-        {"stats": stats, "list": list_keys, "invalidate": invalidate},
-    )
+cache = create_group("Inspect and invalidate cached task results.", _EPILOG)
 
 
+@cache.command()
 def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """Show cache statistics.
 
@@ -54,6 +47,7 @@ def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None
     )
 
 
+@cache.command("list")
 def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """List the cache keys, with the task that produced each result.
 
@@ -87,6 +81,7 @@ def list_keys(*, project: ProjectOption = None, as_json: JsonOption = False) -> 
     print_table(("KEY", "WORKFLOW", "TASK", "CREATED"), rows)
 
 
+@cache.command()
 def invalidate(
     *,
     key: Annotated[str | None, typer.Option(help="Only this key, from `warrener data cache list`.")] = None,

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, add_command_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, ReasonOption, print_result
 
 _EPILOG = """\
@@ -22,17 +22,10 @@ _CircuitArgument = Annotated[
 ]
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    add_command_group(
-        groups.admin,
-        "circuits",
-        "List, open and close circuit breakers.",
-        _EPILOG,
-        {"list": list_circuits, "open": open_circuit, "close": close},
-    )
+circuits = create_group("List, open and close circuit breakers.", _EPILOG)
 
 
+@circuits.command("list")
 def list_circuits(*, as_json: JsonOption = False) -> None:
     """List the circuits that are open or have recorded failures.
 
@@ -65,6 +58,7 @@ def list_circuits(*, as_json: JsonOption = False) -> None:
     print_table(("CIRCUIT", "STATE", "FAILURES", "NEXT TRY", "REASON"), rows, right=["FAILURES"])
 
 
+@circuits.command("open")
 def open_circuit(name: _CircuitArgument, *, reason: ReasonOption = "", as_json: JsonOption = False) -> None:
     """Open a circuit, so that its tasks wait until you close it.
 
@@ -79,6 +73,7 @@ def open_circuit(name: _CircuitArgument, *, reason: ReasonOption = "", as_json: 
     print_result(done, f"{name} is open until `warrener admin circuits close {name}`.", as_json=as_json)
 
 
+@circuits.command()
 def close(name: _CircuitArgument, *, as_json: JsonOption = False) -> None:
     """Close a circuit, so that its tasks can start again.
 

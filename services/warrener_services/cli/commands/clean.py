@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -50,11 +50,7 @@ DryRunOption = Annotated[bool, typer.Option("--dry-run", help="List what would b
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.command(epilog=_EPILOG)(clean)
-
-
+@command(_EPILOG)
 def clean(
     *,
     older_than: OlderThanOption = None,

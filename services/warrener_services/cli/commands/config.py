@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -162,11 +162,6 @@ def _get_setting_source(settings: Settings, name: str) -> str:
 
 
 SettingArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of a setting, e.g. log.")]
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.root.add_typer(config, name="config")
 
 
 @config.command("list")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import CountOption, JsonOption, ProjectOption, fetch_all_pages, print_result
 
 if TYPE_CHECKING:
@@ -37,20 +37,6 @@ _SOURCES_EPILOG = """
 """
 _ConsumerArgument = Annotated[str, typer.Argument(metavar="NAME", help="A source, or a trigger's workflow.")]
 _OffsetsArgument = Annotated[list[int] | None, typer.Argument(metavar="OFFSET", help="Default: all dead letters.")]
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    triggers = _ConsumerCommands("trigger", "warrener data triggers").create_group(
-        "Manage the triggers that start runs when new data arrives.", _TRIGGERS_EPILOG
-    )
-    groups.data.add_typer(triggers, name="triggers")
-    sources = _ConsumerCommands("source", "warrener events sources").create_group(
-        "Manage the sources that filter and map incoming events.", _SOURCES_EPILOG
-    )
-    sources.command()(apply)
-    sources.command()(delete)
-    groups.events.add_typer(sources, name="sources")
 
 
 class _ConsumerCommands:
@@ -223,6 +209,15 @@ class _ConsumerCommands:
         print_result(done, message.format(name=name, number=done.count), as_json=as_json)
 
 
+triggers = _ConsumerCommands("trigger", "warrener data triggers").create_group(
+    "Manage the triggers that start runs when new data arrives.", _TRIGGERS_EPILOG
+)
+sources = _ConsumerCommands("source", "warrener events sources").create_group(
+    "Manage the sources that filter and map incoming events.", _SOURCES_EPILOG
+)
+
+
+@sources.command()
 def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A YAML file that defines sources.")],
     *,
@@ -246,6 +241,7 @@ def apply(
     print_result(applied, "\n".join([*applied.changes, end]), as_json=as_json)
 
 
+@sources.command()
 def delete(name: _ConsumerArgument, *, as_json: JsonOption = False) -> None:
     """Delete a source that has processed all its events.
 

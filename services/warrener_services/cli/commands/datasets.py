@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import (
     CountOption,
     JsonOption,
@@ -25,81 +25,17 @@ PartitionArgument = Annotated[str, typer.Argument(metavar="NAME[/PARTITION]", he
 VersionOption = Annotated[int | None, typer.Option(min=1, help="The version number. Default: the latest.")]
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.data.command("list")(list_datasets)
-    for command in (show, announce, check, retract):
-        groups.data.command()(command)
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener data                    # short for `warrener data list`
+  warrener data announce sst/2026-03-01 --uri file:/data/sst-0301.nc
+  warrener data show sst
+"""
+
+data = create_group("Manage data sets, their triggers and the result cache.", _GROUP_EPILOG)
 
 
-def announce(
-    dataset: PartitionArgument,
-    *,
-    digest: Annotated[str, typer.Option(help="A checksum of the data.")] = "",
-    uri: Annotated[str, typer.Option(help="The location of the data.")] = "",
-    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it creates no new version.")] = None,
-    project: ProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Announce a new version of a partition.
-
-    This fires the data set's triggers, and wakes the tasks that wait for it.
-
-    Example: warrener data announce sst/2026-03-01 --uri file:/data/sst-0301.nc
-    """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
-        _print_version(client.announce(dataset, project=project, digest=digest, uri=uri, key=key), as_json=as_json)
-
-
-def retract(
-    dataset: PartitionArgument,
-    *,
-    version: VersionOption = None,
-    reason: ReasonOption = "",
-    project: ProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Withdraw a version of a partition.
-
-    The version no longer starts any work, and cached results based on it are invalidated.
-
-    Example: warrener data retract sst/2026-03-01 --reason "bad calibration"
-    """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
-        _print_version(client.retract(dataset, version=version, reason=reason, project=project), as_json=as_json)
-    if not as_json:
-        typer.echo(f"Derived versions are not retracted. To list them: warrener data show {dataset} --downstream")
-
-
-def check(
-    dataset: PartitionArgument,
-    *,
-    passed: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that passed.")] = None,
-    warned: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that only warns admins.")] = None,
-    failed: Annotated[
-        list[str] | None, typer.Option(metavar="CHECK", help="A failed check; blocks the version.")
-    ] = None,
-    version: VersionOption = None,
-    project: ProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Record the results of quality checks for a version.
-
-    Example: warrener data check sst/2026-03-01 --passed range
-    """
-    from warrener.client.sync_client import Client
-
-    results = {"passed": passed, "warned": warned, "failed": failed}
-    if not (checks := {name: result for result, names in results.items() for name in names or ()}):
-        raise InvalidRequestError("specify at least one check with --passed NAME, --warned NAME or --failed NAME")
-    with Client() as client:
-        _print_version(client.check_dataset(dataset, checks, version=version, project=project), as_json=as_json)
-
-
+@data.command("list")
 def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """List the data sets.
 
@@ -135,6 +71,7 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
     print_table(("DATA SET", "VERSIONS", "NEWEST", "FRESH FOR"), rows, right=["VERSIONS"])
 
 
+@data.command()
 def show(
     dataset: PartitionArgument,
     *,
@@ -193,6 +130,77 @@ def show(
         print_table(("PARTITION", "VERSION", "STATE", "ANNOUNCED", "BY", "CONSUMED BY"), rows, right=["VERSION"])
     elif view.versions:
         print_line(f"{dataset} has no versions.")
+
+
+@data.command()
+def announce(
+    dataset: PartitionArgument,
+    *,
+    digest: Annotated[str, typer.Option(help="A checksum of the data.")] = "",
+    uri: Annotated[str, typer.Option(help="The location of the data.")] = "",
+    key: Annotated[str | None, typer.Option(help="Idempotency key: repeating it creates no new version.")] = None,
+    project: ProjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Announce a new version of a partition.
+
+    This fires the data set's triggers, and wakes the tasks that wait for it.
+
+    Example: warrener data announce sst/2026-03-01 --uri file:/data/sst-0301.nc
+    """
+    from warrener.client.sync_client import Client
+
+    with Client() as client:
+        _print_version(client.announce(dataset, project=project, digest=digest, uri=uri, key=key), as_json=as_json)
+
+
+@data.command()
+def check(
+    dataset: PartitionArgument,
+    *,
+    passed: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that passed.")] = None,
+    warned: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that only warns admins.")] = None,
+    failed: Annotated[
+        list[str] | None, typer.Option(metavar="CHECK", help="A failed check; blocks the version.")
+    ] = None,
+    version: VersionOption = None,
+    project: ProjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Record the results of quality checks for a version.
+
+    Example: warrener data check sst/2026-03-01 --passed range
+    """
+    from warrener.client.sync_client import Client
+
+    results = {"passed": passed, "warned": warned, "failed": failed}
+    if not (checks := {name: result for result, names in results.items() for name in names or ()}):
+        raise InvalidRequestError("specify at least one check with --passed NAME, --warned NAME or --failed NAME")
+    with Client() as client:
+        _print_version(client.check_dataset(dataset, checks, version=version, project=project), as_json=as_json)
+
+
+@data.command()
+def retract(
+    dataset: PartitionArgument,
+    *,
+    version: VersionOption = None,
+    reason: ReasonOption = "",
+    project: ProjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Withdraw a version of a partition.
+
+    The version no longer starts any work, and cached results based on it are invalidated.
+
+    Example: warrener data retract sst/2026-03-01 --reason "bad calibration"
+    """
+    from warrener.client.sync_client import Client
+
+    with Client() as client:
+        _print_version(client.retract(dataset, version=version, reason=reason, project=project), as_json=as_json)
+    if not as_json:
+        typer.echo(f"Derived versions are not retracted. To list them: warrener data show {dataset} --downstream")
 
 
 def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator[str]:

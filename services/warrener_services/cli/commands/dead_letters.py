@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 _EPILOG = """
@@ -23,11 +23,6 @@ DeadLetterIdArgument = Annotated[
 ]
 
 dead_letters = create_group("Inspect, replay and delete messages that could not be processed.", _EPILOG)
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(dead_letters, name="dead-letters")
 
 
 @dead_letters.command("list")

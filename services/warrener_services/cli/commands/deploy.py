@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
@@ -38,12 +38,7 @@ commit are uploaded for the jobs. All workflows are validated before any is depl
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.root.command(epilog=_EPILOG)(deploy)
-    groups.workflows.command()(undeploy)
-
-
+@command(_EPILOG)
 def deploy(
     files: Annotated[list[str], typer.Argument(metavar="FILE", help="Workflow files (YAML), or - for stdin.")],
     *,
@@ -84,6 +79,7 @@ def deploy(
         print_json([*found.values()])
 
 
+@command()
 def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """Remove a deployed workflow, and stop its schedule and backfills.
 

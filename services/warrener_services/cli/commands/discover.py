@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -24,11 +24,7 @@ with WARRENER_JOIN=node1:7946 does the same lookup.
 _DISCOVERY_TIMEOUT_S = 20.0
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.command(epilog=_EPILOG)(discover)
-
-
+@command(_EPILOG)
 def discover(
     member: Annotated[str | None, typer.Argument(metavar="HOST:PORT", help="Any Serf member of the cluster.")] = None,
     *,

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 _EPILOG = r"""
@@ -19,11 +19,6 @@ _EPILOG = r"""
 """
 
 emails = create_group("Manage the email addresses for run notifications.", _EPILOG)
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(emails, name="emails")
 
 
 @emails.command("list")

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import JsonOption, ProjectOption, parse_json_argument, print_result
 
 _EPILOG = """
@@ -38,14 +38,38 @@ _CALLBACK_MESSAGES = {
 }
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.events.command(epilog=_EPILOG)(signal)
-    groups.events.command(epilog=_EPILOG)(ingest)
-    groups.tasks.command(epilog=_DEFER_EPILOG)(defer)
-    groups.tasks.command(epilog=_DEFER_EPILOG)(complete)
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener events signal paid --key order-7
+  warrener events ingest granules < events.jsonl
+"""
+
+events_group = create_group(
+    "Send events, and manage event sources and subscriptions.", _GROUP_EPILOG, has_default=False
+)
 
 
+@events_group.command(epilog=_EPILOG)
+def signal(
+    name: Annotated[str, typer.Argument(metavar="EVENT", help="The event name that tasks wait for.")],
+    event: Annotated[str, typer.Argument(metavar="JSON", help="The event's payload.")] = "{}",
+    *,
+    key: Annotated[str | None, typer.Option(help="The correlation key that tasks wait for.")] = None,
+    project: ProjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Send an event to the tasks that wait for it.
+
+    Tasks that start waiting later also receive the event if it is within their lookback period.
+    """
+    from warrener.client.sync_client import Client
+
+    with Client() as client:
+        stored = client.signal(name, parse_json_argument(event, "the event"), key=key, project=project)
+    print_result(stored, f"Stored the event {name} at offset {stored.offsets[0]}.", as_json=as_json)
+
+
+@events_group.command(epilog=_EPILOG)
 def ingest(
     source: Annotated[str, typer.Argument(metavar="SOURCE", help="A name from `warrener events sources`.")],
     events: Annotated[
@@ -92,25 +116,7 @@ def _split_into_batches(lines: Iterator[str]) -> Iterator[list[str]]:
         yield batch
 
 
-def signal(
-    name: Annotated[str, typer.Argument(metavar="EVENT", help="The event name that tasks wait for.")],
-    event: Annotated[str, typer.Argument(metavar="JSON", help="The event's payload.")] = "{}",
-    *,
-    key: Annotated[str | None, typer.Option(help="The correlation key that tasks wait for.")] = None,
-    project: ProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Send an event to the tasks that wait for it.
-
-    Tasks that start waiting later also receive the event if it is within their lookback period.
-    """
-    from warrener.client.sync_client import Client
-
-    with Client() as client:
-        stored = client.signal(name, parse_json_argument(event, "the event"), key=key, project=project)
-    print_result(stored, f"Stored the event {name} at offset {stored.offsets[0]}.", as_json=as_json)
-
-
+@command(_DEFER_EPILOG)
 def defer() -> None:
     """Defer the current task from inside its job, and print a callback token.
 
@@ -127,6 +133,7 @@ def defer() -> None:
     typer.echo(token)
 
 
+@command(_DEFER_EPILOG)
 def complete(
     token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token from `warrener tasks defer`.")],
     *,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -29,11 +29,7 @@ The exit code is 1 if a service is unhealthy or does not respond.
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.command(epilog=_EPILOG)(health)
-
-
+@command(_EPILOG)
 def health(
     address: Annotated[
         str | None, typer.Argument(metavar="ENDPOINT", help="A health endpoint: unix:/path or http://host:port.")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -71,11 +71,7 @@ class ImportReport(Protocol):
         """Print what was written, and what is needed to run it."""
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.workflows.command("import", epilog=_EPILOG)(import_)
-
-
+@command(_EPILOG)
 def import_(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A DAGMan, Oozie or WfFormat file, or - for stdin.")],
     *,

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 TEMPLATES = {
@@ -29,11 +29,7 @@ Existing files are never overwritten.
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.workflows.command(epilog=_EPILOG)(init)
-
-
+@command(_EPILOG)
 def init(
     template: Annotated[str | None, typer.Argument(metavar="TEMPLATE", help="Omit it to list them.")] = None,
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory to write to.")] = Path(),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
 
 if TYPE_CHECKING:
@@ -32,11 +32,6 @@ _POLL_INTERVAL_S, _QUIET_POLLS = 0.5, 4
 limits = create_group("Manage concurrency and rate limits that all runs share.", _EPILOG)
 
 LimitArgument = Annotated[str, typer.Argument(metavar="NAME", help="The limit's name, as used by tasks.")]
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(limits, name="limits")
 
 
 @limits.command("list")

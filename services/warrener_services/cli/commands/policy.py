@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption
 
 if TYPE_CHECKING:
@@ -31,11 +31,6 @@ _EPILOG = r"""
 _MAX_LISTED_SHARES = 30
 
 policy_group = create_group("Manage the scheduling policy: classes, fair shares and quotas.", _EPILOG)
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(policy_group, name="policy")
 
 
 @policy_group.command("status")

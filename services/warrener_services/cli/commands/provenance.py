@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import RunArgument
 
 _EPILOG = """
@@ -28,11 +28,7 @@ class ProvenanceFormat(StrEnum):
     PROV_JSON = "prov-json"
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.runs.command(epilog=_EPILOG)(provenance)
-
-
+@command(_EPILOG)
 def provenance(
     run: RunArgument,
     *,

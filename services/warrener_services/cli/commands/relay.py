@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import OverloadedError, UnavailableError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -28,11 +28,7 @@ Both need submit.key in WARRENER_KEYS. A rejected row stays in the table warrene
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.command(epilog=_EPILOG)(relay)
-
-
+@command(_EPILOG)
 def relay(
     database: Annotated[
         str, typer.Argument(metavar="DATABASE", help="sqlite:///FILE, or postgresql://USER@HOST/NAME with PGPASSWORD.")

@@ -13,7 +13,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.commands.runs import restart_runs
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
@@ -78,17 +78,7 @@ class SkipOutcome(StrEnum):
     SUCCEEDED = "succeeded"
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.root.command(epilog=_RERUN_EPILOG)(rerun)
-    groups.runs.command(epilog=_PAUSE_EPILOG)(pause)
-    groups.runs.command()(resume)
-    groups.runs.command(epilog=_UPDATE_EPILOG)(update)
-    groups.tasks.command(epilog=_SKIP_EPILOG)(skip)
-    groups.tasks.command()(approve)
-    groups.tasks.command(epilog=_ADD_EPILOG)(add)
-
-
+@command(_RERUN_EPILOG)
 def rerun(
     runs: RunsArgument,
     *,
@@ -161,6 +151,7 @@ def rerun(
     )
 
 
+@command(_SKIP_EPILOG)
 def skip(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
@@ -190,6 +181,7 @@ def skip(
     )  # fmt: skip
 
 
+@command()
 def approve(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
@@ -216,6 +208,7 @@ def approve(
     )  # fmt: skip
 
 
+@command(_PAUSE_EPILOG)
 def pause(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
     """Stop starting new tasks for a run, or for a class, owner or other scope."""
     if "=" in run:
@@ -225,6 +218,7 @@ def pause(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: Jso
     send_run_command(lambda client: client.pause(run, reason=reason), message, as_json=as_json)
 
 
+@command()
 def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
     """Resume a paused run, class, owner or other scope.
 
@@ -283,6 +277,7 @@ Like a workflow, the file has `tasks` and optionally `workflows`. The new tasks 
 """
 
 
+@command(_UPDATE_EPILOG)
 def update(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
@@ -339,6 +334,7 @@ def write_rescue_file(client: Client, run: str, path: Path) -> None:
     print_stderr(f"To run the remaining tasks in a new run: warrener submit … --rescue {path}")
 
 
+@command(_ADD_EPILOG)
 def add(
     run: RunArgument,
     file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file with tasks, or - for stdin.")],

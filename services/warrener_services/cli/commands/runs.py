@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import JsonOption, RunOrTaskArgument, RunsArgument, TaskArgument, split_run_and_task
 
 if TYPE_CHECKING:
@@ -49,14 +49,19 @@ The explanation says what is missing, which service to start, or when the wait w
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.runs.command("list", epilog=_RUNS_EPILOG)(list_runs)
-    groups.root.command(epilog=_STATUS_EPILOG)(status)
-    groups.root.command(epilog=_CANCEL_EPILOG)(cancel)
-    groups.root.command(epilog=_WHY_EPILOG)(why)
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener runs                    # short for `warrener runs list`
+  warrener runs --state failed
+  warrener runs pause last
+
+See also the top-level commands submit, status, why, cancel and rerun.
+"""
+
+runs_group = create_group("List runs, and pause, resume or update them.", _GROUP_EPILOG)
 
 
+@runs_group.command("list", epilog=_RUNS_EPILOG)
 def list_runs(
     *,
     state: Annotated[list[str] | None, typer.Option(help="Only runs in this state. Repeatable.")] = None,
@@ -161,6 +166,7 @@ def _validate_states(states: list[str]) -> list[str]:
     return states
 
 
+@command(_STATUS_EPILOG)
 def status(
     run: RunOrTaskArgument,
     task: TaskArgument = None,
@@ -198,6 +204,7 @@ def status(
             print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS))
 
 
+@command(_CANCEL_EPILOG)
 def cancel(
     runs: RunsArgument,
     *,
@@ -279,6 +286,7 @@ def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:
     return [RunView.model_validate(dict(client.get_status(run, max_tasks=0))) for run in runs]
 
 
+@command(_WHY_EPILOG)
 def why(run: RunOrTaskArgument, task: TaskArgument = None, *, as_json: JsonOption = False) -> None:
     """Explain why a run or task is waiting."""
     from warrener.api.tasks import TaskExplanationView

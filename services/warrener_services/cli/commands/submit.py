@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command
 from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption
 
 if TYPE_CHECKING:
@@ -63,13 +63,7 @@ _LogicalTimeOption = Annotated[
 PriorityOption = Annotated[int | None, typer.Option(min=0, max=9, help="The priority of all tasks; 9 is the highest.")]
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.root.command(epilog=_EPILOG)(submit)
-    groups.root.command(epilog=_VALIDATE_EPILOG)(validate)
-    groups.workflows.command(epilog=_PLAN_EPILOG)(plan)
-
-
+@command(_EPILOG)
 def submit(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A workflow file (YAML), or - for stdin.")],
     *,
@@ -199,6 +193,7 @@ expected durations or from earlier runs, and are unknown for a task that is paus
 """
 
 
+@command(_PLAN_EPILOG)
 def plan(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A workflow file (YAML), or - for stdin.")],
     *,
@@ -263,6 +258,7 @@ The exit code is 2 if the workflow is invalid.
 """
 
 
+@command(_VALIDATE_EPILOG)
 def validate(
     file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow file, or - for stdin.")] = None,
     *,

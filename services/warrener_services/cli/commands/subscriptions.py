@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups, add_command_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, ProjectOption, print_result
 
 _EPILOG = """\
@@ -20,19 +19,10 @@ A subscription stores matching events in order for one day. Events that match no
 _SubscriptionArgument = Annotated[str, typer.Argument(metavar="NAME", help="The subscription's name.")]
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    commands: dict[str, Callable[..., None]] = {
-        "list": list_subscriptions,
-        "set": set_subscription,
-        "delete": delete,
-        "read": read_events,
-    }
-    add_command_group(
-        groups.events, "subscriptions", "Subscribe to state changes of runs, tasks and data sets.", _EPILOG, commands
-    )
+subscriptions = create_group("Subscribe to state changes of runs, tasks and data sets.", _EPILOG)
 
 
+@subscriptions.command("list")
 def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """List the subscriptions.
 
@@ -60,6 +50,7 @@ def list_subscriptions(*, project: ProjectOption = None, as_json: JsonOption = F
     print_table(("SUBSCRIPTION", "EVENTS", "PUSHED TO", "ERROR"), rows)
 
 
+@subscriptions.command("set")
 def set_subscription(
     name: _SubscriptionArgument,
     *,
@@ -97,6 +88,7 @@ def set_subscription(
     )
 
 
+@subscriptions.command()
 def delete(name: _SubscriptionArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """Delete a subscription.
 
@@ -109,6 +101,7 @@ def delete(name: _SubscriptionArgument, *, project: ProjectOption = None, as_jso
     print_result(done, f"Deleted subscription {name}.", as_json=as_json)
 
 
+@subscriptions.command("read")
 def read_events(
     name: _SubscriptionArgument,
     *,

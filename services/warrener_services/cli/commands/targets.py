@@ -17,7 +17,7 @@ from warrener_services.cli.commands.clean import (
     clean_site,
     parse_retention,
 )
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -48,11 +48,6 @@ TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, o
 OwnTargetArgument = Annotated[
     str | None, typer.Argument(metavar="NAME", help="Default: the target in this worker's settings.")
 ]
-
-
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.admin.add_typer(targets, name="targets")
 
 
 @targets.command("list")

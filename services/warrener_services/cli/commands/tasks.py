@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import JsonOption, RunArgument, TaskArgument, require_run_and_task
 
 _TASKS_EPILOG = """
@@ -22,13 +22,18 @@ A task sets its group with the `group` field. The started items of a map form a 
 """
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.tasks.command("list", epilog=_TASKS_EPILOG)(list_tasks)
-    groups.tasks.command(epilog=_SUMMARY_EPILOG)(summary)
-    groups.root.command(epilog=_LOGS_EPILOG)(logs)
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener tasks list last --state failed
+  warrener tasks approve 01h8xk2m/review
+
+To inspect one task, use `warrener status RUN/TASK` and `warrener logs RUN/TASK`.
+"""
+
+tasks = create_group("List, skip, approve and add the tasks of a run.", _GROUP_EPILOG, has_default=False)
 
 
+@tasks.command("list", epilog=_TASKS_EPILOG)
 def list_tasks(
     run: RunArgument,
     *,
@@ -59,6 +64,7 @@ def list_tasks(
         print_stderr(f"For the next page, repeat the command with --after {page.next}")
 
 
+@tasks.command(epilog=_SUMMARY_EPILOG)
 def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
     """Count the tasks of a run by group and state."""
     from warrener.client.sync_client import Client
@@ -98,6 +104,7 @@ The task's stdout and stderr are written to the same streams here, without contr
 """
 
 
+@command(_LOGS_EPILOG)
 def logs(
     run: Annotated[
         str,

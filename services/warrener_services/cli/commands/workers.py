@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.groups import CommandGroups
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
@@ -39,15 +39,17 @@ _MEMBER_HEADINGS = ("MEMBER", "GOSSIP", "SINCE", "ADDRESS", "WORKERS")
 _RIGHT_ALIGNED = ("SLOTS", "FREE", "LOAD")
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.workers.command("list", epilog=_WORKERS_EPILOG)(list_workers)
-    groups.workers.command()(show)
-    groups.workers.command("members")(list_members)
-    groups.workers.command(epilog=_DRAIN_EPILOG)(drain)
-    groups.workers.command()(undrain)
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener workers                 # short for `warrener workers list`
+  warrener workers show job-node1
+  warrener workers drain --host node7 --wait
+"""
+
+workers = create_group("List and drain workers, and inspect the autoscaler.", _GROUP_EPILOG)
 
 
+@workers.command("list", epilog=_WORKERS_EPILOG)
 def list_workers(
     *,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the list until Ctrl-C.")] = False,
@@ -68,6 +70,7 @@ def list_workers(
             _print_workers(client.list_workers(), client.list_members())
 
 
+@workers.command()
 def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
     """Show a worker's slots, hardware, software and labels.
 
@@ -79,6 +82,7 @@ def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
         _print_worker(_find_worker(client.list_workers(), name), client.list_members(), as_json=as_json)
 
 
+@workers.command("members")
 def list_members(*, as_json: JsonOption = False) -> None:
     """List the cluster's hosts as Serf sees them.
 
@@ -318,6 +322,7 @@ still be running at that time are not started there.
 """
 
 
+@workers.command(epilog=_DRAIN_EPILOG)
 def drain(
     name: WorkerArgument,
     *,
@@ -352,6 +357,7 @@ def drain(
         )
 
 
+@workers.command()
 def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOption = False) -> None:
     """Resume sending tasks to a drained worker or host.
 

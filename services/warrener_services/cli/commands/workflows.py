@@ -10,118 +10,13 @@ import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.commands.submit import ParamOption
-from warrener_services.cli.groups import CommandGroups, create_group
+from warrener_services.cli.groups import create_group
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     from warrener.scheduling.timetables.schedule import Schedule
-
-
-PREVIEW_EPILOG = """
-[bold]Examples[/bold]
-  warrener workflows schedules preview --cron "30 2 * * *" --zone Asia/Tokyo
-  warrener workflows schedules preview --cron "0 10 1-7 * MON" --days both
-  warrener workflows schedules preview nightly.yaml --from 2027-03-27 -n 3
-
-The exit code is 2 if the schedule is invalid.
-"""
-_DEFAULT_PREVIEW_COUNT, _MAX_PREVIEW_COUNT = 10, 1_000_000
-
-
-def preview(
-    file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow with a schedule.")] = None,
-    *,
-    cron: Annotated[list[str] | None, typer.Option(help="A quoted cron expression. Repeatable.")] = None,
-    every: Annotated[str | None, typer.Option(metavar="DURATION", help="A fixed interval, e.g. 45m.")] = None,
-    anchor: Annotated[str | None, typer.Option(metavar="TIME", help="Align --every to this. Default: --from.")] = None,
-    zone: Annotated[str | None, typer.Option(help="A time zone, e.g. Europe/Berlin. Default: UTC.")] = None,
-    days: Annotated[
-        str | None,
-        typer.Option(metavar="either|both", help="Whether the day of month and the weekday must both match."),
-    ] = None,
-    start: Annotated[
-        str | None, typer.Option("--from", metavar="TIME", help="The start (inclusive). Default: now.")
-    ] = None,
-    end: Annotated[
-        str | None, typer.Option("--to", metavar="TIME", help="The last date (inclusive) or time (exclusive).")
-    ] = None,
-    count: Annotated[
-        int | None,
-        typer.Option(
-            "--count", "-n", min=1, max=_MAX_PREVIEW_COUNT, help="How many times to show. Default without --to: 10."
-        ),
-    ] = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Show when a schedule would fire. This needs no server."""
-    from warrener.core.timezones import format_timestamp
-    from warrener_services.cli.formatting.schedules import format_local_time
-    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
-
-    options = {"cron": cron or None, "every": every, "anchor": anchor, "zone": zone, "days": days}
-    given = {name: value for name, value in options.items() if value is not None}
-    if given if file else not given.keys() & {"cron", "every"}:
-        raise InvalidRequestError("specify either a workflow FILE, or a schedule with --cron or --every")
-    schedule = _read_schedule_file(file) if file else _parse_schedule_options({**given, "from": start})
-    times = _list_preview_times(
-        schedule, start, end, count or (_DEFAULT_PREVIEW_COUNT if end is None else _MAX_PREVIEW_COUNT + 1)
-    )
-    for warning in schedule.warnings:
-        print_stderr(f"warning: {warning}")
-    if as_json:
-        print_json({"occurrences": [format_timestamp(logical_time) for logical_time in times]})
-    else:
-        print_line(
-            "\n".join(
-                f"{format_timestamp(logical_time)}  {format_local_time(logical_time, schedule.zone.key)}"
-                for logical_time in times
-            )
-            or "The schedule does not fire in this period."
-        )
-
-
-def _read_schedule_file(file: str) -> Schedule:
-    from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
-    from warrener_services.cli.parsing import read_definition
-
-    if (rule := serialize_schedule(read_definition(file).definition)) is None:
-        raise InvalidRequestError(
-            f'{file} has no schedule; add one at the top level, such as schedule: {{cron: "30 2 * * *"}}'
-        )
-    return load_schedule(rule)
-
-
-def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
-    from warrener.core.validation import Problem, format_path, format_problems
-    from warrener.workflow.spec.schedule import parse_schedule
-
-    problems: list[Problem] = []
-    if (schedule := parse_schedule({"schedule": fields}, problems)) is None:
-        raise InvalidWorkflowError(format_problems(problems, lambda path: f"--{format_path(path[1:]) or 'cron'}"))
-    return schedule
-
-
-def _list_preview_times(schedule: Schedule, start: str | None, end: str | None, maximum: int) -> list[datetime]:
-    from warrener.core.field_types import MAX_DATETIME
-    from warrener.core.timezones import parse_datetime
-    from warrener.scheduling.timetables.schedule import EPSILON
-    from warrener_services.cli.formatting.terminal import now
-
-    try:
-        begins_at = now() if start is None else parse_datetime(start, schedule.zone)
-        ends_at = MAX_DATETIME if end is None else parse_datetime(end, schedule.zone, is_end=True)
-    except ValueError as error:
-        raise InvalidRequestError(str(error)) from None
-    if ends_at < begins_at:
-        raise InvalidRequestError("--to is earlier than --from, which defaults to now")
-    times = [*islice(takewhile(ends_at.__gt__, schedule.timetable.iter_times(begins_at - EPSILON)), maximum)]
-    if len(times) > _MAX_PREVIEW_COUNT:
-        raise InvalidRequestError(
-            f"there are more than {_MAX_PREVIEW_COUNT:,} occurrences; use an earlier --to, or --count"
-        )
-    return times
 
 
 _EPILOG = """
@@ -139,15 +34,19 @@ _LabelOption = Annotated[bool, typer.Option("--label", help="Treat WORKFLOW as a
 _CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many occurrences to show.")]
 
 
-def register(groups: CommandGroups) -> None:
-    """Add this module's commands to the CLI."""
-    groups.workflows.command("list")(list_schedules)
-    groups.workflows.command()(show)
-    groups.workflows.command()(trigger)
-    schedules.command(epilog=PREVIEW_EPILOG)(preview)
-    groups.workflows.add_typer(schedules, name="schedules")
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener workflows                   # short for `warrener workflows list`
+  warrener workflows init pipeline
+  warrener workflows trigger nightly
+
+See also the top-level commands validate, submit and deploy.
+"""
+
+workflows = create_group("Create and import workflows; manage schedules and backfills.", _GROUP_EPILOG)
 
 
+@workflows.command("list")
 @schedules.command("list")
 def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """List the deployed workflows and their next scheduled times.
@@ -168,6 +67,7 @@ def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption
         print_schedules(found) if found else print_line("No workflow is deployed. `warrener deploy FILE` deploys one.")
 
 
+@workflows.command()
 def show(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
     """Show a deployed workflow's schedule, runs, backfills and versions.
 
@@ -285,6 +185,7 @@ def resume(
     print_json(view) if as_json else print_line(f"{workflow} is not paused. {describe_next_occurrence(view)}")
 
 
+@workflows.command()
 def trigger(
     workflow: WorkflowArgument,
     *,
@@ -335,3 +236,109 @@ def _send_label_action(
         else:
             found = client.resume_schedules(label, project=project)
     print_json(found) if as_json else print_schedules(found)
+
+
+_PREVIEW_EPILOG = """
+[bold]Examples[/bold]
+  warrener workflows schedules preview --cron "30 2 * * *" --zone Asia/Tokyo
+  warrener workflows schedules preview --cron "0 10 1-7 * MON" --days both
+  warrener workflows schedules preview nightly.yaml --from 2027-03-27 -n 3
+
+The exit code is 2 if the schedule is invalid.
+"""
+_DEFAULT_PREVIEW_COUNT, _MAX_PREVIEW_COUNT = 10, 1_000_000
+
+
+@schedules.command(epilog=_PREVIEW_EPILOG)
+def preview(
+    file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow with a schedule.")] = None,
+    *,
+    cron: Annotated[list[str] | None, typer.Option(help="A quoted cron expression. Repeatable.")] = None,
+    every: Annotated[str | None, typer.Option(metavar="DURATION", help="A fixed interval, e.g. 45m.")] = None,
+    anchor: Annotated[str | None, typer.Option(metavar="TIME", help="Align --every to this. Default: --from.")] = None,
+    zone: Annotated[str | None, typer.Option(help="A time zone, e.g. Europe/Berlin. Default: UTC.")] = None,
+    days: Annotated[
+        str | None,
+        typer.Option(metavar="either|both", help="Whether the day of month and the weekday must both match."),
+    ] = None,
+    start: Annotated[
+        str | None, typer.Option("--from", metavar="TIME", help="The start (inclusive). Default: now.")
+    ] = None,
+    end: Annotated[
+        str | None, typer.Option("--to", metavar="TIME", help="The last date (inclusive) or time (exclusive).")
+    ] = None,
+    count: Annotated[
+        int | None,
+        typer.Option(
+            "--count", "-n", min=1, max=_MAX_PREVIEW_COUNT, help="How many times to show. Default without --to: 10."
+        ),
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show when a schedule would fire. This needs no server."""
+    from warrener.core.timezones import format_timestamp
+    from warrener_services.cli.formatting.schedules import format_local_time
+    from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
+
+    options = {"cron": cron or None, "every": every, "anchor": anchor, "zone": zone, "days": days}
+    given = {name: value for name, value in options.items() if value is not None}
+    if given if file else not given.keys() & {"cron", "every"}:
+        raise InvalidRequestError("specify either a workflow FILE, or a schedule with --cron or --every")
+    schedule = _read_schedule_file(file) if file else _parse_schedule_options({**given, "from": start})
+    times = _list_preview_times(
+        schedule, start, end, count or (_DEFAULT_PREVIEW_COUNT if end is None else _MAX_PREVIEW_COUNT + 1)
+    )
+    for warning in schedule.warnings:
+        print_stderr(f"warning: {warning}")
+    if as_json:
+        print_json({"occurrences": [format_timestamp(logical_time) for logical_time in times]})
+    else:
+        print_line(
+            "\n".join(
+                f"{format_timestamp(logical_time)}  {format_local_time(logical_time, schedule.zone.key)}"
+                for logical_time in times
+            )
+            or "The schedule does not fire in this period."
+        )
+
+
+def _read_schedule_file(file: str) -> Schedule:
+    from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
+    from warrener_services.cli.parsing import read_definition
+
+    if (rule := serialize_schedule(read_definition(file).definition)) is None:
+        raise InvalidRequestError(
+            f'{file} has no schedule; add one at the top level, such as schedule: {{cron: "30 2 * * *"}}'
+        )
+    return load_schedule(rule)
+
+
+def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
+    from warrener.core.validation import Problem, format_path, format_problems
+    from warrener.workflow.spec.schedule import parse_schedule
+
+    problems: list[Problem] = []
+    if (schedule := parse_schedule({"schedule": fields}, problems)) is None:
+        raise InvalidWorkflowError(format_problems(problems, lambda path: f"--{format_path(path[1:]) or 'cron'}"))
+    return schedule
+
+
+def _list_preview_times(schedule: Schedule, start: str | None, end: str | None, maximum: int) -> list[datetime]:
+    from warrener.core.field_types import MAX_DATETIME
+    from warrener.core.timezones import parse_datetime
+    from warrener.scheduling.timetables.schedule import EPSILON
+    from warrener_services.cli.formatting.terminal import now
+
+    try:
+        begins_at = now() if start is None else parse_datetime(start, schedule.zone)
+        ends_at = MAX_DATETIME if end is None else parse_datetime(end, schedule.zone, is_end=True)
+    except ValueError as error:
+        raise InvalidRequestError(str(error)) from None
+    if ends_at < begins_at:
+        raise InvalidRequestError("--to is earlier than --from, which defaults to now")
+    times = [*islice(takewhile(ends_at.__gt__, schedule.timetable.iter_times(begins_at - EPSILON)), maximum)]
+    if len(times) > _MAX_PREVIEW_COUNT:
+        raise InvalidRequestError(
+            f"there are more than {_MAX_PREVIEW_COUNT:,} occurrences; use an earlier --to, or --count"
+        )
+    return times

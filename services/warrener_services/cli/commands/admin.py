@@ -1,0 +1,84 @@
+"""`warrener admin`, with the commands `doctor` and `keys`. Its other commands have their own modules."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from warrener_services.cli.groups import create_group
+from warrener_services.cli.options import JsonOption
+
+_DOCTOR_EPILOG = """
+[bold]Examples[/bold]
+  warrener admin doctor
+  warrener admin doctor --json | jq 'select(.health == "fault")'
+
+Run this on the host of the failing service, with the same environment variables. It changes nothing. The exit code is \
+1 if a check fails; warnings do not affect it.
+"""
+
+
+_GROUP_EPILOG = """
+[bold]Examples[/bold]
+  warrener admin doctor
+  warrener admin limits set licence 5
+  warrener admin backup /backups/monday
+"""
+
+admin = create_group("Operate the installation: doctor, alerts, limits, backups, ...", _GROUP_EPILOG, has_default=False)
+
+
+@admin.command(epilog=_DOCTOR_EPILOG)
+def doctor(
+    *, as_json: Annotated[bool, typer.Option("--json", help="Print one JSON line per finding.")] = False
+) -> None:
+    """Diagnose problems with this host and the installation."""
+    from warrener.runtime.logs import configure_logs
+    from warrener_services.cli.doctor.runner import run_doctor
+
+    configure_logs("error")  # Report problems as findings, not as log messages.
+    raise typer.Exit(1 if run_doctor(as_json=as_json) else 0)
+
+
+_KEYS_EPILOG = """
+[bold]Example[/bold]
+  warrener admin keys /etc/warrener/keys
+
+Existing keys are kept. Set WARRENER_KEYS to this directory. Schedulers need all the keys. Worker hosts need only \
+dispatch.pub, plus gossip.key if they run a Serf agent. Clients that submit through the broker need only submit.key.
+"""
+
+
+@admin.command(epilog=_KEYS_EPILOG)
+def keys(
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory for the keys.", file_okay=False)],
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Generate the keys for a new installation."""
+    from warrener.core.errors import InvalidRequestError
+    from warrener.messages.signing import create_keys
+    from warrener_services.cli.formatting.terminal import print_json, print_line
+
+    try:
+        create_keys(directory)
+    except OSError as error:
+        raise InvalidRequestError(f"cannot create keys in {directory}: {error.strerror}") from error
+    if as_json:
+        print_json({"directory": str(directory), "files": dict(_KEY_FILES)})
+        return
+    print_line(f"The installation's keys are in {directory}:")
+    for name, purpose in _KEY_FILES:
+        print_line(f"  {name:<11} {purpose}")
+    print_line("Keep every file except dispatch.pub secret, and back them up: lost keys cannot be recovered.")
+
+
+_KEY_FILES = (
+    ("submit.key", "signs submissions; for schedulers, and clients that submit through the broker"),
+    ("claims.key", "signs claim tokens; for schedulers"),
+    ("dispatch.key", "signs dispatches; for schedulers"),
+    ("dispatch.pub", "verifies dispatches; for every worker host"),
+    ("gossip.key", "encrypts gossip; for every host that runs `warrener serve agent` or sets WARRENER_AGENT"),
+)

@@ -1,0 +1,17 @@
+"""`warrener serve external`."""
+
+from __future__ import annotations
+
+from warrener_services.cli.commands.serve import read_cluster_settings, run_service_and_exit
+from warrener_services.cli.groups import command
+
+
+@command()
+def serve_external() -> None:
+    """Launch, poll and cancel jobs in external systems.
+
+    Example: WARRENER_EXTERNAL_SYSTEMS=external.yaml warrener serve external
+    """
+    from warrener_services.external.__main__ import run
+
+    run_service_and_exit("external", run, read_cluster_settings())
