@@ -12,7 +12,7 @@ from benchmarks.installation import BenchmarkApp, BenchmarkInstallation
 from benchmarks.list_scheduling import compute_lower_bound_s, simulate_list_scheduling_s
 from warrener import replay as app
 from warrener.core.errors import WarrenerError
-from warrener.workflow.importers.wfformat import RecordedExecution, build_replay_workflow, parse_execution
+from warrener_plugins.importers.wfformat import RecordedExecution, build_replay_workflow, parse_execution
 
 APP = BenchmarkApp(app.worker, "warrener.replay", f"{app.APP}.wait", {"seconds": 0})
 

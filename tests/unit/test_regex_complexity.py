@@ -103,7 +103,7 @@ def test_patterns_in_code_are_discovered() -> None:
         "warrener.scheduling.alerts._ESCAPE_SEQUENCES",
         "warrener.scheduling.alerts._SECRET_PATTERN",
         "warrener.messages.base",
-        "warrener.workflow.importers.base",
+        "warrener_plugins.importers.base",
     } <= places
     assert len(USES) > 40
 

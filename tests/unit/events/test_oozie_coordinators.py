@@ -11,12 +11,12 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import make_job_worker
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.fs.confined import ConfinedDirectory
-from warrener.workflow.importers.base import ImportResult
-from warrener.workflow.importers.oozie.coordinator import import_application
 from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import EvaluationBudget, RenderBudget, TemplateError
+from warrener_plugins.importers.base import ImportResult
+from warrener_plugins.importers.oozie.coordinator import import_application
 
-APACHE = Path(__file__).parents[1] / "workflow/importers/oozie/apache"
+APACHE = Path(__file__).parents[1] / "importers/oozie/apache"
 GIVEN = {
     "start": "2026-03-01T13:00Z", "end": "2027-01-01T00:00Z", "nameNode": "file://", "user.name": "ada",
     "examplesRoot": "x", "queueName": "q", "resourceManager": "r", "shouldEnd": "30", "root": "s3:",

@@ -1,0 +1,214 @@
+"""Converts a WfFormat execution trace to a workflow that replays the recorded task durations.
+
+WfFormat is the JSON format of the WfCommons project (https://wfcommons.org/format, version 1.5).
+`workflow.specification` holds the dependencies of the tasks, and `workflow.execution` holds their run times. Commands
+and files are ignored. Each replayed task only sleeps, either in a worker of the `replay` app or as a job.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.validation import (
+    MAX_PROBLEMS,
+    JsonPath,
+    Problem,
+    convert_validation_error,
+    describe_value,
+    format_name,
+    format_path,
+    format_problems,
+    suggest_name,
+)
+from warrener.workflow.builder import Workflow
+from warrener.workflow.planning.graph import find_cycle, format_cycle
+from warrener_plugins.importers.base import build_task_names, sanitize_workflow_name
+
+SCHEMA_VERSION = "1.5"
+
+_REPLAY_FUNCTION = "replay.wait"
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedTask:
+    """A recorded task, with its duration and dependencies."""
+
+    id: str
+    duration_s: float
+    needs: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedExecution:
+    """A recorded workflow execution. The tasks are in document order, and their dependencies have no cycles."""
+
+    name: str
+    tasks: tuple[RecordedTask, ...]
+
+
+# ── Parsing the document ────────────────────────────────────────────────────────────────────────────────────
+
+
+class _WfFormatModel(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+
+class _TaskSpecification(_WfFormatModel):
+    id: str
+    parents: tuple[str, ...] = ()
+    children: tuple[str, ...] = ()
+
+
+class _Specification(_WfFormatModel):
+    tasks: tuple[_TaskSpecification, ...] = Field(min_length=1)
+
+
+class _TaskExecution(_WfFormatModel):
+    id: str
+    seconds: float | None = Field(default=None, alias="runtimeInSeconds", ge=0, allow_inf_nan=False, strict=True)
+
+
+class _Execution(_WfFormatModel):
+    tasks: tuple[_TaskExecution, ...] = ()
+
+
+class _Workflow(_WfFormatModel):
+    specification: _Specification
+    execution: _Execution = _Execution()
+
+
+class _Document(_WfFormatModel):
+    name: str = ""
+    workflow: _Workflow
+
+
+def parse_execution(text: str, source: str) -> RecordedExecution:
+    """Parse a WfFormat document.
+
+    Raises:
+        InvalidWorkflowError: If the document is invalid. The error lists all problems, each prefixed with `source`.
+    """
+
+    def locate(path: JsonPath) -> str:
+        return f"{source}: {format_path(path)}" if path else source
+
+    problems: list[Problem] = []
+    document = _parse_document(text, problems)
+    tasks = _build_tasks(document.workflow, problems) if document else ()
+    if document is None or problems:
+        raise InvalidWorkflowError(format_problems(problems, locate))
+    execution = RecordedExecution(document.name, tasks)
+    if cycle := _describe_cycle(execution):
+        raise InvalidWorkflowError([f"{source}: dependency cycle: {cycle}"])
+    return execution
+
+
+def _parse_document(text: str, problems: list[Problem]) -> _Document | None:
+    try:
+        value: Any = json.loads(text)
+    except json.JSONDecodeError as error:
+        problems.append(Problem((), f"invalid JSON: line {error.lineno}, column {error.colno}: {error.msg}"))
+        return None
+    # The text has a number with thousands of digits, or thousands of nested brackets.
+    except (ValueError, RecursionError):
+        problems.append(Problem((), "cannot parse the JSON: a number is too long, or the nesting is too deep"))
+        return None
+    if not isinstance(value, dict):
+        problems.append(Problem((), f"not a WfFormat document: expected a mapping, got {describe_value(value)}"))
+    elif "schemaVersion" not in value:
+        problems.append(Problem((), "not a WfFormat document: schemaVersion is missing"))
+    elif value["schemaVersion"] != SCHEMA_VERSION:
+        message = f"WfFormat {format_name(value['schemaVersion'])} is not supported, only {SCHEMA_VERSION}"
+        problems.append(Problem((), f"{message}; upgrade older files with the tools from wfcommons.org"))
+    else:
+        try:
+            return _Document.model_validate(value)
+        except ValidationError as error:
+            problems.extend(problem for problem, _ in convert_validation_error(error, _Document, ()))
+    return None
+
+
+def _build_tasks(workflow: _Workflow, problems: list[Problem]) -> tuple[RecordedTask, ...]:
+    """Merge the specification and the execution record of each task. Either end of an edge may declare it."""
+    specified = workflow.specification.tasks
+    seconds = {task.id: task.seconds for task in workflow.execution.tasks if task.seconds is not None}
+    needs: dict[str, dict[str, None]] = {task.id: dict.fromkeys(task.parents) for task in specified}
+    for task in specified:
+        for child in task.children:
+            if child in needs:
+                needs[child][task.id] = None
+    problems.extend(_validate_tasks(specified, seconds, needs))
+    return tuple(RecordedTask(task.id, seconds.get(task.id, 0.0), tuple(needs[task.id])) for task in specified)
+
+
+def _validate_tasks(
+    tasks: Collection[_TaskSpecification], seconds: Mapping[str, float], known: Mapping[str, object]
+) -> Iterator[Problem]:
+    base_path: JsonPath = ("workflow", "specification", "tasks")
+    for name, count in Counter(task.id for task in tasks).items():
+        if count > 1:
+            yield Problem(base_path, f"{count} tasks have the id '{format_name(name)}'; ids must be unique")
+    if tasks and not seconds:
+        yield Problem(
+            (), "no task run times are recorded (workflow.execution); only a recorded execution can be replayed"
+        )
+        return
+    for count, task in enumerate(tasks):
+        if count > MAX_PROBLEMS:
+            return
+        if task.id not in seconds:
+            message = f"the task '{format_name(task.id)}' has no runtimeInSeconds"
+            yield Problem(("workflow", "execution", "tasks"), message)
+        for field, named in (("parents", task.parents), ("children", task.children)):
+            for other in named:
+                if other not in known:
+                    yield Problem(
+                        (*base_path, task.id, field),
+                        f"there is no task '{format_name(other)}'{suggest_name(other, known)}",
+                    )
+
+
+def _describe_cycle(execution: RecordedExecution) -> str:
+    numbers = {task.id: n for n, task in enumerate(execution.tasks)}
+    cycle = find_cycle([[numbers[need] for need in task.needs] for task in execution.tasks])
+    return format_cycle([format_name(execution.tasks[n].id) for n in cycle])
+
+
+# ── Building the workflow ───────────────────────────────────────────────────────────────────────────────────
+
+
+def build_replay_workflow(
+    execution: RecordedExecution, *, time_scale: float = 1.0, real: bool = False, name: str | None = None
+) -> Workflow:
+    """Build a workflow that replays an execution. Recorded names are kept where they are valid.
+
+    Args:
+        execution: The recorded execution.
+        time_scale: The factor by which all durations are multiplied.
+        real: If true, the tasks are jobs that run `sleep`. Otherwise they are calls of `replay.wait`.
+        name: The workflow name. By default it is derived from the name of the execution.
+    """
+    names = build_task_names(task.id for task in execution.tasks)
+    scaled = "" if time_scale == 1 else f", with run times multiplied by {time_scale:g}"
+    workflow = Workflow(
+        name or sanitize_workflow_name(execution.name, "replay"),
+        description=f"A replay of {format_name(execution.name)}{scaled}",
+    )
+    for task in execution.tasks:
+        seconds = round(task.duration_s * time_scale, 6)
+        spec = {"job": {"argv": ["sleep", f"{seconds:f}"]}} if real else _build_wait_call(seconds)
+        needs = [names[need] for need in task.needs]
+        description = None if names[task.id] == task.id else task.id
+        workflow.task(names[task.id], needs=needs, expected_duration=seconds, description=description, **spec)
+    return workflow
+
+
+def _build_wait_call(seconds: float) -> dict[str, Any]:
+    return {"call": {"function": _REPLAY_FUNCTION, "args": {"seconds": seconds}}}
