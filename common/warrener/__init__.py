@@ -31,7 +31,6 @@ if TYPE_CHECKING:
         UnavailableError,
         WarrenerError,
     )
-    from warrener.relay.submissions import TransactionalSubmitter
     from warrener.worker.functions.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
     from warrener.workflow.builder import Task, Workflow
@@ -51,7 +50,6 @@ __all__ = [
     "TargetDownError",
     "Task",
     "TaskFailedError",
-    "TransactionalSubmitter",
     "UnavailableError",
     "WarrenerError",
     "Worker",
@@ -64,7 +62,6 @@ _EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
     "RunRequest": "warrener.api.runs",
-    "TransactionalSubmitter": "warrener.relay.submissions",
     "Task": "warrener.workflow.builder",
     "Worker": "warrener.worker.functions.worker",
     "Workflow": "warrener.workflow.builder",

@@ -13,9 +13,10 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 
 from tests.support.gateway import WORKFLOW
-from warrener import AsyncClient, InvalidRequestError, TransactionalSubmitter, UnavailableError
+from warrener import AsyncClient, InvalidRequestError, UnavailableError
 from warrener.messages.signing import create_keys, read_submit_key
-from warrener.relay.delivery import RelayResult, SubmissionTable, deliver_pending
+from warrener_plugins.relay.delivery import RelayResult, SubmissionTable, deliver_pending
+from warrener_plugins.relay.submissions import TransactionalSubmitter
 
 
 @pytest.fixture

@@ -2,4 +2,5 @@
 
 submissions.py  `TransactionalSubmitter` adds a signed row to the caller's transaction
 delivery.py     the table in SQLite or PostgreSQL, and the relay that sends committed rows to a gateway
+commands.py     `warrener admin relay`
 """

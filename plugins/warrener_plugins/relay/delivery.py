@@ -166,7 +166,7 @@ def _parse_submission(body: str, signature: str, key: SubmitKey) -> SubmitMessag
         return SubmitMessage.model_validate_json(body)
     except ValidationError:
         raise InvalidMessageError(
-            "the body is not a valid submit/1 message; write rows with warrener.TransactionalSubmitter"
+            "the body is not a valid submit/1 message; write rows with TransactionalSubmitter"
         ) from None
 
 

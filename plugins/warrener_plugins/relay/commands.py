@@ -11,14 +11,15 @@ from warrener_services.cli.groups import command
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
-    from warrener.relay.delivery import RelayResult, SubmissionTable
+    from warrener_plugins.relay.delivery import RelayResult, SubmissionTable
 
 _POLL_INTERVAL_S, _RETRY_DELAY_S = 0.5, 2.0
 _EPILOG = """
 [bold]In your application[/bold]
+  from warrener_plugins.relay.submissions import TransactionalSubmitter
   with connection:
       connection.execute("INSERT INTO orders VALUES (17)")
-      warrener.Submissions().submit(connection, "ship.yaml", key="order-17")
+      TransactionalSubmitter().submit(connection, "ship.yaml", key="order-17")
 
 [bold]Run the relay next to it[/bold]
   warrener admin relay sqlite:///shop.db --init
@@ -49,7 +50,7 @@ def relay(
     """
     import asyncio
 
-    from warrener.relay.delivery import SubmissionTable
+    from warrener_plugins.relay.delivery import SubmissionTable
     from warrener_services.cli.formatting.terminal import print_stderr
 
     async def work() -> int:
@@ -71,7 +72,7 @@ async def _run_relay_loop(table: SubmissionTable, *, once: bool, as_json: bool) 
     from warrener.client.async_client import AsyncClient
     from warrener.config.settings import Settings
     from warrener.messages.signing import read_submit_key
-    from warrener.relay.delivery import deliver_pending
+    from warrener_plugins.relay.delivery import deliver_pending
     from warrener_services.cli.formatting.terminal import print_stderr
 
     key, rejected, last_error = read_submit_key(Settings.read().keys_dir), False, ""
