@@ -8,7 +8,7 @@ import pytest
 
 from warrener.core.errors import InvalidRequestError
 from warrener.fs.code_package import build_package, list_package_files
-from warrener_services.gateway.provenance.collector import SecretRedactor
+from warrener_plugins.provenance.collector import SecretRedactor
 
 
 @pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/dispatch.key", "private/token"])

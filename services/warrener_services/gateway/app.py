@@ -9,13 +9,13 @@ too high.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 from importlib.metadata import version
 from typing import Any, cast
 
 import structlog
-from fastapi import Depends, FastAPI, Request
+from fastapi import APIRouter, Depends, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response
 from pydantic import BaseModel
@@ -35,6 +35,7 @@ from warrener.core.errors import (
     UnavailableError,
     WarrenerError,
 )
+from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.admission import accept_submission
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.admission_control import RejectionLogger
@@ -60,7 +61,6 @@ from warrener_services.gateway.routes import (
     events,
     limits,
     mailboxes,
-    provenance,
     revisions,
     run_commands,
     runs,
@@ -94,6 +94,9 @@ the response has status 202 and the field `pending`. The command is stored in th
 """
 _OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
 _RETRY_AFTER_S = "2"
+
+ROUTERS = PluginGroup("warrener.routes", "router", APIRouter)
+"""The routers of plug-ins. They are served under the API prefix, with the same authentication as all other routes."""
 
 
 class ErrorResponse(BaseModel):
@@ -182,10 +185,9 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         cache,
         circuits,
         subscriptions,
-        provenance,
     )
-    for module in modules:
-        app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
+    for router in (*(module.router for module in modules), *_load_plugin_routers()):
+        app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
     app.include_router(system.health_router)
     # The public routers include the prefix, because the request guard matches their routes against the full path.
     app.include_router(events.public_router)
@@ -198,6 +200,14 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
     return RequestGuardMiddleware(
         _SubmitFastPath(cast("AsgiApp", app), gateway), tokens=tokens, rejections=rejections, open_routes=open_routes
     )
+
+
+def _load_plugin_routers() -> Iterator[APIRouter]:
+    for name in ROUTERS.list_names():
+        try:
+            yield ROUTERS.load_instance(name)
+        except PluginError as error:
+            log.error("the routes of a plug-in are not served", error=str(error))
 
 
 class _SubmitFastPath:

@@ -8,9 +8,9 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from fastapi.responses import JSONResponse
 
-from warrener_services.gateway.provenance.collector import RunProvenance
-from warrener_services.gateway.provenance.prov_json import build_prov_json
-from warrener_services.gateway.provenance.ro_crate import build_ro_crate
+from warrener_plugins.provenance.collector import RunProvenance
+from warrener_plugins.provenance.prov_json import build_prov_json
+from warrener_plugins.provenance.ro_crate import build_ro_crate
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 

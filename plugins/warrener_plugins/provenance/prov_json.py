@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.events.datasets import get_version_path
-from warrener_services.gateway.provenance.collector import Activity, RunProvenance, get_producer_id
+from warrener_plugins.provenance.collector import Activity, RunProvenance, get_producer_id
 
 _PROV_FIELDS = ("label", "startTime", "endTime", "location", "value")
 
