@@ -9,9 +9,9 @@ import pytest
 
 from tests.support.waiting import wait_until
 from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, make_compose_driver, open_process_pool
-from warrener_services.autoscaler.config import CommandDriverConfig
-from warrener_services.autoscaler.drivers.base import PoolDriver, PoolDriverError
-from warrener_services.autoscaler.drivers.command import CommandDriver
+from warrener_plugins.autoscaler.config import CommandDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
+from warrener_plugins.autoscaler.drivers.command import CommandDriver
 
 Again = Callable[[], PoolDriver]
 REQUIRED_PATHS = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}

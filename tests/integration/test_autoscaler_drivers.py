@@ -16,9 +16,9 @@ import pytest
 from tests.support.waiting import wait_until
 from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, ProcessPoolHarness, make_compose_driver, open_process_pool
 from warrener.messages.heartbeats import Heartbeat
-from warrener_services.autoscaler.config import CommandDriverConfig
-from warrener_services.autoscaler.drivers.base import PoolDriver, PoolDriverError
-from warrener_services.autoscaler.drivers.command import CommandDriver
+from warrener_plugins.autoscaler.config import CommandDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError
+from warrener_plugins.autoscaler.drivers.command import CommandDriver
 
 
 async def counts(driver: PoolDriver, working: int, leaving: int = 0) -> None:
@@ -118,7 +118,7 @@ async def test_exit_of_draining_or_long_lived_process_is_not_error(
     (pool.directory / "pool" / "1.leaving").touch()
     os.kill(pool.pids()[1], signal.SIGKILL)
     await counts(driver, 1)
-    monkeypatch.setattr("warrener_services.autoscaler.drivers.processes._STARTUP_FAILURE_WINDOW_S", 0.0)
+    monkeypatch.setattr("warrener_plugins.autoscaler.drivers.processes._STARTUP_FAILURE_WINDOW_S", 0.0)
     os.kill(pool.pids()[2], signal.SIGKILL)
     await counts(driver, 0)
 
@@ -191,7 +191,7 @@ async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
 
     await wait_until(received)
     assert stops.read_text().count("stop") == 2
-    monkeypatch.setattr("warrener_services.autoscaler.drivers.processes._KILL_AFTER_S", 0.0)
+    monkeypatch.setattr("warrener_plugins.autoscaler.drivers.processes._KILL_AFTER_S", 0.0)
     await counts(driver, 0)
 
 

@@ -18,10 +18,10 @@ from warrener.core.ids import new_token
 from warrener.messages.base import decode, encode
 from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
 from warrener.messages.events import AlertMessage
-from warrener_services.autoscaler import service as turn
-from warrener_services.autoscaler.config import AutoscalerConfig, PoolConfig, ProcessDriverConfig
-from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers
-from warrener_services.autoscaler.service import AutoscalerService
+from warrener_plugins.autoscaler import service as turn
+from warrener_plugins.autoscaler.config import AutoscalerConfig, PoolConfig, ProcessDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
+from warrener_plugins.autoscaler.service import AutoscalerService
 
 
 class FakeDriver:
@@ -169,8 +169,8 @@ async def test_leadership_is_kept_while_driver_is_slow(
 async def test_driver_error_raises_alert_that_resolves_on_recovery(
     testbed: AutoscalerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.autoscaler.service._FIRST_BACKOFF_S", 0.1)
-    monkeypatch.setattr("warrener_services.autoscaler.service._HEALTHY_AFTER_S", 0.1)
+    monkeypatch.setattr("warrener_plugins.autoscaler.service._FIRST_BACKOFF_S", 0.1)
+    monkeypatch.setattr("warrener_plugins.autoscaler.service._HEALTHY_AFTER_S", 0.1)
     alerts = await testbed.broker.subscribe([ALERTS_QUEUE], prefetch=10)
 
     async def next_alert() -> AlertMessage:

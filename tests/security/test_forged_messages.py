@@ -23,8 +23,8 @@ from warrener.messages.heartbeats import HeldAttempt, LostQueue
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.fleet.quarantine import HostQuarantine
-from warrener_services.autoscaler.drivers.base import PoolMembers
-from warrener_services.autoscaler.metrics import DemandTracker
+from warrener_plugins.autoscaler.drivers.base import PoolMembers
+from warrener_plugins.autoscaler.metrics import DemandTracker
 from warrener_services.gateway.registries import PoolRegistry, WorkerDirectory
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.support.waiting import wait_until
-from warrener_services.autoscaler.config import ComposeDriverConfig
-from warrener_services.autoscaler.drivers.compose import ComposeDriver
-from warrener_services.autoscaler.drivers.processes import ProcessDriver
+from warrener_plugins.autoscaler.config import ComposeDriverConfig
+from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 WORKER_SCRIPT = """
 import os, signal, sys, time

@@ -9,7 +9,6 @@ attempts.py        the lifecycle of attempts, with attempt_runner.py, models.py 
 executor.py        the interface that does the actual work for one kind of task
 control.py         handles messages that are broadcast to all workers
 failover.py        chooses the active one of several workers with the same name
-multi_kind.py      runs workers of several kinds that share their slots
 protocol/          claims, leases, heartbeats, logs and reports sent to schedulers
 persistence/       state that is kept on disk across restarts
 host/              the host's attributes, load and cleanup

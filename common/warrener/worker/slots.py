@@ -57,7 +57,7 @@ class SlotPool:
 
     Args:
         count: The initial number of slots.
-        max_slots: The maximum number of slots that the pool can ever have (see `warrener.worker.multi_kind`).
+        max_slots: The maximum number of slots that the pool can ever have (see `SlotGroup`).
         resource_pool: The resources that jobs need in addition to slots.
     """
 

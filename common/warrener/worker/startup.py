@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
 from pathlib import Path
@@ -40,7 +41,6 @@ from warrener.worker.host.site_inventory import watch_site
 from warrener.worker.host.tag_publisher import TagPublisher
 from warrener.worker.instance import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.multi_kind import MultiKindWorker
 from warrener.worker.persistence.instances import hold_instance_lock
 from warrener.worker.service import WorkerService
 from warrener.worker.slots import ResourcePool
@@ -78,13 +78,25 @@ def get_site(settings: SiteSettings) -> SiteLayout:
     return SiteLayout(settings.site, settings.site_dir)
 
 
+class SlotGroup(ABC):
+    """Workers of several kinds in one process that share a budget of slots."""
+
+    @abstractmethod
+    def get_slot_bounds(self, task_queue: str) -> tuple[int, int]:
+        """Return the initial and the maximum number of slots for the worker of a task queue."""
+
+    @abstractmethod
+    def join(self, task_queue: str, member: WorkerService) -> None:
+        """Add the worker of a task queue to the group, just before it starts. The group may then resize its slots."""
+
+
 async def run_worker(
     settings: Settings,
     broker: Broker | None,
     executor: TaskExecutor,
     *,
     apps: Sequence[str] = (),
-    multi_worker: MultiKindWorker | None = None,
+    slot_group: SlotGroup | None = None,
     remote: RemoteTargetOptions = _LOCAL_TARGET_OPTIONS,
 ) -> None:
     """Run a worker until it is cancelled.
@@ -94,7 +106,7 @@ async def run_worker(
         broker: The broker to use, or `None` to connect to the one in the settings.
         executor: Does the work for the worker's kind of task.
         apps: The apps or targets that the worker serves.
-        multi_worker: If given, the worker shares this group's slots instead of using those in the settings.
+        slot_group: If given, the worker shares this group's slots instead of using those in the settings.
         remote: Options for remote jobs. With failover, the worker first waits as a standby while another worker with
             its name is active.
 
@@ -102,12 +114,12 @@ async def run_worker(
         FencedError: If another worker takes over the active role.
     """
     if remote.failover is None:
-        await _run_worker(settings, broker, executor, apps, multi_worker, remote)
+        await _run_worker(settings, broker, executor, apps, slot_group, remote)
         return
     async with remote.failover.hold_active_role(
         lambda: schedule_forced_exit(settings.stop_timeout, str(executor.kind))
     ):
-        await _run_worker(settings, broker, executor, apps, multi_worker, remote)
+        await _run_worker(settings, broker, executor, apps, slot_group, remote)
 
 
 async def _run_worker(  # noqa: PLR0917 - the same parameters as run_worker
@@ -115,13 +127,13 @@ async def _run_worker(  # noqa: PLR0917 - the same parameters as run_worker
     broker: Broker | None,
     executor: TaskExecutor,
     apps: Sequence[str],
-    multi_worker: MultiKindWorker | None,
+    slot_group: SlotGroup | None,
     remote: RemoteTargetOptions,
 ) -> None:
     name, failover = get_worker_name(settings, executor.kind, apps), remote.failover
     verifier = read_verifier(settings.keys_dir)
     task_queue = task_queues.get_kind_queues(executor.kind, apps if executor.kind is TaskKind.CALL else ())[0]
-    slots, max_slots = multi_worker.get_slot_bounds(task_queue) if multi_worker else (settings.slots, settings.slots)
+    slots, max_slots = slot_group.get_slot_bounds(task_queue) if slot_group else (settings.slots, settings.slots)
     site, clock, rng = get_site(settings), SystemClock(), SystemRandom()
     async with (
         open_membership(settings.gossip) as membership,
@@ -158,8 +170,8 @@ async def _run_worker(  # noqa: PLR0917 - the same parameters as run_worker
                 monitor_service(settings, description, name, broker=connection, membership=membership),
                 hold_instance_lock(site.get_spool_dir(name), name) if failover is None else nullcontext(),
             ):
-                if multi_worker is not None:
-                    multi_worker.join(task_queue, service)
+                if slot_group is not None:
+                    slot_group.join(task_queue, service)
                 with handle_drain_signal(service.drain):
                     await service.run()
         finally:

@@ -11,13 +11,12 @@ from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.factory import open_transfers
 from warrener.transfers.input_cache import InputCache
 from warrener.transfers.paths import require_directories
-from warrener.worker.multi_kind import MultiKindWorker
-from warrener.worker.startup import get_site, run_worker
+from warrener.worker.startup import SlotGroup, get_site, run_worker
 from warrener_services.data_staging.executor import StageExecutor
 
 
-async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
-    """Run the service until cancelled. With `multi_worker`, it shares its slots with workers of other kinds."""
+async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:
+    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     require_directories(settings.stage_roots)
     forbidden = (
         settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir,
@@ -32,7 +31,7 @@ async def run(settings: Settings, broker: Broker | None = None, multi_worker: Mu
             None if settings.input_cache_size is None else InputCache(get_site(settings), settings.input_cache_size)
         )
         await run_worker(
-            settings, broker, StageExecutor(transfers, input_cache, settings.stage_hosts), multi_worker=multi_worker
+            settings, broker, StageExecutor(transfers, input_cache, settings.stage_hosts), slot_group=slot_group
         )
     finally:
         for transfer in set(transfers.values()):

@@ -9,15 +9,14 @@ from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.environments.factory import open_environments
 from warrener.runtime.service import run_service
-from warrener.worker.multi_kind import MultiKindWorker
-from warrener.worker.startup import get_site, run_worker
+from warrener.worker.startup import SlotGroup, get_site, run_worker
 from warrener_services.env_setup.executor import EnvExecutor
 
 
-async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
-    """Run the service until cancelled. With `multi_worker`, it shares its slots with workers of other kinds."""
+async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:
+    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     environments = open_environments(get_site(settings), environ=os.environ)
-    await run_worker(settings, broker, EnvExecutor(environments), multi_worker=multi_worker)
+    await run_worker(settings, broker, EnvExecutor(environments), slot_group=slot_group)
 
 
 if __name__ == "__main__":

@@ -11,14 +11,13 @@ from warrener.core.clock import SystemClock
 from warrener.maintenance.remote_cleanup import CLEANUP_SERVER_MODULE
 from warrener.runtime.service import run_service
 from warrener.worker.failover import FailoverCoordinator
-from warrener.worker.multi_kind import MultiKindWorker
-from warrener.worker.startup import RemoteTargetOptions, get_site, run_worker
+from warrener.worker.startup import RemoteTargetOptions, SlotGroup, get_site, run_worker
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.target_factory import TargetFactory
 
 
-async def run(settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None) -> None:
-    """Run the service until cancelled. With `multi_worker`, it shares its slots with workers of other kinds."""
+async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:
+    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with TargetFactory(settings) as factory:
         target, failover_store = await factory.create_target()
         name, lease_s = factory.worker, settings.lease.total_seconds()
@@ -36,7 +35,7 @@ async def run(settings: Settings, broker: Broker | None = None, multi_worker: Mu
             stager=factory.create_stager(target),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
         )
-        await run_worker(settings, broker, executor, apps=factory.targets, multi_worker=multi_worker, remote=remote)
+        await run_worker(settings, broker, executor, apps=factory.targets, slot_group=slot_group, remote=remote)
 
 
 if __name__ == "__main__":

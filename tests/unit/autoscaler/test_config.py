@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.autoscaler.config import AutoscalerConfig, ProcessDriverConfig, read_autoscaler_config
+from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessDriverConfig, read_autoscaler_config
 
 GOOD = """\
 every: 500ms

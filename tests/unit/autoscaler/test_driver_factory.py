@@ -8,8 +8,8 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.autoscaler.config import PoolConfig, ProcessDriverConfig
-from warrener_services.autoscaler.drivers import create_driver
+from warrener_plugins.autoscaler.config import PoolConfig, ProcessDriverConfig
+from warrener_plugins.autoscaler.drivers import create_driver
 
 
 def test_multi_kind_worker_needs_one_slot_per_kind(tmp_path: Path) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 from warrener.core.kinds import TaskKind
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
 from warrener.messages.heartbeats import Heartbeat, HeldAttempt
-from warrener_services.autoscaler.drivers.base import PoolMembers
-from warrener_services.autoscaler.metrics import HEARTBEAT_TTL_S, DemandTracker
-from warrener_services.autoscaler.policy import PoolMetrics
+from warrener_plugins.autoscaler.drivers.base import PoolMembers
+from warrener_plugins.autoscaler.metrics import HEARTBEAT_TTL_S, DemandTracker
+from warrener_plugins.autoscaler.policy import PoolMetrics
 
 
 def beat(worker: str, *, held: int = 0, **fields: Any) -> Heartbeat:

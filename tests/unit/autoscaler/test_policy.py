@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from warrener_services.autoscaler.policy import (
+from warrener_plugins.autoscaler.policy import (
     PoolMetrics,
     ScalingDecision,
     ScalingHistory,

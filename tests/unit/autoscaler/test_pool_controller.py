@@ -12,10 +12,10 @@ import pytest
 from tests.support.worker_harness import LoopClock
 from warrener.broker.memory import MemoryBroker, MemoryNode
 from warrener.config.settings import Settings
-from warrener_services.autoscaler.config import PoolConfig, ProcessDriverConfig
-from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers
-from warrener_services.autoscaler.metrics import DemandTracker
-from warrener_services.autoscaler.service import PoolLeaderLock, _PoolController
+from warrener_plugins.autoscaler.config import PoolConfig, ProcessDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
+from warrener_plugins.autoscaler.metrics import DemandTracker
+from warrener_plugins.autoscaler.service import PoolLeaderLock, _PoolController
 
 RESTS_S = [5, 10, 20, 40, 60]
 

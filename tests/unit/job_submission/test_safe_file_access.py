@@ -13,7 +13,7 @@ import pytest
 import warrener.environments
 import warrener.membership.serf
 import warrener.targets
-import warrener_services.autoscaler.drivers
+import warrener_plugins.autoscaler.drivers
 import warrener_services.job_submission
 
 OPENING = {"open", "fdopen", "read_text", "read_bytes", "write_text", "write_bytes", "touch", "mkstemp", "copyfile"}
@@ -45,7 +45,7 @@ PACKAGES = (
     warrener.membership,
     warrener.membership.serf,
     warrener.targets,
-    warrener_services.autoscaler.drivers,
+    warrener_plugins.autoscaler.drivers,
     warrener_services.job_submission,
 )
 MODULES = [path for package in PACKAGES for path in sorted(Path(package.__file__).parent.glob("*.py"))]

@@ -44,7 +44,7 @@ from warrener.worker.functions.thread_pool import DedicatedLoopCall, run_in_thre
 from warrener.worker.results import format_exception
 
 if TYPE_CHECKING:
-    from warrener.worker.multi_kind import MultiKindWorker
+    from warrener.worker.startup import SlotGroup
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -204,14 +204,14 @@ class Worker:
         return settings
 
     async def serve(
-        self, settings: Settings, broker: Broker | None = None, multi_worker: MultiKindWorker | None = None
+        self, settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None
     ) -> None:
         """Serve calls until cancelled.
 
         Args:
             settings: The worker's settings.
             broker: The broker to use. By default, the one in the settings is used.
-            multi_worker: If given, this worker shares its slots with the other workers in that group.
+            slot_group: If given, this worker shares its slots with the other workers in that group.
         """
         from warrener.worker.functions.thread_pool import CallThreadPool
         from warrener.worker.startup import run_worker
@@ -220,7 +220,7 @@ class Worker:
         executor = CallExecutor(self, threads)
         try:
             with capture_output():
-                await run_worker(settings, broker, executor, apps=(self.app,), multi_worker=multi_worker)
+                await run_worker(settings, broker, executor, apps=(self.app,), slot_group=slot_group)
         finally:
             executor.close()
             threads.shutdown()

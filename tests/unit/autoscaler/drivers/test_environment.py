@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from warrener.config.settings import Settings
-from warrener_services.autoscaler.config import PoolConfig, ProcessDriverConfig
-from warrener_services.autoscaler.drivers.processes import build_worker_env
+from warrener_plugins.autoscaler.config import PoolConfig, ProcessDriverConfig
+from warrener_plugins.autoscaler.drivers.processes import build_worker_env
 
 
 def made(inherited: dict[str, str], *, environment: dict[str, str] | None = None, **settings: Any) -> dict[str, str]:

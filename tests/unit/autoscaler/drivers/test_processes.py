@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from warrener.core.ids import is_valid_name
-from warrener_services.autoscaler.drivers import processes
-from warrener_services.autoscaler.drivers.processes import ProcessDriver
+from warrener_plugins.autoscaler.drivers import processes
+from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 
 def name_on(host: str) -> str:

@@ -18,9 +18,9 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.kinds import TaskKind
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
 from warrener.messages.dispatches import Dispatch
-from warrener.scheduling.fleet.slot_shifting import SlotBounds
-from warrener.worker.multi_kind import MultiKindWorker
 from warrener.worker.slots import SlotPool
+from warrener_plugins.autoscaler.multi_kind import MultiKindWorker
+from warrener_plugins.autoscaler.slot_shifting import SlotBounds
 
 BUDGET = 9
 QUEUE_BOUNDS = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}

@@ -1,7 +1,7 @@
 """Runs workers of several kinds with one budget of slots, and shifts slots to the kind with the most work.
 
 The schedulers see each kind as a separate worker, with its own name and queues. They publish their demand, and
-`warrener.scheduling.fleet.slot_shifting` divides the slots accordingly. A slot moves only when it is free, so no
+`warrener_plugins.autoscaler.slot_shifting` divides the slots accordingly. A slot moves only when it is free, so no
 attempt is interrupted. Heartbeats stop offering a slot as soon as it is due to move.
 """
 
@@ -19,14 +19,15 @@ from warrener.broker.topology import get_control_queue
 from warrener.core.errors import InvalidSettingsError
 from warrener.messages.control import DEMAND_TTL_S, SchedulerDemand
 from warrener.runtime.messaging import consume_forever, decode_deliveries
-from warrener.scheduling.fleet.slot_shifting import (
+from warrener.worker.service import WorkerService
+from warrener.worker.startup import SlotGroup
+from warrener_plugins.autoscaler.slot_shifting import (
     SlotBounds,
     SlotDemand,
     check_slot_bounds,
     divide_slots_evenly,
     rebalance_slots,
 )
-from warrener.worker.service import WorkerService
 
 REBALANCE_COOLDOWN = timedelta(seconds=3)
 """The default minimum time between two rebalances. The schedulers' demand needs time to reflect the previous one."""
@@ -36,7 +37,7 @@ _POLL_INTERVAL_S = 0.5
 log = structlog.get_logger("warrener.worker")
 
 
-class MultiKindWorker:
+class MultiKindWorker(SlotGroup):
     """A budget of slots and the workers that share it.
 
     Raises:
@@ -63,13 +64,11 @@ class MultiKindWorker:
         self._complete = asyncio.Event()
 
     def get_slot_bounds(self, task_queue: str) -> tuple[int, int]:
-        """Return the initial and the maximum number of slots for a task queue."""
         return self._initial_slots[task_queue], min(
             self._task_queues[task_queue].maximum, sum(self._initial_slots.values())
         )
 
     def join(self, task_queue: str, member: WorkerService) -> None:
-        """Add the worker of a task queue to the group."""
         self._members[task_queue] = member
         member.slots.on_freed = self._transfer_free_slots
         if self._members.keys() == self._task_queues.keys():

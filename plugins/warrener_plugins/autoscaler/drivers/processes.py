@@ -36,8 +36,8 @@ from warrener.fs.safe_io import (
 )
 from warrener.messages.heartbeats import Heartbeat
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
-from warrener_services.autoscaler.config import PoolConfig
-from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers
+from warrener_plugins.autoscaler.config import PoolConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers
 
 _KILL_AFTER_S = 60.0
 _STARTUP_FAILURE_WINDOW_S = 30.0

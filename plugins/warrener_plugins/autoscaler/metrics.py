@@ -9,8 +9,8 @@ from typing import NamedTuple
 from warrener.core.task_queues import get_kind_queues
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
-from warrener_services.autoscaler.drivers.base import PoolMembers
-from warrener_services.autoscaler.policy import PoolMetrics
+from warrener_plugins.autoscaler.drivers.base import PoolMembers
+from warrener_plugins.autoscaler.policy import PoolMetrics
 
 HEARTBEAT_TTL_S = HEARTBEAT_TTL.total_seconds()
 

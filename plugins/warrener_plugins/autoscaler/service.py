@@ -32,10 +32,10 @@ from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
 from warrener.runtime.supervision import run_with_restarts
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.autoscaler.config import AutoscalerConfig, PoolConfig
-from warrener_services.autoscaler.drivers.base import PoolDriver, PoolDriverError, PoolMembers
-from warrener_services.autoscaler.metrics import DemandTracker
-from warrener_services.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
+from warrener_plugins.autoscaler.config import AutoscalerConfig, PoolConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriver, PoolDriverError, PoolMembers
+from warrener_plugins.autoscaler.metrics import DemandTracker
+from warrener_plugins.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
 
 LEADERSHIP_TTL_S = 5.0
 """How long a process remains the leader after receiving one of its own status reports."""

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import structlog
 
 from warrener.messages.heartbeats import Heartbeat
-from warrener_services.autoscaler.config import ComposeDriverConfig
-from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
+from warrener_plugins.autoscaler.config import ComposeDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
 
 _COMMAND_TIMEOUT_S = 120.0
 _HOST_NAME_CHARS = 12

@@ -6,11 +6,11 @@ import os
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.autoscaler.config import PoolConfig
-from warrener_services.autoscaler.drivers.base import PoolDriver
-from warrener_services.autoscaler.drivers.command import CommandDriver
-from warrener_services.autoscaler.drivers.compose import ComposeDriver
-from warrener_services.autoscaler.drivers.processes import ProcessDriver, build_worker_argv, build_worker_env
+from warrener_plugins.autoscaler.config import PoolConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriver
+from warrener_plugins.autoscaler.drivers.command import CommandDriver
+from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessDriver, build_worker_argv, build_worker_env
 
 
 def create_driver(name: str, pool: PoolConfig, settings: Settings) -> PoolDriver:

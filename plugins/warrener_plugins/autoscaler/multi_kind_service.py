@@ -17,9 +17,9 @@ from warrener.core.kinds import SERVICE_BY_KIND
 from warrener.core.task_queues import get_app_queue
 from warrener.core.validation import suggest_name
 from warrener.runtime.health import OFF
-from warrener.scheduling.fleet.slot_shifting import SlotBounds
 from warrener.worker.functions.worker import Worker
-from warrener.worker.multi_kind import MultiKindWorker
+from warrener_plugins.autoscaler.multi_kind import MultiKindWorker
+from warrener_plugins.autoscaler.slot_shifting import SlotBounds
 from warrener_services.cli.launch.apps import load_apps
 
 DEFAULT_KINDS = "env,stage,job"

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from warrener_services.autoscaler.config import CommandDriverConfig
-from warrener_services.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
+from warrener_plugins.autoscaler.config import CommandDriverConfig
+from warrener_plugins.autoscaler.drivers.base import PoolDriverError, PoolMembers, run_command
 
 log = structlog.get_logger(__name__)
 

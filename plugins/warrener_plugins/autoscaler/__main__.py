@@ -13,9 +13,9 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
 from warrener.runtime.service import run_service
 from warrener.runtime.watchdog import monitor_service
-from warrener_services.autoscaler.config import read_autoscaler_config
-from warrener_services.autoscaler.drivers import create_driver
-from warrener_services.autoscaler.service import AutoscalerService
+from warrener_plugins.autoscaler.config import read_autoscaler_config
+from warrener_plugins.autoscaler.drivers import create_driver
+from warrener_plugins.autoscaler.service import AutoscalerService
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:

@@ -17,7 +17,7 @@ from warrener.core.kinds import SERVICE_BY_KIND
 from warrener.core.validation import JsonPath, Problem, convert_validation_error, format_path, format_problems
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.workflow.loader import parse_yaml
-from warrener_services.autoscaler.policy import ScalingPolicy
+from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.([a-z0-9-]+)")
 _QUEUE_HINT = 'write env, stage, job, or call.APP for the functions of Worker("APP")'

@@ -6,9 +6,9 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.scheduling.fleet.slot_shifting import SlotBounds
-from warrener.worker.multi_kind import REBALANCE_COOLDOWN
-from warrener_services.cli.launch.multi_kind_worker import create_multi_kind_worker, parse_kinds
+from warrener_plugins.autoscaler.multi_kind import REBALANCE_COOLDOWN
+from warrener_plugins.autoscaler.multi_kind_service import create_multi_kind_worker, parse_kinds
+from warrener_plugins.autoscaler.slot_shifting import SlotBounds
 
 
 def test_kinds_have_optional_slot_bounds() -> None:

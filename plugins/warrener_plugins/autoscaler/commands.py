@@ -81,7 +81,7 @@ def check(
     """
     from warrener.config.settings import Settings
     from warrener.core.errors import InvalidRequestError
-    from warrener_services.autoscaler.config import read_autoscaler_config
+    from warrener_plugins.autoscaler.config import read_autoscaler_config
     from warrener_services.cli.formatting.terminal import print_json, print_line
 
     path = file or Settings.read().autoscaler
@@ -102,7 +102,7 @@ def serve_autoscaler() -> None:
 
     Example: WARRENER_AUTOSCALER=autoscaler.yaml warrener serve autoscaler
     """
-    from warrener_services.autoscaler.__main__ import run
+    from warrener_plugins.autoscaler.__main__ import run
 
     run_service_and_exit("autoscaler", run, read_cluster_settings())
 
@@ -129,8 +129,8 @@ def serve_worker(
     """Run several kinds of task in one process, with shared slots."""
     from warrener.core.errors import InvalidSettingsError
     from warrener.scheduling.retries import parse_duration
-    from warrener.worker.multi_kind import REBALANCE_COOLDOWN
-    from warrener_services.cli.launch.multi_kind_worker import DEFAULT_KINDS, create_multi_kind_worker
+    from warrener_plugins.autoscaler.multi_kind import REBALANCE_COOLDOWN
+    from warrener_plugins.autoscaler.multi_kind_service import DEFAULT_KINDS, create_multi_kind_worker
 
     settings = read_cluster_settings()
     try:
