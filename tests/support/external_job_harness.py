@@ -15,7 +15,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.messages.reports import AttemptOutcome
 from warrener.worker.control import run_sensor_check
 from warrener.worker.executor import Assignment
-from warrener_services.external.executor import load_external_executors
+from warrener_plugins.external.executor import load_external_executors
 
 
 def read_doc_example(language: str, begins: str = "") -> str:

@@ -26,7 +26,7 @@ from warrener.workflow.spec.triggers import parse_sources
 from warrener.workflow.targets_config import parse_targets_config
 from warrener.workflow.templates import filters
 from warrener_plugins.autoscaler.config import read_autoscaler_config
-from warrener_services.external.executor import load_external_executors
+from warrener_plugins.external.executor import load_external_executors
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"

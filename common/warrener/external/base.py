@@ -20,17 +20,8 @@ from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation import describe_value, find_non_json, format_path
 from warrener.messages.sensors import SensorResult
+from warrener.plugins import PluginGroup
 from warrener.scheduling.partitions import validate_partition_path
-
-__all__ = [
-    "DataAnnounced",
-    "ExternalAdapter",
-    "ExternalJobRequest",
-    "FormatConverter",
-    "JobEnded",
-    "LaunchedJob",
-    "SensorResult",
-]
 
 
 def _validate_line(text: str) -> str:
@@ -87,7 +78,7 @@ class LaunchedJob(_AdapterModel):
 
     Attributes:
         id: The external system's ID for the job.
-        note: Additional data for `poll` and `cancel`. It is stored in the database, so it must not contain secrets.
+        metadata: Additional data for `poll` and `cancel`. It is stored in the database, so it must not contain secrets.
     """
 
     id: _JobId
@@ -213,3 +204,7 @@ class FormatConverter:
     reads: str
     writes: str
     task: Callable[[str], Mapping[str, Json]]
+
+
+ADAPTERS = PluginGroup("warrener.external_adapters", "adapter", ExternalAdapter)
+CONVERTERS = PluginGroup("warrener.converters", "converter", FormatConverter)

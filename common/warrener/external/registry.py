@@ -1,4 +1,4 @@
-"""Finds the adapters and converters that are installed on this host. Each process discovers them only once.
+"""Finds the adapters and converters that are installed on this host.
 
 This module also limits the time that an adapter may spend on events, because the journal lock is held and the scheduler
 waits in the meantime. A thread cannot be killed, so a call that times out is abandoned. The external system then enters
@@ -9,11 +9,9 @@ returns, and the cooldown keeps the next pass from repeating it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from functools import cache
-from importlib.metadata import EntryPoint, entry_points
 from threading import Thread
 from time import monotonic
 from typing import TypeVar
@@ -22,23 +20,8 @@ from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.validation import format_error_detail, format_location
-from warrener.external.base import ExternalAdapter, FormatConverter
-
-ADAPTER_GROUP, CONVERTER_GROUP = "warrener.external_adapters", "warrener.converters"
-_BUILT_IN_ADAPTERS = (
-    EntryPoint("command", "warrener.external.adapters:CommandAdapter", ADAPTER_GROUP),
-    EntryPoint("http", "warrener.external.adapters:HttpAdapter", ADAPTER_GROUP),
-)
-
-
-@cache
-def get_entry_points(group: str) -> Mapping[str, EntryPoint]:
-    """Return the entry points of a group, by name."""
-    return {
-        entry_point.name: entry_point
-        for entry_point in (*entry_points(group=group), *_BUILT_IN_ADAPTERS)
-        if entry_point.group == group
-    }
+from warrener.external.base import ADAPTERS, CONVERTERS, ExternalAdapter, FormatConverter
+from warrener.plugins import PluginError
 
 
 def find_adapter(system: str) -> type[ExternalAdapter] | None:
@@ -47,27 +30,15 @@ def find_adapter(system: str) -> type[ExternalAdapter] | None:
     Raises:
         TaskFailedError: If the adapter cannot be loaded.
     """
-    name = max(
-        (prefix for prefix in get_entry_points(ADAPTER_GROUP) if f"{system}-".startswith(f"{prefix}-")),
-        key=len,
-        default=None,
-    )
-    if name is None:
-        return None
-    with wrap_plugin_errors(f"the adapter {name} cannot be loaded"):
-        found = get_entry_points(ADAPTER_GROUP)[name].load()
-        if not (isinstance(found, type) and issubclass(found, ExternalAdapter)):
-            raise TypeError("it is not a subclass of warrener.external.base.ExternalAdapter")
-    return found
+    prefixes = [name for name in ADAPTERS.list_names() if f"{system}-".startswith(f"{name}-")]
+    with wrap_plugin_errors(system):
+        return ADAPTERS.load(max(prefixes, key=len)) if prefixes else None
 
 
 def get_adapter(system: str) -> type[ExternalAdapter]:
     """Return the adapter for an external system. Raise `TaskFailedError` if none is installed."""
     if (found := find_adapter(system)) is None:
-        advice = (
-            "install its package and restart, "
-            f"or begin the name with one of {', '.join(get_entry_points(ADAPTER_GROUP))}"
-        )
+        advice = f"install its package and restart, or begin the name with one of {', '.join(ADAPTERS.list_names())}"
         raise TaskFailedError(
             FailureCause.REJECTED, f"no adapter for {system} is installed; {advice}, as in http-{system}"
         )
@@ -76,10 +47,9 @@ def get_adapter(system: str) -> type[ExternalAdapter]:
 
 def iter_converters() -> Iterator[tuple[str, FormatConverter]]:
     """Yield the installed converters in name order. Raise `TaskFailedError` if one cannot be loaded."""
-    for name in sorted(get_entry_points(CONVERTER_GROUP)):
-        with wrap_plugin_errors(f"the converter {name} cannot be loaded"):
-            if not isinstance(found := get_entry_points(CONVERTER_GROUP)[name].load(), FormatConverter):
-                raise TypeError("it is not a warrener.external.base.FormatConverter")
+    for name in CONVERTERS.list_names():
+        with wrap_plugin_errors(name):
+            found = CONVERTERS.load_instance(name)
         yield name, found
 
 
@@ -90,6 +60,8 @@ def wrap_plugin_errors(location: str) -> Iterator[None]:
         yield
     except TaskFailedError:
         raise
+    except PluginError as error:
+        raise TaskFailedError(FailureCause.ERROR, str(error)) from error
     except ValidationError as error:
         problems = (
             f"{format_location(detail['loc'])}: " * bool(detail["loc"]) + format_error_detail(detail)

@@ -12,13 +12,15 @@ Executors know nothing about queues, claims or reports. Every implementation gua
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol, TypeVar, runtime_checkable
 
 from pydantic import BaseModel, ValidationError
 
+from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.core.json_utils import Json
@@ -29,6 +31,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.messages.usage import ResourceUsage
+from warrener.plugins import PluginGroup
 from warrener.scheduling.progress import ProgressPoint
 
 S = TypeVar("S", bound=BaseModel)
@@ -186,3 +189,24 @@ class RecoverableExecutor(Protocol):
     async def clean_up(self, ref: AttemptRef) -> None:
         """Remove an attempt's files. This is called once its report has been committed."""
         ...
+
+
+class ExecutorProvider(ABC):
+    """The base class for plug-ins that add workers to `warrener up`."""
+
+    @abstractmethod
+    def create_executors(self, settings: Settings) -> Mapping[str, TaskExecutor]:
+        """Create the executors that the settings ask for. Each one gets its own worker.
+
+        Args:
+            settings: The settings of `warrener up`.
+
+        Returns:
+            The executors, by the name of the app that each one serves. The mapping may be empty.
+
+        Raises:
+            InvalidSettingsError: If the plug-in's configuration is invalid. `warrener up` then does not start.
+        """
+
+
+EXECUTOR_PROVIDERS = PluginGroup("warrener.executors", "executor provider", ExecutorProvider)

@@ -13,7 +13,7 @@ import yaml
 from tests.support.external_job_harness import ExternalJobHarness, read_doc_example
 from warrener.core.errors import InvalidSettingsError
 from warrener.messages.reports import AttemptOutcome
-from warrener_services.external import executor
+from warrener_plugins.external import executor
 
 NAP = yaml.safe_load(read_doc_example("yaml", "systems:"))["systems"]["command-nap"]
 

@@ -21,7 +21,8 @@ from tests.support.scheduler_harness import FakeWorker, call, run_sync
 from warrener import Workflow
 from warrener.core.errors import InvalidWorkflowError
 from warrener.external import registry
-from warrener.external.registry import get_adapter, get_entry_points
+from warrener.external.registry import get_adapter
+from warrener.plugins import list_entry_points
 from warrener.workflow.planning.definition import WorkflowDefinition
 
 SPOOL = {"external": {"name": "spool"}}
@@ -37,9 +38,9 @@ def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pa
     (info / "entry_points.txt").write_text("".join(lines))
     (tmp_path / "spool.py").write_text(read_doc_example("python"))
     monkeypatch.syspath_prepend(tmp_path)
-    get_entry_points.cache_clear()
+    list_entry_points.cache_clear()
     yield info / "entry_points.txt"
-    get_entry_points.cache_clear()
+    list_entry_points.cache_clear()
     sys.modules.pop("spool", None)
 
 
@@ -93,8 +94,8 @@ def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
     stored, events_harness = parsed(a=SPOOL, b=READER), EventsHarness()
     run = events_harness.start_run({"a": SPOOL, "more": call(generates_tasks=True)})
     entry_points.write_text("[warrener.external_adapters]\nspool = gone:Spool\n")
-    get_entry_points.cache_clear()
-    with pytest.raises(InvalidWorkflowError, match="the adapter spool cannot be loaded"):
+    list_entry_points.cache_clear()
+    with pytest.raises(InvalidWorkflowError, match="The adapter 'spool' cannot be imported"):
         WorkflowDefinition.parse(stored.definition)
     assert WorkflowDefinition.load_stored(json.dumps(stored.definition)).digest == stored.digest
     events_harness.finish_attempts(output={"tasks": {"new": call()}})

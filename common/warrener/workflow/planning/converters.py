@@ -14,7 +14,8 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, find_non_json, format_name
-from warrener.external.registry import CONVERTER_GROUP, find_adapter, iter_converters, wrap_plugin_errors
+from warrener.external.base import CONVERTERS
+from warrener.external.registry import find_adapter, iter_converters, wrap_plugin_errors
 from warrener.workflow.spec.data import validate_to_dict
 from warrener.workflow.spec.external import EXTERNAL_FIELD, ExternalJobSpec
 
@@ -107,7 +108,7 @@ class _ConverterInserter:
                 FailureCause.REJECTED,
                 f"{format_name(writer)} ({first.system}) writes {' and '.join(first.writes)}, but "
                 f"{format_name(reader)} ({second.system}) reads {' or '.join(second.reads)}; install a "
-                f"converter ({CONVERTER_GROUP}), put a task between them, or set reads: [] if no data is passed",
+                f"converter ({CONVERTERS.group}), put a task between them, or set reads: [] if no data is passed",
             )
         name = f"{writer}-as-{converter.writes}"
         if name in self._result and name not in self._raw_tasks:

@@ -16,7 +16,7 @@ from functools import partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
-from typing import TextIO
+from typing import NamedTuple, TextIO
 
 from warrener.broker.factory import open_broker
 from warrener.client.address import UP_LOCK
@@ -27,15 +27,16 @@ from warrener.core.kinds import SERVICE_BY_KIND
 from warrener.fs.safe_io import close_on_fork
 from warrener.fs.site import SiteLayout
 from warrener.messages.signing import create_keys
+from warrener.plugins import PluginError
 from warrener.runtime.health import OFF
 from warrener.runtime.service import run_until_stopped
 from warrener.runtime.watchdog import monitor_service
+from warrener.worker.executor import EXECUTOR_PROVIDERS, TaskExecutor
 from warrener.worker.functions.worker import Worker
 from warrener.worker.persistence.journal import read_interrupted_attempts
 from warrener.worker.startup import get_site, run_worker
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
 from warrener_services.cli.launch.apps import load_apps
-from warrener_services.external.executor import ExternalJobExecutor, load_external_executors
 
 _MAX_LISTED_ATTEMPTS = 5
 
@@ -80,6 +81,12 @@ _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
 
 
+class _PluginWorker(NamedTuple):
+    plugin: str
+    app: str
+    executor: TaskExecutor
+
+
 def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
     """Run all services until Ctrl-C, and return the exit code.
 
@@ -87,22 +94,35 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
         InvalidSettingsError: If the settings are invalid or the state directory is in use.
     """
     settings = _load_local_settings(slots, state, verbose=verbose)
-    apps, external_systems = load_apps(app), load_external_executors(settings)
-    for name in {item.app for item in apps} & {item.name for item in external_systems}:
-        raise InvalidSettingsError(
-            f"WARRENER_EXTERNAL_SYSTEMS: {name} is also the name of an app; rename one of the two"
-        )
+    apps = load_apps(app)
+    plugin_workers = _load_plugin_workers(settings, apps)
     with _lock_state_dir(settings.state) as was_clean_shutdown:
         if not was_clean_shutdown:
             for line in describe_unclean_shutdown(get_site(settings)):
                 print_stderr(line)
         create_keys(settings.keys_dir)
         return run_until_stopped(
-            lambda: _run_services(settings, apps, external_systems),
+            lambda: _run_services(settings, apps, plugin_workers),
             name="warrener up",
             stop_timeout=settings.stop_timeout,
             level=settings.log,
         )
+
+
+def _load_plugin_workers(settings: Settings, apps: Sequence[Worker]) -> list[_PluginWorker]:
+    """Return the workers that plug-ins add. A plug-in that cannot be loaded is reported and skipped."""
+    found: list[_PluginWorker] = []
+    for plugin in EXECUTOR_PROVIDERS.list_names():
+        try:
+            provider = EXECUTOR_PROVIDERS.load(plugin)()
+        except PluginError as error:
+            print_stderr(f"warning: {error}")
+            continue
+        for name, executor in provider.create_executors(settings).items():
+            if name in [app.app for app in apps] + [worker.app for worker in found]:
+                raise InvalidSettingsError(f"{plugin}: {name} is also the name of an app; rename one of the two")
+            found.append(_PluginWorker(plugin, name, executor))
+    return found
 
 
 def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
@@ -170,13 +190,11 @@ def _overwrite(file: TextIO, text: str) -> None:
     file.flush()
 
 
-async def _run_services(
-    settings: Settings, apps: Sequence[Worker], external_systems: Sequence[ExternalJobExecutor]
-) -> None:
+async def _run_services(settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker]) -> None:
     """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
     # The process has one health endpoint for all services.
     without_health = settings.model_copy(update={"health": OFF})
-    check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(external_systems))
+    check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(plugin_workers))
     async with (
         # This connection keeps the in-process broker alive while services start and stop.
         open_broker(BROKER, name="up") as broker,
@@ -184,13 +202,13 @@ async def _run_services(
         asyncio.TaskGroup() as services,
     ):
         tasks = [services.create_task(_run_service(name, without_health), name=name) for name in _SERVICES]
-        services.create_task(_print_banner_when_ready(settings, apps, [item.name for item in external_systems]))
+        services.create_task(_print_banner_when_ready(settings, apps, plugin_workers))
         async with asyncio.TaskGroup() as workers:
             tasks += [workers.create_task(_run_service(name, without_health), name=name) for name in _WORKERS]
             tasks += [workers.create_task(app.serve(without_health), name=app.app) for app in apps]
             tasks += [
-                workers.create_task(run_worker(without_health, None, item, apps=(item.name,)))
-                for item in external_systems
+                workers.create_task(run_worker(without_health, None, item.executor, apps=(item.app,)))
+                for item in plugin_workers
             ]
             try:
                 await asyncio.get_running_loop().create_future()
@@ -212,16 +230,18 @@ async def _run_service(service: str, settings: Settings) -> None:
 # Startup banner
 
 
-async def _print_banner_when_ready(settings: Settings, apps: Sequence[Worker], external_systems: Sequence[str]) -> None:
+async def _print_banner_when_ready(
+    settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker]
+) -> None:
     """Wait until the gateway and the workers are ready, then print the gateway's address and the next steps."""
-    expected = len(_WORKERS) + len(apps) + len(external_systems)
+    expected = len(_WORKERS) + len(apps) + len(plugin_workers)
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
             while not await _is_ready(client, expected):  # noqa: ASYNC110 - the gateway can only be polled
                 await asyncio.sleep(_READY_POLL_S)
     except TimeoutError:
         print_stderr("Not all services have started yet; use --verbose to see their logs.")
-    for line in format_banner(settings, apps, external_systems):
+    for line in format_banner(settings, apps, plugin_workers):
         print_line(line)
     sys.stdout.flush()
 
@@ -240,7 +260,9 @@ async def _is_ready(client: AsyncClient, expected: int) -> bool:
         return False
 
 
-def format_banner(settings: Settings, apps: Sequence[Worker], external_systems: Sequence[str] = ()) -> list[str]:
+def format_banner(
+    settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker] = ()
+) -> list[str]:
     """Return the lines of the startup banner."""
     slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
@@ -252,7 +274,7 @@ def format_banner(settings: Settings, apps: Sequence[Worker], external_systems: 
         f"  state       {settings.state}",
         f"  staging     {' '.join(str(root) for root in settings.stage_roots) or 'no local directories'}",
         *(f"  app         {app.app}: {_format_functions(app)}" for app in apps),
-        *(f"  external    {name}" for name in external_systems),
+        *(f"  {worker.plugin:<11} {worker.app}" for worker in plugin_workers),
         "",
         "In another terminal:",
         "",

@@ -12,6 +12,6 @@ def serve_external() -> None:
 
     Example: WARRENER_EXTERNAL_SYSTEMS=external.yaml warrener serve external
     """
-    from warrener_services.external.__main__ import run
+    from warrener_plugins.external.__main__ import run
 
     run_service_and_exit("external", run, read_cluster_settings())

@@ -28,7 +28,7 @@ from warrener.external.base import ExternalAdapter, ExternalJobRequest, Launched
 from warrener.external.registry import get_adapter, wrap_plugin_errors
 from warrener.messages.base import NameText
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.worker.executor import Assignment
+from warrener.worker.executor import Assignment, ExecutorProvider
 from warrener.workflow.loader import load_config_file
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.spec.data import validate_to_dict
@@ -146,3 +146,10 @@ def load_external_executors(settings: Settings) -> list[ExternalJobExecutor]:
                 "\n".join(f"WARRENER_EXTERNAL_SYSTEMS: {problem}" for problem in error.problems)
             ) from error
     return found
+
+
+class ExternalSystemsProvider(ExecutorProvider):
+    """Makes `warrener up` serve the configured external systems."""
+
+    def create_executors(self, settings: Settings) -> dict[str, ExternalJobExecutor]:
+        return {executor.name: executor for executor in load_external_executors(settings)}

@@ -13,7 +13,7 @@ from warrener.runtime.health import OFF
 from warrener.runtime.service import run_service
 from warrener.runtime.watchdog import monitor_service
 from warrener.worker.startup import run_worker
-from warrener_services.external.executor import load_external_executors
+from warrener_plugins.external.executor import load_external_executors
 
 
 async def run(settings: Settings, broker: Broker | None = None) -> None:

@@ -1,1 +1,0 @@
-"""The service that launches, polls and cancels jobs in external systems."""
