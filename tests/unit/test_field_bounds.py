@@ -140,7 +140,7 @@ def takes(check: TypeAdapter[Any], text: str) -> bool:
     return True
 
 
-@pytest.mark.parametrize(("directory", "where"), [("common", ["field_types.py"]), ("services", [])])
+@pytest.mark.parametrize(("directory", "where"), [("common", ["field_types.py"]), ("services", []), ("plugins", [])])
 def test_only_one_timestamp_type_is_used(directory: str, where: list[str]) -> None:
     """Unlike `UtcDatetime`, a plain `AwareDatetime` would accept timestamps at the extremes of the calendar."""
     top = Path(warrener.__file__).parents[2] / directory

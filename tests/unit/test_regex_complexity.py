@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import warrener
+import warrener_plugins
 import warrener_services
 from tests.support.complexity import is_superlinear
 
@@ -52,7 +53,7 @@ class PatternUse:
 
 
 def modules() -> Iterator[ModuleType]:
-    for package in (warrener, warrener_services):
+    for package in (warrener, warrener_services, warrener_plugins):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if ".migrations." not in found.name and not found.name.endswith("__main__"):
                 yield importlib.import_module(found.name)
