@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.gateway import set_run_state
 from warrener.core.ids import RunId, new_run_id
+from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import ChangeSet, Transaction
 from warrener.db.rows.alerts import ProcessedAlerts
@@ -20,6 +21,7 @@ from warrener.db.rows.tasks import TaskChange, TaskRow
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import NEVER
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.gossip.alerting.delays import DelayMonitor, DelayThresholds
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -39,7 +41,8 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
     rows = [
         TaskRow(
             **{
-                "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "task_queue": "job", "workflow": "w",
+                "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "workflow": "w",
+                "scheduling_key": SchedulingKey(TaskQueue("job")),
                 "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NEVER,
                 "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW, **task,
             }

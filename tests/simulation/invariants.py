@@ -112,7 +112,7 @@ class InvariantChecker:
         self._semantics.check_commit(runs, tasks, corrupted)
         self._check_runs(runs, tasks)
         self._check_limits(
-            [task for task in tasks.values() if task.state in IN_FLIGHT_STATES and "@" in task.task_queue]
+            [task for task in tasks.values() if task.state in IN_FLIGHT_STATES and "@" in task.scheduling_key]
         )
         self._runs, self._tasks = runs, tasks
 
@@ -134,7 +134,7 @@ class InvariantChecker:
         for task in limited:
             if (task.run, task.n) in self._corruption.tasks:
                 continue  # The scheduler does not count a quarantined row.
-            for token in task.task_queue.split("@")[0].split(","):
+            for token in task.scheduling_key.split("@")[0].split(","):
                 name, _, weight = token.partition("!")[0].partition("*")
                 taken[name] += int(weight or 1)
         for name, number in taken.items():

@@ -49,7 +49,7 @@ class TaskSnapshot:
     policy: str = field(compare=False)  # It may be repaired after the task has finished.
     started_at: int | None
     due_at: int | None
-    task_queue: str
+    scheduling_key: str
     excused: int | None = field(compare=False)  # Another task may handle the failure later.
     parent: int | None
     name: str
@@ -80,7 +80,7 @@ class TaskSnapshot:
     @property
     def case(self) -> str | None:
         """The case that was chosen, if this task is a switch."""
-        return json.loads(self.output) if self.task_queue == "switch" and self.output else None
+        return json.loads(self.output) if self.scheduling_key == "switch" and self.output else None
 
 
 RUNS_QUERY = f"SELECT {', '.join(RunSnapshot._fields)} FROM runs"

@@ -16,6 +16,7 @@ from tests.simulation.store import SimDatabase, SimStore
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import memory_engine
 from warrener.core.ids import RunId, new_run_id
+from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.runs import RunRow
@@ -23,6 +24,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.ordering import NEVER
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 StoreFactory = Callable[[], Store]
 """Opens a new store on the same database each time it is called."""
@@ -60,7 +62,8 @@ def make_run_row(key: str = "k", shard: int = 1, **more: Any) -> RunRow:
 
 def make_task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
     fields: dict[str, Any] = {
-        "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "task_queue": "job", "workflow": "w",
+        "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "workflow": "w",
+        "scheduling_key": SchedulingKey(TaskQueue("job")),
         "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NEVER,
         "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW,
     }  # fmt: skip

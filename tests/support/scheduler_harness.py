@@ -508,7 +508,7 @@ def _check_ready(state: Any, rows: dict[TaskRef, TaskRow]) -> None:
         assert (cached.state, cached.level, cached.ready_at) == (TaskState.READY, rows[ref].level, rows[ref].ready_at)
         assert cached.queued_at == rows[ref].queued_at
     for ref, row in rows.items():
-        window = state.ready_queues.get(row.ready_queue).window
+        window = state.ready_queues.get(row.scheduling_key).window
         assert (ref in window) == (ref in state.ready)
         assert ref in window or window._spilled
 

@@ -1,4 +1,4 @@
-"""Functions that build and parse the names of task queues and ready queues.
+"""Functions that build and parse the names of task queues.
 
 A task queue carries dispatches to workers. Workers share the queue of their task kind or of their apps, and each worker
 also has a queue of its own:
@@ -8,13 +8,6 @@ also has a queue of its own:
 * `job.hpc--ada` holds the jobs for the account `ada`, if owners have their own accounts on that target.
 * `call.plots` holds the function calls of the app `plots`.
 * `worker.w1` holds the dispatches for the worker `w1`.
-
-Before they are dispatched, ready tasks wait in a ready queue in the scheduler. Each task queue has one ready queue for
-each combination of limits, site and scheduling key (see `warrener.scheduling.scheduling_key`):
-
-* `licence@job` holds the jobs that are subject to the limit `licence`.
-* `job/west` holds the jobs that must run at the site `west`.
-* `job?p9` holds the jobs with the scheduling key `p9`.
 """
 
 from __future__ import annotations
@@ -93,32 +86,3 @@ def get_queue_app(task_queue: str) -> str | None:
 def is_worker_queue(task_queue: str) -> bool:
     """Return whether a task queue belongs to a single worker."""
     return task_queue.startswith(_WORKER_PREFIX)
-
-
-def build_ready_queue_name(task_queue: TaskQueue, limits: str, site: str = "", scheduling_key: str = "") -> TaskQueue:
-    """Return the name of the ready queue for tasks with the given task queue, limits, site and scheduling key."""
-    task_queue = TaskQueue(f"{task_queue}/{site}") if site else task_queue
-    task_queue = TaskQueue(f"{task_queue}?{scheduling_key}") if scheduling_key else task_queue
-    return TaskQueue(f"{limits}@{task_queue}") if limits else task_queue
-
-
-@lru_cache(maxsize=4096)
-def parse_task_queue(ready_queue: TaskQueue) -> TaskQueue:
-    """Return the task queue that a ready queue belongs to."""
-    return TaskQueue(ready_queue.rpartition("@")[2].partition("?")[0].partition("/")[0])
-
-
-@lru_cache(maxsize=4096)
-def parse_queue_site(ready_queue: str) -> str:
-    """Return the site that the tasks of a ready queue require, or an empty string if there is none."""
-    return ready_queue.rpartition("@")[2].partition("?")[0].partition("/")[2]
-
-
-def parse_queue_limits(ready_queue: str) -> str:
-    """Return the limits that apply to the tasks of a ready queue, or an empty string if there are none."""
-    return ready_queue.rpartition("@")[0]
-
-
-def parse_queue_scheduling_key(ready_queue: str) -> str:
-    """Return the scheduling key of a ready queue, or an empty string if its tasks have no special constraints."""
-    return ready_queue.partition("?")[2]

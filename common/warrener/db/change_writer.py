@@ -16,7 +16,7 @@ counter. The tasks of a run have only one writer at a time, so their change numb
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime
 from functools import lru_cache
@@ -36,6 +36,7 @@ from warrener.db.base import ChangeSet
 from warrener.db.rows.diagnostics import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskChange
+from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import (
     Timestamp,
     alerts,
@@ -162,7 +163,7 @@ _SPEC_COLUMNS = (
 """Columns that are written only when a task's spec or its whole definition has changed."""
 _REVISION_COLUMNS = ("digest", "params", "priority", "groups")
 """Columns that are written only when a run has been revised."""
-_COALESCED_COLUMNS = frozenset({"task_queue", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
+_COALESCED_COLUMNS = frozenset({"scheduling_key", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
 
 
 @dataclass(frozen=True, slots=True, eq=False)  # Instances are hashed by identity, for use as cache keys.
@@ -207,8 +208,8 @@ class _TableEdit:
         """Return the rows as one sequence of database values per column, or an empty list if there are no rows."""
         columns: Columns = list(zip(*map(self.values, getattr(changes, self.field)), strict=True))
         if columns:
-            for index in _find_timestamp_columns(self.table, self.columns):
-                columns[index] = [None if moment is None else to_microseconds(moment) for moment in columns[index]]
+            for index, convert in _find_converters(self.table, self.columns):
+                columns[index] = [None if value is None else convert(value) for value in columns[index]]
         return columns
 
 
@@ -229,20 +230,15 @@ _get_task_change_values = attrgetter(
 )
 
 
-def _build_task_getter(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
-    """Return a getter for these columns of a task. The `task_queue` column stores the full name of the ready queue."""
-    return attrgetter(*("ready_queue" if name == "task_queue" else name for name in columns))
-
-
 _get_spec_values = attrgetter(*_SPEC_COLUMNS)
 _NO_SPEC = (None,) * len(_SPEC_COLUMNS)
 
 
 def _build_task_update(change: TaskChange) -> tuple[Any, ...]:
-    ready_queue = change.row.ready_queue if change.spec_changed or change.ready_queue_changed else None
+    key = change.row.scheduling_key if change.spec_changed or change.key_changed else None
     return (
         *_get_task_change_values(change),
-        ready_queue,
+        key,
         *(_get_spec_values(change.row) if change.spec_changed else _NO_SPEC),
     )
 
@@ -306,7 +302,7 @@ _EDITS = (
         "insert",
         tasks,
         _TASK_COLUMNS,
-        _build_task_getter(_TASK_COLUMNS),
+        attrgetter(*_TASK_COLUMNS),
         sparse=(_WORKER_COLUMNS + _RESULT_COLUMNS + _FAILURE_COLUMNS, ("project",), _BRANCH_COLUMNS, ("parent",)),
     ),
     _build_insert_edit("needs", needs, tuple, sparse=(("condition",),)),
@@ -314,11 +310,11 @@ _EDITS = (
         "tasks",
         "update",
         tasks,
-        ("run", "n", "state", "attempt", *_TASK_CHANGES, "task_queue", *_SPEC_COLUMNS),
+        ("run", "n", "state", "attempt", *_TASK_CHANGES, "scheduling_key", *_SPEC_COLUMNS),
         _build_task_update,
         guards=4,
         sparse=(
-            ("task_queue",),
+            ("scheduling_key",),
             ("worker",),
             ("instance_id",),
             _RESULT_COLUMNS,
@@ -387,8 +383,15 @@ _GUARDED_FIELD = "tasks"
 
 
 @lru_cache
-def _find_timestamp_columns(table: Table, columns: tuple[str, ...]) -> tuple[int, ...]:
-    return tuple(index for index, name in enumerate(columns) if isinstance(table.c[name].type, Timestamp))
+def _find_converters(table: Table, columns: tuple[str, ...]) -> list[tuple[int, Callable[[Any], int | str]]]:
+    """Return the index of each column whose values are stored in another form, with the function that converts them."""
+    converters: list[tuple[int, Callable[[Any], int | str]]] = []
+    for index, name in enumerate(columns):
+        if isinstance(table.c[name].type, Timestamp):
+            converters.append((index, to_microseconds))
+        elif table.c[name] is tasks.c.scheduling_key:
+            converters.append((index, encode_scheduling_key))
+    return converters
 
 
 def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableEdit, Columns]]:

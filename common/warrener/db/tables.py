@@ -288,8 +288,7 @@ tasks = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("name", Text, nullable=False),
     Column("kind", Text, nullable=False),
-    # The ready queue, including limits, site and scheduling key, such as `licence,tape*2@job/west?p9`.
-    Column("task_queue", Text, nullable=False),
+    Column("scheduling_key", Text, nullable=False),  # Encoded by `warrener.db.scheduling_keys`.
     Column("workflow", Text, nullable=False),
     Column("spec", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
@@ -327,7 +326,7 @@ tasks = Table(
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
-    _build_partial_index("tasks_ready", IS_READY, "shard", "task_queue", *TaskSortKey._fields),
+    _build_partial_index("tasks_ready", IS_READY, "shard", "scheduling_key", *TaskSortKey._fields),
     _build_partial_index(
         "tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING_EXPRESSION)
     ),

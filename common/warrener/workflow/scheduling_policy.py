@@ -21,7 +21,6 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.task_queues import parse_queue_limits
 from warrener.core.validation import (
     JsonPath,
     Problem,
@@ -343,7 +342,7 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
     cache: dict[object, dict[str, Any]] = {}
     tasks = []
     for task in plan.tasks:
-        key = task.task_queue, task.priority, task.policy_json, task.explicit_fields
+        key = task.scheduling_key, task.priority, task.policy_json, task.explicit_fields
         if key not in cache:
             cache[key] = _get_class_overrides(task, run, rule, scheduling_policy)
         tasks.append(replace(task, **cache[key]))
@@ -393,14 +392,14 @@ def _get_class_overrides(
     quota = (
         [] if scheduling_policy.get_quota(run.owner).max_running is None else [LimitUse(QUOTA_PREFIX + run.owner, 1)]
     )
-    task_queue = add_limits(task.task_queue, [*_merge_class_limits(task, fields), *quota])
+    key = add_limits(task.scheduling_key, [*_merge_class_limits(task, fields), *quota])
     text = policy.model_dump_json(exclude_defaults=True)
-    return {"task_queue": task_queue, "priority": priority, "policy": policy, "policy_json": text}
+    return {"scheduling_key": key, "priority": priority, "policy": policy, "policy_json": text}
 
 
 def _merge_class_limits(task: TaskPlan, fields: TaskClassSpec) -> Iterator[LimitUse]:
     """Yield the limits of a class. A task that uses the same limit may take more or hold it longer, but never less."""
-    task_uses = {use.name: use for use in parse_limit_uses(parse_queue_limits(task.task_queue))}
+    task_uses = {use.name: use for use in parse_limit_uses(task.scheduling_key.limits)}
     for use in fields.limits:
         task_use = task_uses.get(use.name, use)
         yield LimitUse(

@@ -41,13 +41,9 @@ from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_binary_size
 from warrener.core.task_queues import (
     LOCAL_TARGET,
-    build_ready_queue_name,
     get_job_queue,
     get_queue_target,
     is_target_name,
-    parse_queue_limits,
-    parse_queue_site,
-    parse_task_queue,
     qualify_with_account,
 )
 from warrener.core.validation import (
@@ -405,18 +401,13 @@ def _validate_own_jobs(definition: WorkflowDefinition, targets_config: TargetsCo
 
 def _route_to_account(task: TaskPlan, owner: str, targets_config: TargetsConfig, problems: list[Problem]) -> TaskPlan:
     """Route a job to the task queue for its owner's account, if its target uses per-owner accounts."""
-    name = get_queue_target(parse_task_queue(task.task_queue)) or ""
+    name = get_queue_target(task.scheduling_key.task_queue) or ""
     target = targets_config.targets.get(name)
     if target is None or not target.accounts:
         return task
     if owner in target.accounts:
         task_queue = get_job_queue(qualify_with_account(name, target.accounts[owner]))
-        return replace(
-            task,
-            task_queue=build_ready_queue_name(
-                task_queue, parse_queue_limits(task.task_queue), parse_queue_site(task.task_queue)
-            ),
-        )
+        return replace(task, scheduling_key=task.scheduling_key._replace(task_queue=task_queue))
     if len(problems) <= MAX_PROBLEMS:
         message = f"the owner '{format_name(owner)}' has no account on {name}; an admin can add one to the targets file"
         problems.append(Problem(("tasks", task.name, "job", "target"), message))

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from warrener.core.sizes import format_binary_size
-from warrener.core.task_queues import parse_queue_site
 from warrener.core.validation import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -93,7 +92,7 @@ def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
     """Return the placement constraints of a planned task. Resources that depend on task results are not known yet."""
     selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
     return build_candidate(
-        task.policy, get_required_resources(task.slots, task.spec), parse_queue_site(task.task_queue) or None, selectors
+        task.policy, get_required_resources(task.slots, task.spec), task.scheduling_key.site or None, selectors
     )
 
 

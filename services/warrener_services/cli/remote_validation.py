@@ -8,7 +8,6 @@ from dataclasses import replace
 from warrener.client.sync_client import Client
 from warrener.core.errors import UnavailableError, WarrenerError
 from warrener.core.kinds import TaskKind
-from warrener.core.task_queues import parse_queue_limits
 from warrener.core.validation import Problem
 from warrener.scheduling.limits import check_limit_uses, parse_limit_uses
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -45,7 +44,7 @@ def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, 
     """Yield a problem for each limit that a task uses but that has not been defined."""
     for task in definition.task_templates:
         families = [use._replace(name=get_limit_family(use.name)) for use in task.templated_limits]
-        for message in check_limit_uses([*parse_limit_uses(parse_queue_limits(task.task_queue)), *families], bounds):
+        for message in check_limit_uses([*parse_limit_uses(task.scheduling_key.limits), *families], bounds):
             yield Problem(("tasks", task.name, "limits"), message)
 
 

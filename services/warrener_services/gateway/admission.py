@@ -13,7 +13,6 @@ from functools import partial
 from warrener.api.runs import SubmitResponse
 from warrener.core.cpu_limit import CpuClock, CpuLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, OverloadedError
-from warrener.core.task_queues import parse_task_queue
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import load_limit_maximums
 from warrener.db.rows.runs import DefinitionRow
@@ -134,10 +133,10 @@ def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedSubmiss
     run, now, messages, budget = submission.rows[0], gateway.clock.now(), list[str](), MatchBudget()
     by_queue = {
         task_queue: gateway.worker_registry.list_places(task_queue, now)
-        for task_queue in {parse_task_queue(task.task_queue) for task in submission.constrained_tasks}
+        for task_queue in {task.scheduling_key.task_queue for task in submission.constrained_tasks}
     }
     for task in submission.constrained_tasks:
-        candidate, places = build_planned_candidate(task, run), by_queue[parse_task_queue(task.task_queue)]
+        candidate, places = build_planned_candidate(task, run), by_queue[task.scheduling_key.task_queue]
         if (matches := budget.has_match(candidate, places)) is None:
             return [*messages, f"tasks.{task.name}: the task has too many requirements to check against all workers"]
         if not matches and (places or submission.strict):

@@ -18,6 +18,7 @@ from warrener.db.rows.limits import (
     TokenBucketRow,
 )
 from warrener.scheduling.limits import LimitAllocation
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 
 async def test_limit_replaces_previous_one(store: Store) -> None:
@@ -30,25 +31,23 @@ async def test_limit_replaces_previous_one(store: Store) -> None:
 
 
 async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
-    line = "licence,tape*2@job"
+    key = SchedulingKey("job", "licence,tape*2")
     rows = [
-        make_task_row(RUN, 0, task_queue=line, state=TaskState.RUNNING, dispatched_at=NOW),
-        make_task_row(RUN, 1, task_queue=line),
-        make_task_row(RUN, 2, task_queue=line, state=TaskState.SUCCEEDED),
+        make_task_row(RUN, 0, scheduling_key=key, state=TaskState.RUNNING, dispatched_at=NOW),
+        make_task_row(RUN, 1, scheduling_key=key),
+        make_task_row(RUN, 2, scheduling_key=key, state=TaskState.SUCCEEDED),
         make_task_row(RUN, 3),
     ]
     await insert_tasks(store, *rows)
     assert (rows[0].task_queue, rows[0].limits) == ("job", "licence,tape*2")
     assert await store.read(lambda tx: tx.limits.count_limited_tasks()) == [
-        LimitedTaskCount(line, True, 1),
-        LimitedTaskCount(line, False, 1),
+        LimitedTaskCount(key, True, 1),
+        LimitedTaskCount(key, False, 1),
     ]
-    assert await store.read(lambda tx: tx.limits.count_in_flight([1])) == [LimitedTaskCount(line, True, 1)]
+    assert await store.read(lambda tx: tx.limits.count_in_flight([1])) == [LimitedTaskCount(key, True, 1)]
     assert not await store.read(lambda tx: tx.limits.count_in_flight([2]))
-    assert await store.read(lambda tx: tx.limits.list_tasks([line], 9, in_flight=True)) == [LimitHolder(RUN, "t0", NOW)]
-    assert await store.read(lambda tx: tx.limits.list_tasks([line], 9, in_flight=False)) == [
-        LimitHolder(RUN, "t1", NOW)
-    ]
+    assert await store.read(lambda tx: tx.limits.list_tasks([key], 9, in_flight=True)) == [LimitHolder(RUN, "t0", NOW)]
+    assert await store.read(lambda tx: tx.limits.list_tasks([key], 9, in_flight=False)) == [LimitHolder(RUN, "t1", NOW)]
     loaded = await store.read(lambda tx: tx.tasks.list_in_flight([1]))
     assert [(row.task_queue, row.limits) for row in loaded] == [("job", "licence,tape*2")]
 
@@ -131,7 +130,9 @@ async def test_tasks_are_found_by_queue_position_and_by_worker(store: Store) -> 
     ready = [make_task_row(RUN, n, level=5 - n) for n in range(3)]
     done = make_task_row(RUN, 3, state=TaskState.SUCCEEDED, worker="a", policy='{"together":{"by":"host"}}')
     await insert_tasks(store, *ready, done, make_task_row(RUN, 4, state=TaskState.RUNNING, worker="a"))
-    assert await store.read(lambda tx: [len(tx.tasks.list_ahead_of(row, ["job"], 9)) for row in ready]) == [2, 1, 0]
+    assert await store.read(
+        lambda tx: [len(tx.tasks.list_ahead_of(row, [row.scheduling_key], 9)) for row in ready]
+    ) == [2, 1, 0]
     assert await store.read(lambda tx: tx.tasks.list_ahead_of(ready[0], ["env", "job"], 9)) == [
         (RUN, "t2"),
         (RUN, "t1"),

@@ -16,6 +16,7 @@ from warrener.db.base import ChangeSet, Store
 from warrener.db.rows.maps import MapItemsRow, MapRow
 from warrener.db.rows.tasks import AttemptRow, TaskChange, TaskRow, UsageRow
 from warrener.scheduling.ordering import NEVER, TaskSortKey, get_aged_level, get_initial_level
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 
 @pytest.mark.parametrize("projects", [["default"], ["flora"], ["default", "flora"]])
@@ -23,6 +24,9 @@ async def test_task_stores_project_of_its_run(store: Store, projects: list[str])
     rows = [make_task_row(RUN, n, project=project) for n, project in enumerate(projects)]
     await insert_tasks(store, *rows)
     assert [row.project for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))] == projects
+
+
+JOB_KEY = SchedulingKey("job")
 
 
 async def test_failed_guard_rolls_back_all_changes(store: Store) -> None:
@@ -79,14 +83,14 @@ async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
     ]  # fmt: skip
     apart = [
         make_task_row(RUN, 7, shard=2),
-        make_task_row(RUN, 8, task_queue="env"),
+        make_task_row(RUN, 8, scheduling_key=SchedulingKey("env")),
         make_task_row(RUN, 9, state=TaskState.DISPATCHED),
     ]
     await insert_tasks(store, *rows, *apart)
-    found = await store.read(lambda tx: tx.tasks.list_ready([0, 1], "job", 150))
+    found = await store.read(lambda tx: tx.tasks.list_ready([0, 1], JOB_KEY, 150))
     turns = sorted(map(attrgetter(*TaskSortKey._fields), rows))
     assert [*map(attrgetter(*TaskSortKey._fields), found)] == turns[:150]
-    assert sorted(await store.read(lambda tx: tx.tasks.list_ready_queues([1, 2]))) == ["env", "job"]
+    assert sorted(await store.read(lambda tx: tx.tasks.list_ready_queues([1, 2]))) == [SchedulingKey("env"), JOB_KEY]
     assert await store.read(lambda tx: tx.tasks.list_ready_queues([0])) == []
 
 
@@ -94,11 +98,11 @@ async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
 async def test_ready_queue_has_one_order_across_any_number_of_shards(store: Store, number: int) -> None:
     rows = [make_task_row(RUN, n, shard=n * 37 % number, ready_at=NOW - timedelta(seconds=n)) for n in range(50)]
     await insert_tasks(store, *rows)
-    found = await store.read(lambda tx: tx.tasks.list_ready(range(number), "job", 20))
+    found = await store.read(lambda tx: tx.tasks.list_ready(range(number), JOB_KEY, 20))
     assert [row.n for row in found] == list(range(49, 29, -1))
-    assert await store.read(lambda tx: tx.tasks.list_ready_queues(range(number))) == ["job"]
+    assert await store.read(lambda tx: tx.tasks.list_ready_queues(range(number))) == [JOB_KEY]
     assert await store.transact(lambda tx: tx.tasks.age_priorities(range(number), NOW + timedelta(minutes=11), 9)) == {
-        "job"
+        JOB_KEY
     }
 
 
@@ -115,8 +119,8 @@ async def test_aging_raises_level_of_ready_tasks(store: Store) -> None:
         make_task_row(RUN, 101, state=TaskState.WAITING, ready_at=NOW - timedelta(days=1)),
     ]
     await insert_tasks(store, *rows, *others)
-    while task_queues := await store.transact(lambda tx: tx.tasks.age_priorities([0, 1], NOW, 7)):
-        assert task_queues == {"job"}
+    while keys := await store.transact(lambda tx: tx.tasks.age_priorities([0, 1], NOW, 7)):
+        assert keys == {JOB_KEY}
     found = {row.n: row.level for row in await store.read(lambda tx: tx.tasks.list_by_run(RUN))}
     assert found.pop(100) == found.pop(101) == 5
     assert found == {row.n: get_aged_level(row.priority, row.n * timedelta(minutes=7)) for row in rows}

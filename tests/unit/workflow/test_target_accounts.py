@@ -6,7 +6,8 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.task_queues import get_queue_target, parse_task_queue
+from warrener.core.task_queues import get_queue_target
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
 from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
@@ -16,32 +17,38 @@ HPC = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42"
 DESCRIBED = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})
 
 
-def get_task_queue(owner, target, described=DESCRIBED, **fields):
+def get_key(owner, target, described=DESCRIBED, **fields):
     definition = WorkflowDefinition.parse(
         {"workflow": "w", "tasks": {"t": {"job": {"argv": ["x"], "target": target}, **fields}}}
     )
-    return apply_targets(definition.plan({}, run=RunContext("0123456789abcdef", owner)), described).tasks[0].task_queue
+    return (
+        apply_targets(definition.plan({}, run=RunContext("0123456789abcdef", owner)), described).tasks[0].scheduling_key
+    )
 
 
 def test_job_goes_to_task_queue_of_owners_account_on_its_target():
-    task_queues = [
-        get_task_queue("ada", "hpc"),
-        get_task_queue("bob@example.org", "hpc", limits=["licence"]),
-        get_task_queue("eve", "plain"),
+    keys = [
+        get_key("ada", "hpc"),
+        get_key("bob@example.org", "hpc", limits=["licence"]),
+        get_key("eve", "plain"),
     ]
-    assert task_queues == ["job.hpc--ada42", "licence@job.hpc--chem", "job.plain"]
-    assert [get_queue_target(parse_task_queue(task_queue)) for task_queue in task_queues] == ["hpc", "hpc", "plain"]
+    assert keys == [
+        SchedulingKey("job.hpc--ada42"),
+        SchedulingKey("job.hpc--chem", "licence"),
+        SchedulingKey("job.plain"),
+    ]
+    assert [get_queue_target(key.task_queue) for key in keys] == ["hpc", "hpc", "plain"]
 
 
 def test_owner_without_account_is_rejected():
     with pytest.raises(InvalidWorkflowError, match="the owner 'ada42' has no account on hpc"):
-        get_task_queue("ada42", "hpc")
+        get_key("ada42", "hpc")
 
 
 @pytest.mark.parametrize("described", [DESCRIBED, EMPTY_TARGETS_CONFIG])
 def test_job_cannot_select_account_through_target_name(described):
     with pytest.raises(InvalidWorkflowError, match="is not a valid target name"):
-        get_task_queue("eve", "hpc--ada42", described)
+        get_key("eve", "hpc--ada42", described)
 
 
 @pytest.mark.parametrize(("targets", "description"), [

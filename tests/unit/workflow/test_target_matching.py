@@ -67,7 +67,7 @@ def test_application_is_resolved_to_its_command_on_target():
 def test_application_can_be_defined_for_default_target(target):
     task = planned({"application": "gromacs", **target})
     assert task.spec["argv"] == ["/opt/gmx", "-q"]
-    assert task.task_queue == "job"
+    assert task.scheduling_key.task_queue == "job"
 
 
 def test_target_defaults_fill_unset_resources():

@@ -10,7 +10,6 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select
 
-from warrener.core.task_queues import TaskQueue
 from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition
 from warrener.db.rows.limits import (
     LimitedTaskCount,
@@ -21,6 +20,7 @@ from warrener.db.rows.limits import (
     ShareUsageRow,
     TokenBucketRow,
 )
+from warrener.db.scheduling_keys import LIMITS_SEPARATOR, decode_scheduling_key, encode_scheduling_key
 from warrener.db.tables import (
     IS_IN_FLIGHT,
     IS_READY,
@@ -35,8 +35,9 @@ from warrener.db.tables import (
 )
 from warrener.scheduling.limits import LimitAllocation, StartRate
 from warrener.scheduling.ordering import TaskSortKey
+from warrener.scheduling.scheduling_key import SchedulingKey
 
-_HAS_LIMITS = tasks.c.task_queue.contains("@")
+_HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
 _SELECT_LIMITS = select(limits).order_by(limits.c.name)
 _LOCK_LIMITS = select(installation).with_for_update()
 _DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
@@ -76,16 +77,23 @@ class SqlLimitQueries:
     def _count_by_ready_queue(
         self, *conditions: ColumnElement[bool] | TextClause, in_flight: bool
     ) -> Sequence[LimitedTaskCount]:
-        query = select(tasks.c.task_queue, func.count()).where(*conditions, _HAS_LIMITS).group_by(tasks.c.task_queue)
+        query = (
+            select(tasks.c.scheduling_key, func.count())
+            .where(*conditions, _HAS_LIMITS)
+            .group_by(tasks.c.scheduling_key)
+        )
         return [
-            LimitedTaskCount(ready_queue, in_flight, number) for ready_queue, number in self._connection.execute(query)
+            LimitedTaskCount(decode_scheduling_key(key), in_flight, number)
+            for key, number in self._connection.execute(query)
         ]
 
-    def list_tasks(self, ready_queues: Collection[TaskQueue], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
+    def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
         since = tasks.c.dispatched_at if in_flight else tasks.c.ready_at
         order = (since,) if in_flight else tuple(tasks.c[name] for name in TaskSortKey._fields)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
-        condition, bound = build_in_texts_condition(self._connection, tasks.c.task_queue, ready_queues)
+        condition, bound = build_in_texts_condition(
+            self._connection, tasks.c.scheduling_key, [*map(encode_scheduling_key, keys)]
+        )
         rows = self._connection.execute(query.where(condition).order_by(*order).limit(limit), bound)
         return [LimitHolder(*row) for row in rows]
 

@@ -23,7 +23,7 @@ from warrener.db.tables import AGEING_EXPRESSION, to_microseconds
 from warrener.scheduling.ordering import AGEING_INTERVAL, BOTTOM_LEVEL, MAX_AGEING_LEVELS, TaskSortKey
 
 _ORDER_BY = ", ".join(TaskSortKey._fields)
-_READY_CONDITION = "state = 'ready' AND shard = {0} AND task_queue = :task_queue"
+_READY_CONDITION = "state = 'ready' AND shard = {0} AND scheduling_key = :key"
 _UNION = " UNION ALL "
 _POSTGRESQL_MERGE_WIDTH = 16
 """The number of branches in one PostgreSQL merge. Planning time grows faster than quadratically with this number."""
@@ -40,12 +40,10 @@ _STEP_US = AGEING_INTERVAL // AGEING_INTERVAL.resolution
 def build_select_first_ready(
     dialect: str, shards: tuple[int, ...], columns: tuple[ColumnElement[object], ...]
 ) -> TextualSelect:
-    """Return a query for the first `:limit` tasks of the ready queue `:task_queue`, in dispatch order."""
+    """Return a query for the first `:limit` tasks of the ready queue `:key`, in dispatch order."""
     merge = _build_postgresql_merge if dialect == "postgresql" else _build_sqlite_merge
     query = text(merge(shards, [column.name for column in columns]))
-    return query.bindparams(bindparam("task_queue", type_=Text()), bindparam("limit", type_=Integer())).columns(
-        *columns
-    )
+    return query.bindparams(bindparam("key", type_=Text()), bindparam("limit", type_=Integer())).columns(*columns)
 
 
 def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
@@ -66,7 +64,7 @@ def _build_postgresql_merge(shards: Sequence[int], names: Sequence[str]) -> str:
 
 def _build_sqlite_merge(shards: Sequence[int], names: Sequence[str]) -> str:
     if len(shards) > _MAX_SQLITE_BRANCHES:
-        condition = f"state = 'ready' AND task_queue = :task_queue AND shard IN ({', '.join(map(str, shards))})"
+        condition = f"state = 'ready' AND scheduling_key = :key AND shard IN ({', '.join(map(str, shards))})"
         return f"SELECT {', '.join(names)} FROM tasks WHERE {condition} ORDER BY {_ORDER_BY} LIMIT :limit"
     # On average a row is passed through half of the branches, so it carries only the columns needed for merging.
     branches = _UNION.join(
@@ -84,18 +82,19 @@ def _build_sqlite_merge(shards: Sequence[int], names: Sequence[str]) -> str:
 def build_select_ready_queues(shards: tuple[int, ...]) -> TextualSelect:
     """Return a query for the non-empty ready queues. It needs one index lookup per shard and queue, not per task."""
     next_queue = (
-        "SELECT task_queue FROM tasks WHERE state = 'ready' AND shard = {0}.shard{1} ORDER BY task_queue LIMIT 1"
+        "SELECT scheduling_key FROM tasks WHERE state = 'ready' AND shard = {0}.shard{1} ORDER BY "
+        "scheduling_key LIMIT 1"
     )
     owned = ", ".join(f"({shard})" for shard in shards)
     query = text(
-        f"WITH RECURSIVE owned(shard) AS (VALUES {owned}), found(shard, task_queue) AS ("
+        f"WITH RECURSIVE owned(shard) AS (VALUES {owned}), found(shard, scheduling_key) AS ("
         f"SELECT shard, ({next_queue.format('owned', '')}) FROM owned"
         f" UNION ALL "
-        f"SELECT shard, ({next_queue.format('found', ' AND task_queue > found.task_queue')}) FROM found WHERE "
-        "task_queue IS NOT NULL"
-        f") SELECT DISTINCT task_queue FROM found WHERE task_queue IS NOT NULL"
+        f"SELECT shard, ({next_queue.format('found', ' AND scheduling_key > found.scheduling_key')}) FROM found WHERE "
+        "scheduling_key IS NOT NULL"
+        f") SELECT DISTINCT scheduling_key FROM found WHERE scheduling_key IS NOT NULL"
     )
-    return query.columns(task_queue=Text())
+    return query.columns(scheduling_key=Text())
 
 
 @lru_cache
@@ -112,7 +111,7 @@ def build_age_priorities(dialect: str, shards: tuple[int, ...]) -> TextClause:
     # Select rows by their physical address. A join on the key would be replanned, and badly while statistics are
     # immature.
     condition = f"ctid = ANY(ARRAY({due}))" if dialect == "postgresql" else f"rowid IN ({due})"
-    query = text(f"UPDATE tasks SET level = level - 1 WHERE {condition} RETURNING task_queue")
+    query = text(f"UPDATE tasks SET level = level - 1 WHERE {condition} RETURNING scheduling_key")
     return query.bindparams(bindparam("before", type_=BigInteger()), bindparam("limit", type_=Integer()))
 
 

@@ -31,7 +31,6 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.kinds import MAP_GROUP_SUFFIX
-from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.batch_parameters import RowsParameter, build_in_texts_condition, build_text_parameter
 from warrener.db.queries import ready_queues
@@ -48,6 +47,7 @@ from warrener.db.rows.tasks import (
     TaskStateCount,
     UsageRow,
 )
+from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.db.tables import (
     IS_IN_FLIGHT,
     IS_READY,
@@ -63,9 +63,11 @@ from warrener.db.tables import (
 )
 from warrener.db.tables import shards as all_shards
 from warrener.scheduling.ordering import TaskSortKey
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 _COLUMN_NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
+_KEY_INDEX = _COLUMN_NAMES.index("scheduling_key")
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
 _LIST_COLUMNS = (*(literal_column("''") if one is tasks.c.spec else one for one in _SMALL_COLUMNS), tasks.c.message)
 _GROUP_POLICY = literal_column("""CASE WHEN policy LIKE '%"group%' THEN policy END""", Text)
@@ -235,8 +237,9 @@ class SqlTaskQueries:
         done = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
         return set(self._connection.scalars(done, bound.bind((run,) for run in runs)))
 
-    def list_run_ready_queues(self, run: RunId) -> set[TaskQueue]:
-        return set(self._connection.scalars(select(tasks.c.task_queue).where(tasks.c.run == run).distinct()))
+    def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
+        query = select(tasks.c.scheduling_key).where(tasks.c.run == run).distinct()
+        return set(map(decode_scheduling_key, self._connection.scalars(query)))
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
         has_affinity = tasks.c.policy.contains('"together":{'), ~tasks.c.policy.contains('"together":{"with"')
@@ -281,20 +284,20 @@ class SqlTaskQueries:
     def list_in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]:
         return self._select(_select_small_columns().where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards))))
 
-    def list_ready(self, shards: Collection[int], ready_queue: TaskQueue, limit: int) -> Sequence[TaskRow]:
+    def list_ready(self, shards: Collection[int], key: SchedulingKey, limit: int) -> Sequence[TaskRow]:
         if not shards:
             return []
         query = ready_queues.build_select_first_ready(
             self._connection.dialect.name, to_shard_tuple(shards), _SMALL_COLUMNS
         )
-        return self._parse_rows(self._connection.execute(query, {"task_queue": ready_queue, "limit": limit}))
+        return self._parse_rows(self._connection.execute(query, {"key": encode_scheduling_key(key), "limit": limit}))
 
-    def list_ahead_of(
-        self, row: TaskRow, ready_queues: Collection[TaskQueue], limit: int
-    ) -> Sequence[tuple[RunId, str]]:
+    def list_ahead_of(self, row: TaskRow, keys: Collection[SchedulingKey], limit: int) -> Sequence[tuple[RunId, str]]:
         sort_columns = [tasks.c[name] for name in TaskSortKey._fields]
         is_before = tuple_(*sort_columns) < tuple(getattr(row, name) for name in TaskSortKey._fields)
-        in_queues, bound = build_in_texts_condition(self._connection, tasks.c.task_queue, ready_queues)
+        in_queues, bound = build_in_texts_condition(
+            self._connection, tasks.c.scheduling_key, [*map(encode_scheduling_key, keys)]
+        )
         is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_queues
         some = select(*sort_columns, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
         query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in TaskSortKey._fields))
@@ -304,19 +307,18 @@ class SqlTaskQueries:
         condition, bound = build_in_texts_condition(self._connection, tasks.c.worker, workers)
         return self._parse_rows(self._connection.execute(select(*_LIST_COLUMNS).where(IS_IN_FLIGHT, condition), bound))
 
-    def list_ready_queues(self, shards: Collection[int]) -> Sequence[TaskQueue]:
-        return (
-            list(self._connection.scalars(ready_queues.build_select_ready_queues(to_shard_tuple(shards))))
-            if shards
-            else []
-        )
+    def list_ready_queues(self, shards: Collection[int]) -> Sequence[SchedulingKey]:
+        if not shards:
+            return []
+        query = ready_queues.build_select_ready_queues(to_shard_tuple(shards))
+        return list(map(decode_scheduling_key, self._connection.scalars(query)))
 
-    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[TaskQueue]:
+    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[SchedulingKey]:
         if not shards:
             return set()
         statement = ready_queues.build_age_priorities(self._connection.dialect.name, to_shard_tuple(shards))
         bound = {"before": ready_queues.compute_ageing_cutoff(now), "limit": limit}
-        return set(self._connection.scalars(statement, bound))
+        return set(map(decode_scheduling_key, self._connection.scalars(statement, bound)))
 
     def list_due(
         self, shards: Collection[int], now: datetime, limit: int, exclude: RunExclusion | None = None
@@ -427,6 +429,7 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
 
 def _to_task_row(row: Sequence[Any]) -> TaskRow:
     task = TaskRow(*row)
+    task.scheduling_key = decode_scheduling_key(row[_KEY_INDEX])
     # The enum call is slow, so it is used only to raise the error for an invalid state.
     task.state = _STATES.get(task.state) or TaskState(task.state)
     return task

@@ -9,8 +9,9 @@ from datetime import datetime
 from typing import NamedTuple, Protocol
 
 from warrener.core.ids import RunId
-from warrener.core.task_queues import TaskQueue, parse_queue_limits
+from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitAllocation, StartRate, get_limit_maximum, parse_limit_uses
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +71,7 @@ class ShareUsageRow(NamedTuple):
 class LimitedTaskCount(NamedTuple):
     """The number of in-flight or ready tasks that belong to a ready queue with limits."""
 
-    ready_queue: TaskQueue
+    key: SchedulingKey
     in_flight: bool
     tasks: int
 
@@ -102,7 +103,7 @@ class LimitQueries(Protocol):
         """Count the in-flight and the ready tasks that are subject to limits, by ready queue."""
         ...
 
-    def list_tasks(self, ready_queues: Collection[TaskQueue], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
+    def list_tasks(self, keys: Collection[SchedulingKey], limit: int, *, in_flight: bool) -> Sequence[LimitHolder]:
         """Return the first in-flight tasks, or the first ready tasks, that belong to these ready queues."""
         ...
 
@@ -174,7 +175,7 @@ def compute_limit_usage(in_flight: Iterable[LimitedTaskCount], retained: Iterabl
     """Return the units of each limit that are used by in-flight attempts or retained by tasks."""
     used: Counter[str] = Counter()
     for count in in_flight:
-        for name, units, keep in parse_limit_uses(parse_queue_limits(count.ready_queue)):
+        for name, units, keep in parse_limit_uses(count.key.limits):
             if keep == KEEP_FOR_ATTEMPT:
                 used[name] += units * count.tasks
     for limit in retained:

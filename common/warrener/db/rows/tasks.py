@@ -11,15 +11,11 @@ from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, Ta
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_queues import (
     TaskQueue,
-    build_ready_queue_name,
-    parse_queue_limits,
-    parse_queue_scheduling_key,
-    parse_queue_site,
-    parse_task_queue,
 )
 from warrener.core.task_states import TaskState, Transition
 from warrener.db.rows.runs import RunExclusion
 from warrener.scheduling.retries import FailureNames, get_failure_names
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 DependencyEdge = tuple[RunId, int, int, str | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
@@ -29,8 +25,7 @@ DependencyEdge = tuple[RunId, int, int, str | None]
 class TaskRow:
     """A stored task. `warrener.db.tables` explains the columns.
 
-    The constructor accepts the name of a ready queue as `task_queue`, and splits it into four fields: `task_queue`
-    itself, the task's `limits`, its own `site`, and the `scheduling_key` that it had when it was last ready.
+    `scheduling_key` is the key that the task had when it was last ready, or the planned key if it never was.
     """
 
     run: RunId
@@ -38,7 +33,7 @@ class TaskRow:
     shard: int
     name: str
     kind: str
-    task_queue: TaskQueue
+    scheduling_key: SchedulingKey
     workflow: str
     spec: str
     templated: bool
@@ -72,25 +67,24 @@ class TaskRow:
     first_attempt: int | None = None
     message: str | None = None
     output: str | None = None
-    limits: str = field(default="", init=False)
-    site: str = field(default="", init=False)
-    scheduling_key: str = field(default="", init=False)
     ref: TaskRef = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)
-        if "@" in self.task_queue or "/" in self.task_queue or "?" in self.task_queue:
-            self.scheduling_key = parse_queue_scheduling_key(self.task_queue)
-            self.limits, self.site, self.task_queue = (
-                parse_queue_limits(self.task_queue),
-                parse_queue_site(self.task_queue),
-                parse_task_queue(self.task_queue),
-            )
 
     @property
-    def ready_queue(self) -> TaskQueue:
-        """The ready queue in which the task waits while it is ready."""
-        return build_ready_queue_name(self.task_queue, self.limits, self.site, self.scheduling_key)
+    def task_queue(self) -> TaskQueue:
+        return self.scheduling_key.task_queue
+
+    @property
+    def limits(self) -> str:
+        """The limits that apply to the task, for `parse_limit_uses`."""
+        return self.scheduling_key.limits
+
+    @property
+    def site(self) -> str:
+        """The site that the task itself requires, or an empty string."""
+        return self.scheduling_key.site
 
     @property
     def has_failed(self) -> bool:
@@ -123,7 +117,7 @@ LARGE_COLUMNS = ("message", "output")
 class TaskChange:
     """An update of a task, which applies only if the stored row still has the state `old_state` and `old_attempt`.
 
-    `spec_changed` is true if the task spec has changed too, and `ready_queue_changed` is true if the scheduling key
+    `spec_changed` is true if the task spec has changed too, and `key_changed` is true if the scheduling key
     has.
     """
 
@@ -131,7 +125,7 @@ class TaskChange:
     old_state: TaskState
     old_attempt: int
     spec_changed: bool = False
-    ready_queue_changed: bool = False
+    key_changed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,8 +274,8 @@ class TaskQueries(Protocol):
         """Return those of the runs in which a task of one of these kinds has succeeded."""
         ...
 
-    def list_run_ready_queues(self, run: RunId) -> set[TaskQueue]:
-        """Return the ready queues of all tasks of a run."""
+    def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
+        """Return the scheduling keys of all tasks of a run."""
         ...
 
     def find_affinity_worker(self, run: RunId) -> WorkerName | None:
@@ -317,24 +311,22 @@ class TaskQueries(Protocol):
         """Return the in-flight tasks on these workers, without their specs."""
         ...
 
-    def list_ready(self, shards: Collection[int], ready_queue: TaskQueue, limit: int) -> Sequence[TaskRow]:
+    def list_ready(self, shards: Collection[int], key: SchedulingKey, limit: int) -> Sequence[TaskRow]:
         """Return the first tasks of a ready queue, in dispatch order."""
         ...
 
-    def list_ahead_of(
-        self, row: TaskRow, ready_queues: Collection[TaskQueue], limit: int
-    ) -> Sequence[tuple[RunId, str]]:
+    def list_ahead_of(self, row: TaskRow, keys: Collection[SchedulingKey], limit: int) -> Sequence[tuple[RunId, str]]:
         """Return the run ID and name of each ready task that is ahead of the given task, in dispatch order.
 
         Args:
             row: A ready task.
-            ready_queues: The ready queues to search, in all shards.
+            keys: The keys of the ready queues to search, in all shards.
             limit: The maximum number of tasks. If there are more, an arbitrary subset is returned.
         """
         ...
 
-    def list_ready_queues(self, shards: Collection[int]) -> Sequence[TaskQueue]: ...
-    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[TaskQueue]:
+    def list_ready_queues(self, shards: Collection[int]) -> Sequence[SchedulingKey]: ...
+    def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[SchedulingKey]:
         """Promote ready tasks that have waited long enough by one level, and return their ready queues.
 
         The most overdue tasks are promoted first. The update is executed immediately and needs no epoch check, because

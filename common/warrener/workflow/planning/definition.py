@@ -19,7 +19,6 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.lru_cache import LruCache
-from warrener.core.task_queues import parse_queue_limits
 from warrener.core.validation import (
     JsonPath,
     Problem,
@@ -368,11 +367,7 @@ def _validate_schedule_and_trigger(
 
 
 def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[LimitUse]:
-    own = {
-        use
-        for task_queue in {task.plan.task_queue for task in tasks}
-        for use in parse_limit_uses(parse_queue_limits(task_queue))
-    }
+    own = {use for key in {task.plan.scheduling_key for task in tasks} for use in parse_limit_uses(key.limits)}
     own.update(use._replace(name=get_limit_family(use.name)) for task in tasks for use in task.plan.templated_limits)
     return frozenset(own).union(*(child.limits for child in children.values()))
 
@@ -573,7 +568,7 @@ def _parse_task(
         n,
         task.name,
         task.kind,
-        task.task_queue,
+        task.scheduling_key,
         (),
         spec,
         references.is_deferred

@@ -17,15 +17,9 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.kinds import TaskKind
-from warrener.core.task_queues import (
-    TaskQueue,
-    build_ready_queue_name,
-    parse_queue_limits,
-    parse_queue_site,
-    parse_task_queue,
-)
 from warrener.core.validation import MAX_PROBLEMS, JsonPath, Problem, describe_value, format_problems
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse, format_limit_uses, parse_limit_uses
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
@@ -83,7 +77,7 @@ class TaskPlan:
     n: int
     name: str
     kind: TaskKind
-    task_queue: TaskQueue
+    scheduling_key: SchedulingKey
     needs: tuple[int, ...]
     spec: dict[str, Json]
     is_unresolved: bool
@@ -350,26 +344,24 @@ def _is_true_at_submission(
 _MAX_CONCURRENCY_KEY_LENGTH = 200
 
 
-def add_limits(ready_queue: TaskQueue, extra: Iterable[LimitUse]) -> TaskQueue:
-    """Return the name of a ready queue with additional limits. They replace existing limits of the same name."""
-    uses = {use.name: use for use in (*parse_limit_uses(parse_queue_limits(ready_queue)), *extra)}
-    return build_ready_queue_name(
-        parse_task_queue(ready_queue), format_limit_uses(uses.values()), parse_queue_site(ready_queue)
-    )
+def add_limits(key: SchedulingKey, extra: Iterable[LimitUse]) -> SchedulingKey:
+    """Return a scheduling key with additional limits. They replace existing limits of the same name."""
+    uses = {use.name: use for use in (*parse_limit_uses(key.limits), *extra)}
+    return key._replace(limits=format_limit_uses(uses.values()))
 
 
 def resolve_limits(
     tasks: Sequence[TaskPlan], context: Mapping[str, Json], eval_budget: EvaluationBudget
 ) -> tuple[TaskPlan, ...]:
     """Render the templated limit names of all tasks. Raise `InvalidWorkflowError` if a name is invalid."""
-    first_task_names = {(task.task_queue, task.templated_limits): task.name for task in reversed(tasks)}
-    ready_queues = {
-        (ready_queue, uses): add_limits(
-            ready_queue, [resolve_limit(use, context, eval_budget, ("tasks", name, "limits")) for use in uses]
+    first_task_names = {(task.scheduling_key, task.templated_limits): task.name for task in reversed(tasks)}
+    keys = {
+        (key, uses): add_limits(
+            key, [resolve_limit(use, context, eval_budget, ("tasks", name, "limits")) for use in uses]
         )
-        for (ready_queue, uses), name in first_task_names.items()
+        for (key, uses), name in first_task_names.items()
     }
-    return tuple(replace(task, task_queue=ready_queues[task.task_queue, task.templated_limits]) for task in tasks)
+    return tuple(replace(task, scheduling_key=keys[task.scheduling_key, task.templated_limits]) for task in tasks)
 
 
 def resolve_limit(

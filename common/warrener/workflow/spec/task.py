@@ -18,7 +18,6 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 
-from warrener.core import task_queues
 from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
@@ -38,6 +37,7 @@ from warrener.scheduling.limits import (
 )
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.timetables.deadlines import validate_wall_time
 from warrener.workflow.spec.base import SpecModel, ensure_list
 from warrener.workflow.spec.control_flow import Dependency, ForEachSpec, MapChain, RepeatSpec
@@ -215,7 +215,7 @@ class TaskSpec:
 
     name: str
     kind: TaskKind
-    task_queue: task_queues.TaskQueue
+    scheduling_key: SchedulingKey
     spec: dict[str, Json]
     needs: tuple[Dependency, ...] = ()
     priority: int = 0
@@ -233,7 +233,7 @@ class TaskSpec:
     explicit_fields: frozenset[str] = frozenset()
     """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
     templated_limits: tuple[LimitUse, ...] = ()
-    """The task's limits whose names contain templates. The other limits are encoded in `task_queue`."""
+    """The task's limits whose names contain templates. The other limits are in `scheduling_key`."""
     data: dict[str, Json] = field(default_factory=dict)
     """The task's data fields, as returned by `parse_task_data`."""
     generated_by: str | None = None

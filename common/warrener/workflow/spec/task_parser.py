@@ -20,10 +20,6 @@ from warrener.core.json_utils import Json
 from warrener.core.kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import (
     SITE_BOUND_QUEUES,
-    build_ready_queue_name,
-    parse_queue_limits,
-    parse_queue_site,
-    parse_task_queue,
 )
 from warrener.core.validation import (
     MAX_PROBLEMS,
@@ -37,6 +33,7 @@ from warrener.core.validation import (
 from warrener.scheduling.joins import ON_EACH, JoinMode
 from warrener.scheduling.limits import format_limit_uses
 from warrener.scheduling.retries import RetryPolicy
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.spec.base import NameRule, reject_unsupported_fields, validate_model, validate_name
 from warrener.workflow.spec.control_flow import (
     ChainRoot,
@@ -245,7 +242,7 @@ class TaskParser:
         validate_name(name, _TASK_NAME_RULE, path, self.problems)
         raw = self.raw_tasks[name]
         if len(self.problems) > MAX_PROBLEMS:
-            return TaskSpec(name, TaskKind.CALL, task_queues.TaskQueue(""), {})
+            return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {})
         needs = self._parse_needs(raw, path)
         text = f"{name in self.finally_tasks}{_get_cache_key(raw)}"
         shared = self._task_cache.get(text)
@@ -253,7 +250,7 @@ class TaskParser:
             problem_count = len(self.problems)
             shared = self._parse_task(name, raw, path)
             if shared is None:
-                return TaskSpec(name, TaskKind.CALL, task_queues.TaskQueue(""), {}, needs)
+                return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {}, needs)
             if (
                 len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups
             ):  # A task with its own implicit group cannot be shared.
@@ -346,7 +343,7 @@ class TaskParser:
         if kind is TaskKind.WORKFLOW:
             task = self._adapt_for_sub_workflow(task, fields, path)
         task = self.inherited.apply_to(task)
-        task_queue = task_queues.build_ready_queue_name(
+        scheduling_key = SchedulingKey(
             _get_task_queue(kind, spec),
             format_limit_uses(use for use in task.limits if TEMPLATE_OPEN not in use.name),
             task.site,
@@ -372,7 +369,7 @@ class TaskParser:
         return TaskSpec(
             name,
             kind,
-            task_queue,
+            scheduling_key,
             spec,
             (),
             task.priority,
@@ -547,15 +544,13 @@ def assign_sites(
     tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[Problem]
 ) -> tuple[TaskSpec, ...]:
     """Assign the run's site to its tasks. The site is `site`, or otherwise the site that a stage task specifies."""
-    pinned = [task for task in tasks if parse_queue_site(task.task_queue)]
+    pinned = [task for task in tasks if task.scheduling_key.site]
     if not site and not pinned:
         return tasks
     stages = [task for task in pinned if task.kind is TaskKind.STAGE]
-    site = site or next((parse_queue_site(task.task_queue) for task in stages), "")
+    site = site or next((task.scheduling_key.site for task in stages), "")
     message = f"staging must run at site {site}, which holds the run directory; use sftp: for files on other hosts"
-    problems.extend(
-        Problem((*task.task_path, "site"), message) for task in stages if parse_queue_site(task.task_queue) != site
-    )
+    problems.extend(Problem((*task.task_path, "site"), message) for task in stages if task.scheduling_key.site != site)
     tasks = tuple(_pin_to_site(site, tasks)) if site else tasks
     problems.extend(_validate_environment_sites(tasks, raw_tasks))
     return tasks
@@ -569,13 +564,10 @@ def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
             continue
         if id(task.policy) not in policies:
             policies[id(task.policy)] = task.policy.model_copy(update={"run_site": site})
-        task_queue = parse_task_queue(task.task_queue)
-        ready_queue = build_ready_queue_name(
-            task_queue,
-            parse_queue_limits(task.task_queue),
-            parse_queue_site(task.task_queue) or (site if task_queue in SITE_BOUND_QUEUES else ""),
-        )
-        yield replace(task, task_queue=ready_queue, policy=policies[id(task.policy)])
+        key = task.scheduling_key
+        if not key.site and key.task_queue in SITE_BOUND_QUEUES:
+            key = key._replace(site=site)
+        yield replace(task, scheduling_key=key, policy=policies[id(task.policy)])
 
 
 def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]) -> Iterator[Problem]:
@@ -583,13 +575,13 @@ def _validate_environment_sites(tasks: Sequence[TaskSpec], raw_tasks: Mapping[st
 
     The site of a named target is not known at this point.
     """
-    built_at = {task.name: parse_queue_site(task.task_queue) for task in tasks if task.kind is TaskKind.ENV}
+    built_at = {task.name: task.scheduling_key.site for task in tasks if task.kind is TaskKind.ENV}
     for task in tasks:
-        site = parse_queue_site(task.task_queue)
+        site = task.scheduling_key.site
         if (
             task.kind is TaskKind.JOB
             and "environment" in task.spec
-            and (site or parse_task_queue(task.task_queue) in SITE_BOUND_QUEUES)
+            and (site or task.scheduling_key.task_queue in SITE_BOUND_QUEUES)
         ):
             name = raw_tasks[task.name][TaskKind.JOB]["environment"]
             if built_at.get(name, site) != site:

@@ -163,7 +163,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Problem])
             f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
         )
         problems.append(Problem(("tasks",), f"{message}; add them all from one task"))
-    if len({(task.task_queue, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
+    if len({(task.scheduling_key, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
         message = (
             f"the tasks use more than {MAX_READY_QUEUES:,} different combinations of limits, requires, "
             "site and app; use fewer"

@@ -17,7 +17,7 @@ from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
 from warrener.core.kinds import TaskKind
 from warrener.core.run_states import parse_site_name
-from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue, get_kind_queues, parse_queue_site, parse_task_queue
+from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue, get_kind_queues
 from warrener.db.base import Transaction
 from warrener.db.rows.host_restrictions import DrainRow
 from warrener.db.rows.runs import RunRow
@@ -32,7 +32,7 @@ from warrener.scheduling.placement.capacity import (
 )
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, itemize_cost_ms
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
-from warrener.scheduling.scheduling_key import parse_scheduling_key
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.scheduling_policy import SchedulingPolicy
 from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.worker_matching import (
@@ -123,7 +123,7 @@ class PlacementExplainer:
         Return `None` if any worker could run the task and no capacity is reserved.
         """
         policy, places = parse_policy(task.policy), self.list_places(task.task_queue)
-        need = parse_scheduling_key(task.scheduling_key).need._replace(slots=task.slots)
+        need = task.scheduling_key.need._replace(slots=task.slots)
         site = task.site or (parse_site_name(run.site) if task.task_queue in SITE_BOUND_QUEUES else "")
         candidate = build_candidate(
             policy, need, site or None, build_dedication_selectors(policy.task_class, run.owner, run.project)
@@ -172,15 +172,14 @@ class PlacementExplainer:
             message = f" {count} {ahead[0][1]} of run {ahead[0][0]}."
         return message + (f" {share}." if (share := self.describe_fair_share(task.task_queue, run)) else "")
 
-    def _list_competing_queues(self, task: TaskRow) -> list[TaskQueue]:
+    def _list_competing_queues(self, task: TaskRow) -> list[SchedulingKey]:
         """Return the non-empty ready queues whose tasks may compete with this task for the same workers."""
         served = (get_kind_queues(TaskKind(worker.kind), worker.apps) for worker in self.workers)
         task_queues = {task.task_queue}.union(*(value for value in served if task.task_queue in value))
         return [
-            ready_queue
-            for ready_queue in self._ready_queues
-            if parse_task_queue(ready_queue) in task_queues
-            and (not task.site or parse_queue_site(ready_queue) in ("", task.site))
+            key
+            for key in self._ready_queues
+            if key.task_queue in task_queues and (not task.site or key.site in ("", task.site))
         ]
 
     def describe_fair_share(self, task_queue: TaskQueue, run: RunRow) -> str:
@@ -324,7 +323,7 @@ class PlacementExplainer:
         for row in self.tx.tasks.list_by_workers(places):
             place, need = (
                 places[row.worker or ""],
-                parse_scheduling_key(row.scheduling_key).need._replace(slots=row.slots),
+                row.scheduling_key.need._replace(slots=row.slots),
             )
             place.free = place.free.minus(need)
             runs_s = (self.now - (row.started_at or self.now)).total_seconds()
@@ -344,7 +343,7 @@ class PlacementExplainer:
         return self.tx.run_times.get_means(workflow, _MAX_DURATION_ROWS)
 
     @cached_property
-    def _ready_queues(self) -> Sequence[TaskQueue]:
+    def _ready_queues(self) -> Sequence[SchedulingKey]:
         return self.tx.tasks.list_ready_queues([row.shard for row in self.tx.shards.list_all()])
 
     @cached_property

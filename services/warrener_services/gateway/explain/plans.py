@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from warrener.api.admin import LimitView, PlannedTaskView, PlanView
 from warrener.core.kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.task_queues import TaskQueue, parse_queue_limits, parse_task_queue
+from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.graph import build_successor_lists, compute_upward_ranks
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, parse_limit_uses
@@ -135,8 +135,8 @@ def _compute_spans(
         for_each, item_s = _get_for_each(task), durations_s[task.n]
         bounds = [for_each.get("max_parallel"), *map(definition.groups.get, task.policy.groups)]
         if task.kind not in WORKERLESS_KINDS:
-            bounds.append(slots(parse_task_queue(task.task_queue)) // task.slots)
-        for name, units, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
+            bounds.append(slots(task.scheduling_key.task_queue) // task.slots)
+        for name, units, _ in parse_limit_uses(task.scheduling_key.limits):
             bounds.append((row.maximum or 0) // units if (row := find_limit_entry(name, limits)) is not None else None)
         size = _count_items(plan, task)
         waves = math.ceil(size / min(filter(None, bounds), default=size or 1))
@@ -173,7 +173,7 @@ def _count_slots(explainer: PlacementExplainer, task_queue: TaskQueue) -> int:
 def _format_limits(task: TaskPlan) -> str:
     return ", ".join(
         f"{units} of " * (units > 1) + name + f" (held for the whole {keep})" * (keep != KEEP_FOR_ATTEMPT)
-        for name, units, keep in parse_limit_uses(parse_queue_limits(task.task_queue))
+        for name, units, keep in parse_limit_uses(task.scheduling_key.limits)
     )
 
 
@@ -192,7 +192,7 @@ def _describe_placement(
 ) -> dict[str, Any]:
     if task.kind in WORKERLESS_KINDS:
         return {}
-    task_queue, candidate = parse_task_queue(task.task_queue), build_planned_candidate(task, run)
+    task_queue, candidate = task.scheduling_key.task_queue, build_planned_candidate(task, run)
     keys = () if task.is_unresolved else get_cache_keys(task.kind, task.spec)
     inputs = {
         key: place.cached[key] for key in keys for place in explainer.list_places(task_queue) if key in place.cached
@@ -214,8 +214,8 @@ def _list_lower_bounds(
     work, taken, starts = defaultdict[TaskQueue, float](float), defaultdict[str, float](float), Counter[str]()
     for task in plan.tasks:
         items = _count_items(plan, task)
-        work[parse_task_queue(task.task_queue)] += items * task.slots * durations_s[task.n]
-        for name, units, _ in parse_limit_uses(parse_queue_limits(task.task_queue)):
+        work[task.scheduling_key.task_queue] += items * task.slots * durations_s[task.n]
+        for name, units, _ in parse_limit_uses(task.scheduling_key.limits):
             taken[name] += items * units * durations_s[task.n]
             starts[name] += items
     for task_queue, slot_s in work.items():
@@ -236,14 +236,14 @@ def _list_blockers(
     explainer: PlacementExplainer, task: TaskPlan, run: RunRow, limits: Mapping[str, LimitView]
 ) -> Iterator[str]:
     """Yield the reasons, other than a lack of workers, why a task could not start now."""
-    uses = parse_limit_uses(parse_queue_limits(task.task_queue))
+    uses = parse_limit_uses(task.scheduling_key.limits)
     names = {"workflow": run.workflow, "class": task.policy.task_class, "kind": task.kind, "owner": run.owner}
     if paused := explainer.describe_pause(
         [*names.items(), ("project", run.project), *(("limit", use.name) for use in uses)]
     ):
         yield paused
     if reserve_conflict := explainer.describe_reserve_conflict(
-        parse_task_queue(task.task_queue), task.slots, task.policy.task_class
+        task.scheduling_key.task_queue, task.slots, task.policy.task_class
     ):
         yield reserve_conflict
     for name, units, _ in uses:
@@ -253,7 +253,7 @@ def _list_blockers(
 
 def _list_warnings(explainer: PlacementExplainer, plan: RunPlan, run: RunRow) -> Iterator[str]:
     """Yield warnings about things other than a run's own work that may delay it."""
-    for task_queue in sorted({parse_task_queue(task.task_queue) for task in plan.tasks}):
+    for task_queue in sorted({task.scheduling_key.task_queue for task in plan.tasks}):
         if share := explainer.describe_fair_share(task_queue, run):
             yield share
         for name, reserve in explainer.policy.reserves.get(task_queue, {}).items():

@@ -8,13 +8,11 @@ from typing import Any
 
 from warrener.api.admin import HoldView, LimitDetailView, LimitTaskView, LimitView
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import parse_queue_limits
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import LimitHolder, compute_limit_usage, load_limit_maximums
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum, parse_limit_uses
-from warrener.scheduling.scheduling_key import parse_scheduling_key
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""
@@ -30,7 +28,7 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
         used[hold.name] += hold.units
     waiting, oversized = Counter[str](), Counter[str]()
     for item in demand:
-        for name, units, _ in () if item.in_flight else parse_limit_uses(parse_queue_limits(item.ready_queue)):
+        for name, units, _ in () if item.in_flight else parse_limit_uses(item.key.limits):
             waiting[name] += item.tasks
             oversized[name] += item.tasks * (units > (get_limit_maximum(name, bounds) or 0))
     found = []
@@ -54,16 +52,16 @@ def get_limits_for_tasks(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str,
 def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     """Extend a limit's view with the tasks that hold it and the first tasks that are waiting for it."""
     uses = {
-        item.ready_queue: use
+        item.key: use
         for item in tx.limits.count_limited_tasks()
-        for use in parse_limit_uses(parse_queue_limits(item.ready_queue))
+        for use in parse_limit_uses(item.key.limits)
         if use.name == view.name
     }
     retained = [item for item in tx.limits.list_retained() if item.name == view.name][:_MAX_LISTED_TASKS]
     names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(item.run, item.n) for item in retained]).items()}
     holders = [LimitHolder(item.run, names.get(TaskRef(item.run, item.n), ""), item.at) for item in retained]
     holders += tx.limits.list_tasks(
-        [ready_queue for ready_queue, use in uses.items() if use.keep == KEEP_FOR_ATTEMPT],
+        [key for key, use in uses.items() if use.keep == KEEP_FOR_ATTEMPT],
         _MAX_LISTED_TASKS,
         in_flight=True,
     )
@@ -95,7 +93,7 @@ def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Describe the first of a task's limits that has no capacity for it. Return `None` if all have capacity."""
     for name, units, keep in parse_limit_uses(task.limits):
-        if keep != KEEP_FOR_ATTEMPT and keep[0] in parse_scheduling_key(task.scheduling_key).flags:
+        if keep != KEEP_FOR_ATTEMPT and task.scheduling_key.retained_limits:
             continue  # The task already holds this limit.
         view = views.get(name)
         if view is None or view.maximum is None:

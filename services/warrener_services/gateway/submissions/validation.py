@@ -178,7 +178,7 @@ def _find_violations(plan: RunPlan, files: AdminFiles, constrained_tasks: list[T
     if constrained_tasks is not None:
         constrained = filter(_has_placement_constraints, reversed(tasks))
         different = {
-            (task.task_queue, task.policy_json, get_required_resources(task.slots, task.spec)): task
+            (task.scheduling_key, task.policy_json, get_required_resources(task.slots, task.spec)): task
             for task in constrained
         }
         constrained_tasks += islice(reversed(different.values()), _MAX_CONSTRAINED_TASKS)

@@ -8,11 +8,10 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 from warrener.core.run_states import parse_site_name
-from warrener.core.task_queues import TaskQueue, parse_queue_limits
+from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
-from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener_services.scheduler.state.peers import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
@@ -160,8 +159,8 @@ class DispatchBudget:
         held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
         for row in self._tick.state.in_flight.values() if any(self._load.classes[name] for name in held) else ():
-            if row.scheduling_key and row.worker in sites:
-                used[sites[row.worker], parse_scheduling_key(row.scheduling_key).task_class] += row.slots
+            if row.worker in sites:
+                used[sites[row.worker], row.scheduling_key.task_class] += row.slots
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
 
 
@@ -192,7 +191,7 @@ def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[
 
 
 def _estimate_slots(state: SchedulerState, ready_queue: ReadyQueue) -> int:
-    slots_per_task = ready_queue.scheduling_key.need.slots
+    slots_per_task = ready_queue.key.need.slots
     return max(
         slots_per_task,
         math.ceil(
@@ -206,5 +205,5 @@ def _estimate_slots(state: SchedulerState, ready_queue: ReadyQueue) -> int:
 
 def count_within_limits(state: SchedulerState, ready_queue: ReadyQueue) -> int:
     """Return how many tasks in a ready queue could start without exceeding their concurrency limits."""
-    limits = parse_queue_limits(ready_queue.name)
+    limits = ready_queue.key.limits
     return min(len(ready_queue.window), state.limits.count_startable(limits)) if limits else len(ready_queue.window)

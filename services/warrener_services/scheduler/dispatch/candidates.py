@@ -23,7 +23,6 @@ from warrener.scheduling.placement.costs import (
     get_host_cost_ms,
 )
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener.workflow.spec.policy import AffinitySpec, parse_policy
 from warrener.workflow.worker_matching import build_candidate, build_dedication_selectors
 from warrener_services.scheduler.state.crashes import list_suspect_hosts
@@ -172,7 +171,7 @@ def explain_worker_mismatch(worker: WorkerRecord, row: TaskRow) -> str | None:
     """
     if not worker.has_attributes:
         return None
-    need = parse_scheduling_key(row.scheduling_key).need._replace(slots=1)
+    need = row.scheduling_key.need._replace(slots=1)
     dedication_keys = (
         build_dedication_selectors(parse_policy(row.policy).task_class, row.owner, row.project)
         if worker.dedicated

@@ -136,7 +136,7 @@ def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand)
     )
     is_idle = demand.in_flight <= reserved and has_strict_reserve(state, task_queue)
     slots = [
-        ready_queue.scheduling_key.need.slots
+        ready_queue.key.need.slots
         for _, ready_queue in state.ready_queues.list_heads(state.ready_queues.groups[task_queue])
         if is_idle
     ]
@@ -158,7 +158,7 @@ def _iter_startable_tasks(tick: Tick, task_queue: TaskQueue) -> Iterator[TaskRow
         if (
             not is_paused
             and condition not in (BLOCKED_BY_LIMIT, BLOCKED_BY_RATE)
-            and not (condition == BLOCKED_BY_MATCH and ready_queue.scheduling_key.requirements_digest)
+            and not (condition == BLOCKED_BY_MATCH and ready_queue.key.requirements_digest)
         ):
             yield from islice(ready_queue.window, count_within_limits(tick.state, ready_queue))
 

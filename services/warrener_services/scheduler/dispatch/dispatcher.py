@@ -23,7 +23,7 @@ from warrener.scheduling.credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
 from warrener.scheduling.placement.costs import BackfillWindow
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.scheduling_key import SchedulingKey, format_scheduling_key
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.spec.policy import parse_policy
 from warrener.workflow.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
@@ -123,7 +123,7 @@ class _QueueDispatcher:
             for key, (ref, worker, _, _) in list(self._load.reservations.items()):
                 del self._load.reservations[key]  # The reservation is created again below if it is still needed.
                 row = self._state.ready.get(ref)
-                if row is not None and (ready_queue := self._state.ready_queues.get(row.ready_queue)) is not None:
+                if row is not None and (ready_queue := self._state.ready_queues.get(row.scheduling_key)) is not None:
                     self._try_dispatch(ready_queue, row, reserved_worker=worker)
             while self._steps < MAX_STEPS and self._serve_next_queue():
                 pass
@@ -132,7 +132,7 @@ class _QueueDispatcher:
             for ready_queue in self._queues_with_skips:
                 if ready_queue.skipped:
                     self._state.ready_queues.block(
-                        ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.name
+                        ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key
                     )
             if self._backfill is not None:
                 # Unblock the waiting task, so that it counts in the demand that the other schedulers see.
@@ -148,17 +148,15 @@ class _QueueDispatcher:
         """Try to dispatch from the ready queue that is next in order, and return whether the pass should continue."""
         budget, fronts = self._budget, self._state.ready_queues.list_heads(self._ready_queues)
         owed = (
-            [entry for entry in fronts if budget.get_reserved_free(entry[1].scheduling_key.task_class)]
-            if budget.reserves
-            else ()
+            [entry for entry in fronts if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
         )
         has_credit = budget.dispatched < budget.credit.total
         if not owed and not (fronts and has_credit):
             return False
         ready_queue = min(owed or fronts, key=itemgetter(0))[1]
-        leading, period = ready_queue.scheduling_key.tier, self._state.scheduling.policy.low_priority_share
-        waiting = {entry.scheduling_key.tier for _, entry in fronts}
-        if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.scheduling_key.task_class].strict):
+        leading, period = ready_queue.key.tier, self._state.scheduling.policy.low_priority_share
+        waiting = {entry.key.tier for _, entry in fronts}
+        if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.key.task_class].strict):
             return self._serve_queue(ready_queue)
         owed_tier, before = (
             self._ready_queues.starvation_guard.get_owed_priority(waiting, leading, period),
@@ -167,11 +165,11 @@ class _QueueDispatcher:
         if owed_tier is None:
             should_continue = self._try_dispatch(ready_queue, ready_queue.window.first)
         else:
-            low = min((entry for entry in fronts if entry[1].scheduling_key.tier == owed_tier), key=itemgetter(0))[1]
-            if owed and not budget.leaves_reserves_free(low.scheduling_key.need.slots, is_boosted=True):
+            low = min((entry for entry in fronts if entry[1].key.tier == owed_tier), key=itemgetter(0))[1]
+            if owed and not budget.leaves_reserves_free(low.key.need.slots, is_boosted=True):
                 return self._try_dispatch(ready_queue, ready_queue.window.first)
             should_continue = self._try_dispatch(
-                low, low.window.oldest, boosted_priority=max(entry.scheduling_key.priority for _, entry in fronts)
+                low, low.window.oldest, boosted_priority=max(entry.key.priority for _, entry in fronts)
             )
         # While a large task is waiting for slots, its turn has not ended, so the guard does not advance.
         if len(self._dispatched) > before and self._backfill is None:
@@ -261,7 +259,7 @@ class _QueueDispatcher:
         them.
         """
         if ready_queue.skipped:
-            self._state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.name)
+            self._state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key)
             return True
         ready_queue.window.widen()
         self._state.schedule_poll(self._tick.now)
@@ -273,7 +271,7 @@ class _QueueDispatcher:
         if not has_valid_numbers(row):  # The row was corrupted while the task was waiting.
             quarantine_row(state, row.ref, INVALID_NUMBERS_MESSAGE, tick.now)
         if state.quarantined_rows and state.is_quarantined(row.ref, tick.now):
-            state.ready_queues.edit_window(row.ready_queue).discard(row.ref)
+            state.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
             return None
         tick.current_row = row.ref
         if row.templated and not tick.cpu.allows(row):
@@ -307,11 +305,11 @@ class _QueueDispatcher:
             return True
         if (
             row.limits
-            and (missing := state.limits.find_blocking_condition(row, ready_queue.name, self._tick.now)) is not None
+            and (missing := state.limits.find_blocking_condition(row, ready_queue.key, self._tick.now)) is not None
         ):
             if not self._move_if_rekeyed(row, scheduling_key):
                 state.ready_queues.block(ready_queue, *missing)
-                state.limits.record_demand(row, ready_queue.name, len(ready_queue.window), missing[0], self._tick.now)
+                state.limits.record_demand(row, ready_queue.key, len(ready_queue.window), missing[0], self._tick.now)
             return True
         return False
 
@@ -320,9 +318,9 @@ class _QueueDispatcher:
 
         A task may block only tasks that have the same key.
         """
-        is_misplaced = format_scheduling_key(scheduling_key) != row.scheduling_key
+        is_misplaced = scheduling_key != row.scheduling_key
         if is_misplaced:
-            self._tick.update_task(row, scheduling_key=format_scheduling_key(scheduling_key))
+            self._tick.update_task(row, scheduling_key=scheduling_key)
         return is_misplaced
 
     def _get_credit(self, row: TaskRow, seconds: float | None) -> int:
@@ -360,7 +358,7 @@ class _QueueDispatcher:
         if self._backfill is None:
             free = budget.credit.free - budget.dispatched
             self._backfill = get_unreserved_backfill_window(self._tick, row, free)
-        self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.name)
+        self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
         return True
 
     def _wait_behind_large_task(self, ready_queue: ReadyQueue, row: TaskRow) -> None:
@@ -369,7 +367,7 @@ class _QueueDispatcher:
         if len(ready_queue.skipped) < MAX_SKIPPED_PER_QUEUE:
             self._skip_task(row)
         else:
-            self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.name)
+            self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
 
     def _try_backfill(self, window: BackfillWindow, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
         """Return whether a task can start without delaying the large task, and deduct any spare slots it uses."""
@@ -413,14 +411,18 @@ class _QueueDispatcher:
             self._skip_task(row)
         else:
             block_key = (
-                ready_queue.name
+                ready_queue.key
                 if failure.is_task_specific
-                else (scheduling_key._replace(owner="", project=""), candidate.site, candidate.dedication_keys)
+                else (
+                    scheduling_key._replace(limits="", site="", owner="", project=""),
+                    candidate.site,
+                    candidate.dedication_keys,
+                )
             )
             self._state.ready_queues.block(ready_queue, (failure.condition, self._task_queue), block_key)
 
     def _skip_task(self, row: TaskRow) -> None:
-        ready_queue = self._state.ready_queues.get(row.ready_queue)
+        ready_queue = self._state.ready_queues.get(row.scheduling_key)
         assert ready_queue is not None
         self._queues_with_skips.append(ready_queue)
         self._state.ready_queues.skip(ready_queue, row)
@@ -436,7 +438,7 @@ class _QueueDispatcher:
         tick, state, load = self._tick, self._state, self._load
         self._budget.spend(row.slots, scheduling_key.task_class)
         if row.limits:
-            acquire_limits(tick, row, ready_queue.name)
+            acquire_limits(tick, row, ready_queue.key)
         if seconds is not None and seconds >= _LONG_S:
             load.expected_ends.add(row.ref, compute_expected_end(tick.now, seconds), state.in_flight, load.in_flight)
         due_at, has_start_timeout = get_dispatch_due_time(tick, is_shared=worker is None), row.due_at is not None
@@ -449,7 +451,7 @@ class _QueueDispatcher:
             dispatched_at=tick.now,
             started_at=None,
             due_at=due_at,
-            scheduling_key=format_scheduling_key(scheduling_key),
+            scheduling_key=scheduling_key,
         )
         if has_start_timeout:
             row.due_at = cap_to_start_deadline(tick, row, due_at)

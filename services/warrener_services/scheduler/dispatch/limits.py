@@ -26,7 +26,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime, timedelta
 
-from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import RetainedLimitRow, TokenBucketRow, compute_limit_usage, subtract_holds
 from warrener.db.rows.tasks import TaskRow
@@ -38,6 +37,7 @@ from warrener.scheduling.limits import (
     get_limit_maximum,
 )
 from warrener.scheduling.retries import MAX_DURATION
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnTokens, LimitAllocations, refresh_limits
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -159,7 +159,7 @@ def _compute_shard_usage(tx: Transaction, shards: Collection[int]) -> Counter[st
     )
 
 
-def acquire_limits(tick: Tick, row: TaskRow, ready_queue: TaskQueue) -> None:
+def acquire_limits(tick: Tick, row: TaskRow, ready_queue: SchedulingKey) -> None:
     """Spend the rate tokens of a task that is about to be dispatched, and acquire the limits that it retains."""
     limits = tick.state.limits
     tick.fence_all_shards()

@@ -18,7 +18,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
-from warrener.scheduling.scheduling_key import parse_scheduling_key
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.worker_matching import MatchBudget, explain_no_match
 from warrener_services.scheduler.dispatch.budget import count_reserved_in_flight, has_strict_reserve
 from warrener_services.scheduler.dispatch.candidates import build_base_candidate, build_empty_node
@@ -136,24 +136,24 @@ def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
     return max(0, used - state.scheduling.policy.count_usable_slots(task_queue, "", slots, sites))
 
 
-def _is_waiting_for_limits(state: SchedulerState, name: TaskQueue) -> bool:
+def _is_waiting_for_limits(state: SchedulerState, key: SchedulingKey) -> bool:
     """Return whether a ready queue still needs its limits. A large task that is waiting for worker capacity does."""
-    ready_queue = state.ready_queues.get(name)
+    ready_queue = state.ready_queues.get(key)
     if ready_queue is None:
         return False
     return get_block_condition(ready_queue) in ("", BLOCKED_BY_LIMIT, BLOCKED_BY_RATE) or (
-        get_block_condition(ready_queue) == BLOCKED_BY_CAPACITY and ready_queue.scheduling_key.need != ONE_SLOT
+        get_block_condition(ready_queue) == BLOCKED_BY_CAPACITY and ready_queue.key.need != ONE_SLOT
     )
 
 
-def _has_matching_worker(tick: Tick, name: TaskQueue) -> bool:
-    ready_queue = tick.state.ready_queues.get(name)
+def _has_matching_worker(tick: Tick, key: SchedulingKey) -> bool:
+    ready_queue = tick.state.ready_queues.get(key)
     if ready_queue is None or (row := ready_queue.window.first) is None:
         return False
-    candidate = build_base_candidate(tick.state, row, ready_queue.scheduling_key.need, get_required_location(tick, row))
+    candidate = build_base_candidate(tick.state, row, ready_queue.key.need, get_required_location(tick, row))
     return any(
         explain_mismatch(candidate, build_empty_node(worker, worker.slots)) is None
-        for worker in tick.state.fleet.list_available(ready_queue.task_queue, tick.now)
+        for worker in tick.state.fleet.list_available(ready_queue.key.task_queue, tick.now)
     )
 
 
@@ -201,15 +201,15 @@ def _alert_unmatched(tick: Tick) -> None:
     """Raise an alert for ready tasks that no known worker can run, and resolve it when that is no longer the case."""
     state, firsts = tick.state, dict[str, TaskRow]()
     for ready_queue in state.ready_queues:
-        if (ready_queue.scheduling_key.requirements_digest or ready_queue.scheduling_key.need != ONE_SLOT) and (
+        if (ready_queue.key.requirements_digest or ready_queue.key.need != ONE_SLOT) and (
             row := ready_queue.window.first
         ) is not None:
             firsts.setdefault(
                 _format_alert_subject(
-                    ready_queue.task_queue,
+                    ready_queue.key.task_queue,
                     row.site,
-                    ready_queue.scheduling_key.need,
-                    ready_queue.scheduling_key.requirements_digest,
+                    ready_queue.key.need,
+                    ready_queue.key.requirements_digest,
                 ),
                 row,
             )
@@ -218,7 +218,7 @@ def _alert_unmatched(tick: Tick) -> None:
         workers = [
             entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", parse_site_name(entry.site))
         ]
-        entry = build_base_candidate(state, row, parse_scheduling_key(row.scheduling_key).need, None)
+        entry = build_base_candidate(state, row, row.scheduling_key.need, None)
         is_described = workers and all(worker.has_attributes for worker in workers)
         matches = budget.has_match(entry, _iter_empty_nodes(workers)) if is_described else None
         reason = explain_no_match(entry, [*_iter_empty_nodes(workers)]) if matches is False else None

@@ -24,7 +24,6 @@ from warrener.scheduling.placement.capacity import (
 )
 from warrener.scheduling.placement.costs import BackfillWindow, PlacementCandidate
 from warrener.scheduling.placement.resources import UNLIMITED, ResourceVector
-from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener_services.scheduler.state.attempts import WorkerReservation
 from warrener_services.scheduler.state.peers import DEMAND_TTL
 from warrener_services.scheduler.state.run_times import get_max_duration_s
@@ -102,7 +101,7 @@ def _list_expected_releases(tick: Tick, workers: Container[str]) -> dict[str, li
     found: dict[str, list[ExpectedRelease]] = defaultdict(list)
     for row in tick.state.in_flight.values():
         if row.worker is not None and row.worker in workers and row.state is not TaskState.UNREACHABLE:
-            need = ResourceVector(row.slots, *parse_scheduling_key(row.scheduling_key).need[1:])
+            need = ResourceVector(row.slots, *row.scheduling_key.need[1:])
             found[row.worker].append((_get_remaining_s(tick, row), need))
     return found
 
@@ -129,7 +128,7 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
     releases = [
         (_get_remaining_s(tick, row), ResourceVector(row.slots))
         for row in tick.state.in_flight.values()
-        if row.task_queue == large_task.task_queue and parse_scheduling_key(row.scheduling_key).task_class not in held
+        if row.task_queue == large_task.task_queue and row.scheduling_key.task_class not in held
     ]
     free = max(0, free)
     need = min(large_task.slots, free + sum(taken.slots for _, taken in releases))

@@ -133,7 +133,7 @@ def _is_held_back(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task is held back by anything other than busy workers."""
     if row.state is not TaskState.READY:
         return row.state is TaskState.WAITING and not row.unmet_needs and (row.due_at is None or row.due_at > tick.now)
-    ready_queue = tick.state.ready_queues.get(row.ready_queue)
+    ready_queue = tick.state.ready_queues.get(row.scheduling_key)
     is_blocked = ready_queue is not None and get_block_condition(ready_queue) not in ("", BLOCKED_BY_CAPACITY)
     return is_blocked or not tick.state.fleet.list_available(row.task_queue, tick.now)
 

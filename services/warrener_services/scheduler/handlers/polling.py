@@ -194,11 +194,11 @@ def refill_windows(tick: Tick) -> None:
     if len(low) == _MAX_REFILLS_PER_TICK:
         state.schedule_poll(tick.now)
     for ready_queue in low:
-        window = state.ready_queues.edit_window(ready_queue.name)
+        window = state.ready_queues.edit_window(ready_queue.key)
         # Read extra rows, so that quarantined rows cannot fill the page.
         limit = window.capacity + len(state.quarantined_rows)
         shards = window.shards if window.shards is not None and len(window.shards) == 1 else state.epochs
-        stored = tick.tx.tasks.list_ready(shards, ready_queue.name, limit)
+        stored = tick.tx.tasks.list_ready(shards, ready_queue.key, limit)
         rows = [
             _get_cached_row(tick, row)
             for row in filter_valid_tasks(state, stored, tick.now)

@@ -198,7 +198,7 @@ def build_task_row(
         shard=run.shard,
         name=task.name,
         kind=task.kind.value,
-        task_queue=task.task_queue,
+        scheduling_key=task.scheduling_key,
         workflow=run.workflow,
         spec=task.spec_json,
         templated=task.is_unresolved,

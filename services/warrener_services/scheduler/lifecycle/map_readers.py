@@ -19,6 +19,7 @@ from warrener.core.task_states import TaskState, Transition
 from warrener.core.validation import describe_value, format_name
 from warrener.db.rows.maps import MapItemsRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.map_items import (
     MAX_ITEM_FILE_BYTES,
     MAX_ITEM_FILE_LINES,
@@ -66,7 +67,7 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         shard=map_task.shard,
         name=f"{map_task.name}[]",
         kind=TaskKind.STAGE,
-        task_queue=TaskQueue(TaskKind.STAGE.value),
+        scheduling_key=SchedulingKey(TaskQueue(TaskKind.STAGE.value)),
         workflow=map_task.workflow,
         spec=dump_json(_build_first_request(tick, template).to_payload()),
         templated=False,

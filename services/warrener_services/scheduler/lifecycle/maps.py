@@ -420,7 +420,7 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
         shard=map_task.shard,
         name=name,
         kind=map_task.kind,
-        task_queue=map_task.ready_queue,
+        scheduling_key=map_task.scheduling_key,
         workflow=map_task.workflow,
         spec=EMPTY_SPEC,
         templated=False,

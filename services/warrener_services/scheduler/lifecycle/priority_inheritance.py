@@ -16,7 +16,7 @@ from warrener.scheduling.ordering import Urgency, combine_urgencies, get_aged_le
 from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
 from warrener_services.scheduler.state.validation import filter_valid_tasks
-from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
+from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tick import Tick
 
 _BATCH_SIZE = 1_000
@@ -81,5 +81,5 @@ def set_inherited_urgency(tick: Tick, row: TaskRow, inherited: Urgency | None) -
         ),
     )
     if row.state is TaskState.READY:
-        tick.update_task(row, scheduling_key=format_initial_key(tick.state, row))
+        tick.update_task(row, scheduling_key=compute_initial_key(tick.state, row))
     tick.replace_spec(row, row.spec, templated=row.templated)

@@ -415,9 +415,8 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
     if row.state is TaskState.READY:
         # Its position in the ready queue depends on the fields that change.
         tick.transition(row, Transition.HOLD, due_at=None)
-    row.kind, row.task_queue, row.limits, row.site, row.policy, row.priority, row.slots = (
-        source.kind, source.task_queue, source.limits, source.site, source.policy, source.priority, source.slots,
-    )  # fmt: skip
+    row.kind, row.policy, row.priority, row.slots = source.kind, source.policy, source.priority, source.slots
+    row.scheduling_key = source.scheduling_key
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
     text = (
         dump_json(carry_over_wait(row, task.spec)) if task.policy.uses_events and task.is_unresolved else task.spec_json

@@ -22,7 +22,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.kinds import SITE_BOUND_KINDS
 from warrener.core.run_states import parse_site_name
-from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue, parse_queue_site, parse_task_queue
+from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, Transition
 from warrener.db.rows.commands import NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
@@ -31,7 +31,7 @@ from warrener.messages.dispatches import RunSite
 from warrener.workflow.spec.policy import has_flag, parse_policy
 from warrener_services.scheduler.state.validation import filter_valid_tasks
 from warrener_services.scheduler.state.workers.site_directories import build_stable_location
-from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
+from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tick import Tick
 
 RUNS_PER_POLL, _TASKS_PER_POLL = 20, 1_000
@@ -190,9 +190,7 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: str) -> None:
         row.site or row.task_queue not in SITE_BOUND_QUEUES
     ):  # The run's other tasks may have no workers at this location.
         task_queues = SITE_BOUND_QUEUES.intersection(
-            parse_task_queue(ready_queue)
-            for ready_queue in tick.tx.tasks.list_run_ready_queues(run.id)
-            if not parse_queue_site(ready_queue)
+            key.task_queue for key in tick.tx.tasks.list_run_scheduling_keys(run.id) if not key.site
         )
         eligible = _list_serving_locations(tick, task_queues)
         location = eligible[0] if eligible and location not in eligible else location
@@ -242,7 +240,7 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     for row in map(tick.get_current, filter_valid_tasks(tick.state, stored, tick.now)):
         if (
             row.state is TaskState.READY
-            and (scheduling_key := format_initial_key(tick.state, row)) != row.scheduling_key
+            and (scheduling_key := compute_initial_key(tick.state, row)) != row.scheduling_key
         ):
             tick.update_task(row, scheduling_key=scheduling_key)
     if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):

@@ -29,8 +29,7 @@ from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.lifecycle.waits import carry_over_wait, clear_wait_state, is_blocked
 from warrener_services.scheduler.tick.tick import Tick
 
-_SCHEDULING_FIELDS = ("task_queue", "limits", "site", "priority", "slots", "deadline_at")
-_get_scheduling_fields = attrgetter(*_SCHEDULING_FIELDS)
+_get_scheduling_fields = attrgetter("scheduling_key.planned", "priority", "slots", "deadline_at")
 
 
 def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
@@ -109,9 +108,8 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
         if not is_reader(row) and (
             row.policy != policy or _get_scheduling_fields(row) != _get_scheduling_fields(map_task)
         ):
-            row.policy = policy
-            for name in _SCHEDULING_FIELDS:
-                setattr(row, name, getattr(map_task, name))
+            row.policy, row.scheduling_key = policy, map_task.scheduling_key.planned
+            row.priority, row.slots, row.deadline_at = map_task.priority, map_task.slots, map_task.deadline_at
             tick.replace_spec(row, row.spec, templated=row.templated)
     is_outdated = has_flag(map_task.policy, "outdated")
     if stale_items := [row for row in items if is_outdated or row.spec == EMPTY_SPEC]:

@@ -10,7 +10,6 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import LimitHoldRow, RetainedLimitRow, subtract_holds
 from warrener.db.rows.tasks import TaskRow
@@ -26,7 +25,7 @@ from warrener.scheduling.limits import (
     parse_limit_uses,
 )
 from warrener.scheduling.placement.resources import ONE_SLOT
-from warrener.scheduling.scheduling_key import parse_scheduling_key
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_LIMIT, BLOCKED_BY_RATE, BlockCondition
 
 TOKEN_TTL = timedelta(seconds=2)
@@ -54,7 +53,7 @@ class LimitDemand(NamedTuple):
 class _OverdueQueue(NamedTuple):
     """A ready queue that was overtaken for too long. Tasks up to its `priority` must leave `units` of a limit free."""
 
-    ready_queue: TaskQueue
+    ready_queue: SchedulingKey
     units: int
     priority: int
 
@@ -82,7 +81,7 @@ class LimitAllocations:
     tokens: dict[str, DrawnTokens] = field(default_factory=dict)
     retained: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
     """For each task, the amount of each limit that it retains across attempts."""
-    demands: dict[TaskQueue, LimitDemand] = field(default_factory=dict)
+    demands: dict[SchedulingKey, LimitDemand] = field(default_factory=dict)
     overdue: dict[str, _OverdueQueue] = field(default_factory=dict)
     last_acquired_at: dict[str, datetime] = field(default_factory=dict)
     """When a task last acquired each limit that other tasks are waiting for."""
@@ -141,7 +140,7 @@ class LimitAllocations:
         return bool(self.retained) and row.ref in self.retained
 
     def find_blocking_condition(
-        self, row: TaskRow, ready_queue: TaskQueue, now: datetime
+        self, row: TaskRow, ready_queue: SchedulingKey, now: datetime
     ) -> tuple[BlockCondition, Hashable] | None:
         """Return what blocks a task: its first exhausted limit, or else its first rate limit without a token.
 
@@ -170,20 +169,20 @@ class LimitAllocations:
         return None
 
     def record_demand(
-        self, row: TaskRow, ready_queue: TaskQueue, tasks: int, condition: BlockCondition, now: datetime
+        self, row: TaskRow, ready_queue: SchedulingKey, tasks: int, condition: BlockCondition, now: datetime
     ) -> None:
         """Record that `tasks` tasks in a ready queue are waiting for the same limits as this task."""
         before, uses = self.demands.get(ready_queue), self.list_needed(row)
         since, is_heavy = (
             now if before is None else before.since,
-            parse_scheduling_key(row.scheduling_key).need != ONE_SLOT,
+            row.scheduling_key.need != ONE_SLOT,
         )
         self.demands[ready_queue] = LimitDemand(uses, tasks, condition, since, row.priority, is_heavy)
         self.needs_rebalance |= any(
             self.caps.get(use.name, 0) < (get_limit_maximum(use.name, self.maximums) or 0) for use in uses
         )
 
-    def record_start(self, row: TaskRow, ready_queue: TaskQueue, now: datetime) -> None:
+    def record_start(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime) -> None:
         """Spend a task's rate tokens, and reset the waiting time of its ready queue."""
         for name in self._list_rate_limits(row):
             self.tokens.get(name, DrawnTokens(0, now, now)).remaining -= 1
@@ -195,7 +194,10 @@ class LimitAllocations:
                 self.relaxed_conditions.append((BLOCKED_BY_LIMIT, name))
 
     def update_overdue(
-        self, waits: Callable[[TaskQueue], bool], has_worker: Callable[[TaskQueue], bool], passed_since: datetime
+        self,
+        waits: Callable[[SchedulingKey], bool],
+        has_worker: Callable[[SchedulingKey], bool],
+        passed_since: datetime,
     ) -> None:
         """Drop the demands of ready queues that are no longer waiting, and find the queues that are overdue.
 

@@ -19,7 +19,6 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import TaskSortKey, get_share_weight
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -213,9 +212,7 @@ class ReadyQueue:
     `share_key` is the owner or project that their usage is charged to.
     """
 
-    name: TaskQueue
-    task_queue: TaskQueue
-    scheduling_key: SchedulingKey
+    key: SchedulingKey
     share_key: str
     window: ReadyWindow
     band: PriorityBand | None = None

@@ -15,11 +15,11 @@ from datetime import datetime, timedelta
 from itertools import chain, islice
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import TaskQueue, parse_queue_scheduling_key, parse_task_queue
+from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.limits import ShareUsageRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
-from warrener.scheduling.scheduling_key import SchedulingKey, parse_scheduling_key
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.state.priority_bands import (
     WINDOW_CAPACITY,
     FairShareClock,
@@ -55,7 +55,7 @@ class ReadyQueueGroup:
 
     share_clock: FairShareClock = field(default_factory=FairShareClock)
     starvation_guard: StarvationGuard = field(default_factory=StarvationGuard)
-    queues: dict[TaskQueue, ReadyQueue] = field(default_factory=dict)
+    queues: dict[SchedulingKey, ReadyQueue] = field(default_factory=dict)
     bands: dict[tuple[int, str], PriorityBand] = field(default_factory=dict)
     dirty: dict[ReadyQueue, None] = field(default_factory=dict)
     """The ready queues whose first task may have changed since they were positioned in their band."""
@@ -68,7 +68,7 @@ class ReadyQueues:
     def __init__(self) -> None:
         self.groups: dict[TaskQueue, ReadyQueueGroup] = defaultdict(ReadyQueueGroup)
         self.shared_by = ""
-        self._all: dict[TaskQueue, ReadyQueue] = {}
+        self._all: dict[SchedulingKey, ReadyQueue] = {}
         self._to_refill: dict[ReadyQueue, None] = {}
         self._blocked: dict[BlockCondition, dict[Hashable, PriorityBand]] = {}
         # When unmatched queues were last woken, and how long to wait before the next time.
@@ -77,16 +77,16 @@ class ReadyQueues:
     def __iter__(self) -> Iterator[ReadyQueue]:
         return iter(self._all.values())
 
-    def get(self, name: TaskQueue) -> ReadyQueue | None:
-        return self._all.get(name)
+    def get(self, key: SchedulingKey) -> ReadyQueue | None:
+        return self._all.get(key)
 
-    def edit_window(self, name: TaskQueue, *, spilled: bool = False) -> ReadyWindow:
+    def edit_window(self, key: SchedulingKey, *, spilled: bool = False) -> ReadyWindow:
         """Return a ready queue's window for modification, and create the queue if necessary.
 
         Set `spilled` if a newly created queue may already have rows in the database.
         """
-        ready_queue = self._all.get(name) or self._create_queue(name, spilled=spilled)
-        self.groups[ready_queue.task_queue].dirty[ready_queue] = None
+        ready_queue = self._all.get(key) or self._create_queue(key, spilled=spilled)
+        self.groups[ready_queue.key.task_queue].dirty[ready_queue] = None
         return ready_queue.window
 
     def list_heads(self, group: ReadyQueueGroup) -> list[tuple[QueueRank, ReadyQueue]]:
@@ -112,8 +112,9 @@ class ReadyQueues:
         Queues with the same priority, class and `block_key` are assumed to be blocked for the same reason.
         """
         self.restore_skipped(ready_queue)
-        group, bands = self.groups[ready_queue.task_queue], self._blocked.setdefault(condition, {})
-        key, sort_key = (ready_queue.task_queue, ready_queue.scheduling_key[:2], block_key), ready_queue.window.sort_key
+        task_queue, sort_key = ready_queue.key.task_queue, ready_queue.window.sort_key
+        group, bands = self.groups[task_queue], self._blocked.setdefault(condition, {})
+        key = task_queue, ready_queue.key.priority, ready_queue.key.task_class, block_key
         if key not in bands:
             bands[key] = PriorityBand(group.share_clock, condition)
         if sort_key is not None:
@@ -123,12 +124,12 @@ class ReadyQueues:
 
     def skip(self, ready_queue: ReadyQueue, row: TaskRow) -> None:
         """Remove a task from its ready queue until `restore_skipped` is called, so that later tasks can be examined."""
-        self.edit_window(ready_queue.name).discard(row.ref)
+        self.edit_window(ready_queue.key).discard(row.ref)
         ready_queue.skipped.append(row)
 
     def restore_skipped(self, ready_queue: ReadyQueue) -> None:
         if ready_queue.skipped:
-            self.edit_window(ready_queue.name).put_back(ready_queue.skipped)
+            self.edit_window(ready_queue.key).put_back(ready_queue.skipped)
             ready_queue.skipped.clear()
 
     def wake(self, condition: BlockCondition) -> bool:
@@ -169,7 +170,7 @@ class ReadyQueues:
         for group in self.groups.values():
             for ready_queue in group.queues.values():
                 ready_queue.share_key, ready_queue.band, ready_queue.woken_from = (
-                    self.get_share_key(ready_queue.scheduling_key),
+                    self.get_share_key(ready_queue.key),
                     None,
                     None,
                 )
@@ -186,19 +187,14 @@ class ReadyQueues:
         for name in [name for name, group in self.groups.items() if not group.queues and not group.share_clock.tags]:
             del self.groups[name]
 
-    def _create_queue(self, name: TaskQueue, *, spilled: bool) -> ReadyQueue:
-        scheduling_key, capacity = (
-            parse_scheduling_key(parse_queue_scheduling_key(name)),
-            _TOTAL_WINDOW_ROWS // (len(self._all) + 1),
-        )
+    def _create_queue(self, key: SchedulingKey, *, spilled: bool) -> ReadyQueue:
+        capacity = _TOTAL_WINDOW_ROWS // (len(self._all) + 1)
         window = ReadyWindow(min(max(capacity, _MIN_WINDOW_ROWS), WINDOW_CAPACITY), spilled=spilled)
-        ready_queue = self._all[name] = ReadyQueue(
-            name, parse_task_queue(name), scheduling_key, self.get_share_key(scheduling_key), window
-        )
-        group = self.groups[ready_queue.task_queue]
+        ready_queue = self._all[key] = ReadyQueue(key, self.get_share_key(key), window)
+        group = self.groups[key.task_queue]
         if not group.keys[ready_queue.share_key]:
             self._reactivate_share(group, ready_queue.share_key)
-        group.queues[name] = ready_queue
+        group.queues[key] = ready_queue
         group.keys[ready_queue.share_key] += 1
         return ready_queue
 
@@ -217,7 +213,7 @@ class ReadyQueues:
             ready_queue.band.remove(ready_queue)
         self._finish_update(ready_queue)
         if sort_key is None and ready_queue.window.is_exhausted and not ready_queue.skipped:
-            del self._all[ready_queue.name], group.queues[ready_queue.name]
+            del self._all[ready_queue.key], group.queues[ready_queue.key]
             group.keys[ready_queue.share_key] -= 1
             if not group.keys[ready_queue.share_key]:
                 del group.keys[ready_queue.share_key]
@@ -226,7 +222,7 @@ class ReadyQueues:
         if ready_queue.share_key and get_block_condition(ready_queue) in (BLOCKED_BY_PAUSE, BLOCKED_BY_MATCH):
             # The key must not get a burst of starts when the block ends.
             self._reactivate_share(group, ready_queue.share_key)
-        key = ready_queue.scheduling_key.tier, ready_queue.scheduling_key.task_class
+        key = ready_queue.key.tier, ready_queue.key.task_class
         if key not in group.bands:
             group.bands[key] = PriorityBand(group.share_clock)
         group.bands[key].put(ready_queue, sort_key)
@@ -241,7 +237,7 @@ class ReadyQueues:
 
     def _wake_first(self, band: PriorityBand) -> None:
         (_, _, sort_key), ready_queue = band.peek()
-        self._add_to_band(self.groups[ready_queue.task_queue], ready_queue, sort_key)
+        self._add_to_band(self.groups[ready_queue.key.task_queue], ready_queue, sort_key)
         ready_queue.woken_from = band
 
 

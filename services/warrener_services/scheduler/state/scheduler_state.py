@@ -28,7 +28,6 @@ from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
-from warrener.scheduling.scheduling_key import parse_scheduling_key
 from warrener.workflow.planning.submission import RunQuotaTracker
 from warrener.workflow.run_throttle import RunThrottle
 from warrener.workflow.scheduling_policy import ActivePolicy
@@ -196,7 +195,7 @@ class SchedulerState:
         """Add a task to the ready queues or the in-flight counters, according to its state."""
         if row.state is TaskState.READY:
             self.ready[row.ref] = row
-            for spilled in self.ready_queues.edit_window(row.ready_queue).push(row):
+            for spilled in self.ready_queues.edit_window(row.scheduling_key).push(row):
                 self.ready.pop(spilled.ref, None)
         elif row.state in IN_FLIGHT_STATES:
             self.in_flight[row.ref] = row
@@ -208,7 +207,7 @@ class SchedulerState:
         """Undo `track`. Call this before changing the row."""
         if row.state is TaskState.READY:
             if self.ready.pop(row.ref, None) is not None:
-                self.ready_queues.edit_window(row.ready_queue).discard(row.ref)
+                self.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
         elif self.in_flight.pop(row.ref, None) is not None:
             self._count_slots(row, -row.slots)
             if row.limits:
@@ -216,8 +215,7 @@ class SchedulerState:
 
     def _count_slots(self, row: TaskRow, slots: int) -> None:
         """Update the slot counters. Unreachable attempts do not count until their worker is reachable again."""
-        if row.scheduling_key:
-            self._count_by_scheduling_key(row, slots)
+        self._count_by_scheduling_key(row, slots)
         if row.state is TaskState.UNREACHABLE:
             return
         self.queue_loads[row.task_queue].in_flight += slots
@@ -227,7 +225,7 @@ class SchedulerState:
                 del self.used_slots[row.worker]
 
     def _count_by_scheduling_key(self, row: TaskRow, slots: int) -> None:
-        scheduling_key = parse_scheduling_key(row.scheduling_key)
+        scheduling_key = row.scheduling_key
         if scheduling_key.task_class and row.state is not TaskState.UNREACHABLE:
             self.queue_loads[row.task_queue].classes[scheduling_key.task_class] += slots
         if row.worker is not None and any(scheduling_key.need[1:]):

@@ -56,7 +56,7 @@ from warrener_services.scheduler.tick.config_files import TickConfigFiles
 from warrener_services.scheduler.tick.cpu_budget import CpuBudget
 from warrener_services.scheduler.tick.outbox import EVENT_TRANSITIONS, TickOutbox
 from warrener_services.scheduler.tick.runs import TickRuns
-from warrener_services.scheduler.tick.scheduling_keys import format_initial_key
+from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 
 MAX_CHANGED_TASKS = 5_000
 """A tick that has created or changed this many tasks postpones further work, because all other runs wait for it."""
@@ -190,7 +190,7 @@ class Tick:
                 self.state.ready_queues, row, self.now - (fields.get("started_at") or row.started_at or self.now)
             )
         if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key and row.ref in self._changed:
-            self._changed[row.ref].ready_queue_changed = True
+            self._changed[row.ref].key_changed = True
         row.state = new_state
         for name, value in fields.items():
             setattr(row, name, value)
@@ -242,11 +242,11 @@ class Tick:
             instance_id=None,
             dispatched_at=None,
             started_at=None,
-            scheduling_key=format_initial_key(self.state, row),
+            scheduling_key=compute_initial_key(self.state, row),
         )
         if is_requeued and row.ref in self._changed:
             # After a state reload, the scheduling key may differ from the stored one.
-            self._changed[row.ref].ready_queue_changed = True
+            self._changed[row.ref].key_changed = True
         if row.run in self.state.paused:
             self.transition(row, Transition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
@@ -266,7 +266,7 @@ class Tick:
         for name, value in fields.items():
             setattr(row, name, value)
         if row.ref in self._changed:
-            self._changed[row.ref].ready_queue_changed = True
+            self._changed[row.ref].key_changed = True
         self.state.track(row)
 
     def get_throttle_capacity(self, row: TaskRow) -> float:

@@ -9,11 +9,13 @@ import pytest
 
 from warrener.api.admin import WorkerView
 from warrener.core.ids import RunId, WorkerName
+from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import AttemptRow, TaskRow
 from warrener.messages.usage import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
 from warrener_services.gateway.queries.runs import build_run_view
 
@@ -31,7 +33,8 @@ def run(**fields: Any) -> RunRow:
 
 def task(name: str = "plot", **fields: Any) -> TaskRow:
     whole = {
-        "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "task_queue": "job", "workflow": "plots",
+        "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "workflow": "plots",
+        "scheduling_key": SchedulingKey(TaskQueue("job")),
         "spec": "{}", "templated": False, "policy": "{}", "priority": 4, "slots": 1, "deadline_at": NOW,
         "fanout": 0, "state": TaskState.WAITING, "unmet_needs": 0, "level": 5,
     }  # fmt: skip
@@ -115,7 +118,7 @@ def test_worker_without_heartbeats_is_named_in_explanation() -> None:
 
 
 def test_call_waits_for_worker_of_its_own_app() -> None:
-    row = task(state=TaskState.READY, kind="call", task_queue="call.images")
+    row = task(state=TaskState.READY, kind="call", scheduling_key=SchedulingKey("call.images"))
     other = worker("call-b", kind="call", apps=["sounds"])
     assert "no worker for app images is running" in get_explanation(row, workers=[other])
     assert "are in use" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
@@ -183,8 +186,8 @@ def test_task_at_unavailable_site_explains_what_happens_next() -> None:
 
 def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
     needs = [
-        task("fetch", kind="stage", task_queue="stage", state=TaskState.SUCCEEDED),
-        task("ask", task_queue="call.a"),
+        task("fetch", kind="stage", scheduling_key=SchedulingKey("stage"), state=TaskState.SUCCEEDED),
+        task("ask", scheduling_key=SchedulingKey("call.a")),
     ]
     sentence = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
     assert "The files of fetch are at that site; if they are lost, " in sentence
@@ -259,7 +262,7 @@ def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> Non
 
 
 def test_task_with_paused_target_suggests_resume_command() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW, task_queue="job.hpc")
+    row = task(state=TaskState.READY, ready_at=NOW, scheduling_key=SchedulingKey("job.hpc"))
     paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
     description = "its target was paused by ada: new disks; resume it with `warrener admin targets resume hpc`"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."

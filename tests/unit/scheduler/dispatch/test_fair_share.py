@@ -12,6 +12,7 @@ from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import AlertKind
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.scheduling_policy import get_scheduling_policy
 
@@ -211,7 +212,12 @@ def test_task_keeps_its_age_when_priority_changes() -> None:
     cluster.send_command(run, "change", priority=6)
     cluster.run_for(1)
     row = cluster.first_scheduler.get_task(run)
-    assert (row.ready_at, row.priority, row.level, row.ready_queue) == (ready_at, 6, 2, "job?p6")
+    assert (row.ready_at, row.priority, row.level, row.scheduling_key) == (
+        ready_at,
+        6,
+        2,
+        SchedulingKey("job", priority=6),
+    )
 
 
 @pytest.mark.parametrize("seed", sample(range(100), case_count(6)))

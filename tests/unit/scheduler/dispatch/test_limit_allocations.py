@@ -16,12 +16,13 @@ from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import memory_store, run_sync
 from warrener.core.errors import FencedError
 from warrener.core.ids import RunId
-from warrener.core.task_queues import TaskQueue, parse_queue_limits
+from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import ChangeSet, Store, Transaction
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskChange, TaskRow
 from warrener.scheduling.limits import LimitAllocation, parse_limit_uses
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.dispatch.limits import declare_allocations, inherit_allocations, rebalance_allocations
 from warrener_services.scheduler.state.limits import LimitAllocations
 
@@ -71,16 +72,14 @@ class SharedLimitModel:
                 one.pending_request = None
                 one.limits.demands.clear()
                 if one.epochs:
-                    row = make_task_row(RUN, task_queue="tape@job")
-                    one.limits.record_demand(row, row.ready_queue, 3, ("limit", "tape"), NOW)
+                    row = make_task_row(RUN, scheduling_key=SchedulingKey(TaskQueue("job"), "tape"))
+                    one.limits.record_demand(row, row.scheduling_key, 3, ("limit", "tape"), NOW)
                 self._trade(one)
         return sum(one.limits.caps.get("tape", 0) for one in self._schedulers if one.epochs)
 
     def in_flight(self) -> int:
         standing = run_sync(self._store.read(lambda tx: tx.limits.count_in_flight(range(SHARDS))))
-        return sum(
-            use.units * one.tasks for one in standing for use in parse_limit_uses(parse_queue_limits(one.ready_queue))
-        )
+        return sum(use.units * one.tasks for one in standing for use in parse_limit_uses(one.key.limits))
 
     def _take(self, one: Scheduler, *, everything: bool = False) -> None:
         """Take over shards as if their leader had stopped responding, and usually load their tasks."""
@@ -115,9 +114,11 @@ class SharedLimitModel:
         token = self._chance.choice(("tape", "tape*2"))
         run = RunId(f"{next(self._numbers):016}")
         shard = self._chance.choice(list(one.epochs) or [0])
-        row = make_task_row(run, 0, shard=shard, task_queue=TaskQueue(f"{token}@job"), state=TaskState.RUNNING)
-        if not one.epochs or one.limits.find_blocking_condition(row, row.ready_queue, NOW):
-            one.limits.record_demand(row, row.ready_queue, 1, ("limit", "tape"), NOW)
+        row = make_task_row(
+            run, 0, shard=shard, scheduling_key=SchedulingKey(TaskQueue("job"), token), state=TaskState.RUNNING
+        )
+        if not one.epochs or one.limits.find_blocking_condition(row, row.scheduling_key, NOW):
+            one.limits.record_demand(row, row.scheduling_key, 1, ("limit", "tape"), NOW)
             return
         one.rows.append(row)
         one.limits.count(row.limits, 1)

@@ -13,6 +13,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import NEVER
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.state.priority_bands import ReadyWindow, get_sort_key
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
@@ -26,7 +27,7 @@ def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
         shard=0,
         name="t",
         kind="job",
-        task_queue="job",
+        scheduling_key=SchedulingKey("job"),
         workflow="w",
         spec="{}",
         templated=False,

@@ -107,7 +107,7 @@ def test_example_workflow_is_planned():
     assert planned.params == {"year": 2012, "title": "Rain"}
     python, table, plot, shell, thumb = planned.tasks
     assert [task.n for task in planned.tasks] == [0, 1, 2, 3, 4]
-    assert [task.task_queue for task in planned.tasks] == ["env", "stage", "job", "job", "call.images"]
+    assert [task.scheduling_key.task_queue for task in planned.tasks] == ["env", "stage", "job", "job", "call.images"]
     assert [task.needs for task in planned.tasks] == [(), (0,), (0, 1), (), (2,)]
     assert [task.is_unresolved for task in planned.tasks] == [False, False, True, False, True]
     assert [task.priority for task in planned.tasks] == [5, 5, 6, 5, 5]

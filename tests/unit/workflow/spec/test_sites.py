@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.core.validation import Problem
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.spec.workflow import parse_workflow_spec
 
 STAGE = {"stage": [{"from": "x", "to": "file:/y"}]}
@@ -22,12 +23,12 @@ def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
     }  # fmt: skip
     written = parse_workflow_spec({"workflow": "w", "tasks": tasks}, [])
     assert written is not None
-    assert [task.task_queue for task in written.tasks] == [
-        "l@job/east",
-        "job/west",
-        "stage/east",
-        "job.hpc",
-        "call.app",
+    assert [task.scheduling_key for task in written.tasks] == [
+        SchedulingKey("job", "l", "east"),
+        SchedulingKey("job", site="west"),
+        SchedulingKey("stage", site="east"),
+        SchedulingKey("job.hpc"),
+        SchedulingKey("call.app"),
     ]
 
 

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.state.workers.hosts import FAILURE_WINDOW, HostFailureHistory
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -16,7 +17,7 @@ TASK = TaskRow(
     shard=0,
     name="a",
     kind="stage",
-    task_queue="stage",
+    scheduling_key=SchedulingKey("stage"),
     workflow="w",
     spec="{}",
     templated=False,

@@ -1,0 +1,91 @@
+"""Encodes a `SchedulingKey` for the column `tasks.scheduling_key`. Only the database layer sees the encoded form.
+
+The key is stored in one column, because the index of ready tasks groups them by it. The format is
+`LIMITS@TASK_QUEUE/SITE?FIELDS`, without the parts that are empty. `FIELDS` lists the other fields that differ from
+their defaults, each after a one-letter code. An ordinary job has the key `job`, and an urgent one that needs a licence
+might have `licence@job/west?p9;curgent`.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any
+from urllib.parse import quote, unquote
+
+from warrener.core.task_queues import TaskQueue
+from warrener.scheduling.placement.resources import ResourceVector
+from warrener.scheduling.scheduling_key import SchedulingKey
+
+LIMITS_SEPARATOR = "@"
+"""A character that occurs in an encoded key only if the key has limits."""
+
+_FIELDS_BY_CODE = {
+    "p": "priority",
+    "c": "task_class",
+    "n": "need",
+    "a": "requirements_digest",
+    "s": "run_site",
+    "r": "run",
+    "o": "owner",
+    "w": "workflow",
+    "j": "project",
+    "x": "allows_cross_site",
+    "l": "waits_for_lost_site",
+    "f": "crashes",
+    "k": "retained_limits",
+    "d": "has_deadline",
+}
+_ESCAPES = str.maketrans({character: quote(character) for character in "%;@"})
+_DEFAULTS = SchedulingKey._field_defaults
+
+
+@lru_cache(maxsize=32_768)
+def encode_scheduling_key(key: SchedulingKey) -> str:
+    """Return the text that the database stores for a scheduling key."""
+    if key.corrupt_text:
+        return key.corrupt_text
+    fields = ";".join(
+        code + _encode_value(getattr(key, name))
+        for code, name in _FIELDS_BY_CODE.items()
+        if getattr(key, name) != _DEFAULTS[name]
+    )
+    text = f"{key.limits}{LIMITS_SEPARATOR}{key.task_queue}" if key.limits else key.task_queue
+    return text + (f"/{key.site}" if key.site else "") + (f"?{fields}" if fields else "")
+
+
+@lru_cache(maxsize=32_768)
+def decode_scheduling_key(text: str) -> SchedulingKey:
+    """Return the scheduling key that a stored text encodes.
+
+    A corrupt text gives a key that has only the planned fields, and that encodes to the same text again. The task is
+    therefore still found in its ready queue, and the scheduler recomputes its key when it reaches the front.
+    """
+    limits, _, rest = text.rpartition(LIMITS_SEPARATOR)
+    queue_and_site, _, fields = rest.partition("?")
+    task_queue, _, site = queue_and_site.partition("/")
+    planned = SchedulingKey(TaskQueue(task_queue), limits, site)
+    try:
+        encoded = {_FIELDS_BY_CODE[part[0]]: part[1:] for part in fields.split(";") if part}
+        key = planned._replace(**{name: _decode_value(value, _DEFAULTS[name]) for name, value in encoded.items()})
+    except (KeyError, TypeError, ValueError):
+        key = planned
+    return key if encode_scheduling_key(key) == text else planned._replace(corrupt_text=text)
+
+
+def _encode_value(value: object) -> str:
+    if isinstance(value, ResourceVector):
+        return ".".join(map(str, value))
+    # Escaping keeps the separators out of values, such as the `@` of an owner's email address.
+    return "" if value is True else str(value).translate(_ESCAPES)
+
+
+def _decode_value(text: str, default: object) -> Any:
+    match default:
+        case ResourceVector():
+            return ResourceVector(*map(int, text.split(".")))
+        case bool():
+            return True
+        case int():
+            return int(text)
+        case _:
+            return unquote(text)

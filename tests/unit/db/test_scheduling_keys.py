@@ -1,0 +1,36 @@
+"""Tests for the stored form of scheduling keys."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.core.task_queues import TaskQueue
+from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
+from warrener.scheduling.placement.resources import ResourceVector
+from warrener.scheduling.scheduling_key import SchedulingKey
+
+JOB = SchedulingKey(TaskQueue("job"))
+
+
+def test_ordinary_key_is_stored_as_its_task_queue() -> None:
+    assert encode_scheduling_key(JOB) == "job"
+
+
+@pytest.mark.parametrize("name", [name for name in SchedulingKey._field_defaults if name != "corrupt_text"])
+def test_every_field_survives_a_round_trip(name: str) -> None:
+    value = {str: "x", int: 2, bool: True, ResourceVector: ResourceVector(4, 0, 0, 1)}[type(getattr(JOB, name))]
+    key = JOB._replace(**{name: value})
+    assert decode_scheduling_key(encode_scheduling_key(key)) == key
+
+
+@pytest.mark.parametrize("owner", ["ada@example.org", "a;p9", "a%40b", "a?b/c"])
+def test_separators_in_an_owner_do_not_change_other_fields(owner: str) -> None:
+    key = JOB._replace(limits="licence", site="west", owner=owner)
+    assert decode_scheduling_key(encode_scheduling_key(key)) == key
+
+
+@pytest.mark.parametrize("text", ["job?px", "job?z1", "job?n1.2.3.4.5.6", "job?", "job?d;p9"])
+def test_corrupt_key_keeps_its_task_queue_and_its_stored_form(text: str) -> None:
+    key = decode_scheduling_key(text)
+    assert key.planned == JOB
+    assert encode_scheduling_key(key) == text
