@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from warrener.environments.pip_config import translate_pip_config_to_uv
+from warrener_services.env_setup.builders.pip_config import translate_pip_config_to_uv
 
 _ROOT = Path(__file__).parents[1]
 

@@ -16,8 +16,8 @@ from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import DirectoryStore, pass_through
 from warrener.transfers.directories import transfer_directory
-from warrener.transfers.factory import open_transfers
 from warrener.transfers.local import RunFileStore
+from warrener_services.data_staging.transfers.registry import open_transfers
 
 _LARGE_BYTES: Final = 256 * 1024 * 1024
 _PIECE_BYTES: Final = 1024 * 1024

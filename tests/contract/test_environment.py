@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.environments.venv import InstallerChoice, VenvBuilder
 from warrener.workflow.spec.kinds import EnvSpec
+from warrener_services.env_setup.builders.venv import InstallerChoice, VenvBuilder
 
 pytestmark = pytest.mark.integration
 
@@ -201,7 +201,7 @@ def is_gone(pid: int) -> bool:
 WORKER = """
 import asyncio, json, os, sys
 from pathlib import Path
-from warrener.environments.venv import VenvBuilder
+from warrener_services.env_setup.builders.venv import VenvBuilder
 from warrener.workflow.spec.kinds import EnvSpec
 spec = EnvSpec.model_validate_json(sys.argv[3])
 venvs = VenvBuilder(Path(sys.argv[1]), environ=os.environ, builder=sys.argv[2])

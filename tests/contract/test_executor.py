@@ -24,10 +24,8 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
-from warrener.environments.venv import VenvBuilder
 from warrener.fs.site import SiteLayout
 from warrener.targets.local import LocalTarget
-from warrener.transfers.factory import open_transfers
 from warrener.worker.executor import (
     Assignment,
     LightweightExecutor,
@@ -38,6 +36,8 @@ from warrener.worker.executor import (
 from warrener.worker.functions.thread_pool import CallThreadPool
 from warrener.worker.functions.worker import CallExecutor
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.registry import open_transfers
+from warrener_services.env_setup.builders.venv import VenvBuilder
 from warrener_services.env_setup.executor import EnvExecutor
 from warrener_services.job_submission.executor import JobExecutor
 

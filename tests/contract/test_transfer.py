@@ -21,9 +21,9 @@ from warrener.core.ids import RunId
 from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import DirectoryStore, SourceFile, Transfer
-from warrener.transfers.factory import open_transfers
 from warrener.transfers.local import RunFileStore
 from warrener.workflow.spec.kinds import STAGE_SCHEMES
+from warrener_services.data_staging.transfers.registry import open_transfers
 
 DATA = os.urandom(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()

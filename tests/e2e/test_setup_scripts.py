@@ -36,7 +36,7 @@ PLACES = [
     "tests/chaos",
     "tests/support",
 ]
-NEEDED = ("scripts/setup", "common/warrener/environments/pip_config.py")
+NEEDED = ("scripts/setup", "services/warrener_services/env_setup/builders/pip_config.py")
 
 
 @pytest.fixture

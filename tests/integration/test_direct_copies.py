@@ -26,8 +26,8 @@ from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import SourceFile
 from warrener.transfers.directories import transfer_directory
-from warrener.transfers.sftp.direct_copy import _build_from_option
-from warrener.transfers.sftp.transfer import SftpTransfer
+from warrener_services.data_staging.transfers.sftp.direct_copy import _build_from_option
+from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 
 DATA = os.urandom(200_000)
 NAME = "a \"$(echo b)' \\"
@@ -76,10 +76,10 @@ class HostPair:
 
 @pytest.fixture
 async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HostPair]:
-    monkeypatch.setattr("warrener.transfers.sftp.files.MIN_RESUMABLE_BYTES", len(DATA))
-    monkeypatch.setattr("warrener.transfers.sftp.direct_copy._CHUNK_BYTES", 70_000)
+    monkeypatch.setattr("warrener_services.data_staging.transfers.sftp.files.MIN_RESUMABLE_BYTES", len(DATA))
+    monkeypatch.setattr("warrener_services.data_staging.transfers.sftp.direct_copy._CHUNK_BYTES", 70_000)
     # A logger that was already used may be cached.
-    monkeypatch.setattr("warrener.transfers.sftp.files.log", structlog.get_logger())
+    monkeypatch.setattr("warrener_services.data_staging.transfers.sftp.files.log", structlog.get_logger())
     pair = HostPair(tmp_path)
     yield pair
     await pair.hosts.close()

@@ -26,12 +26,12 @@ from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import SourceFile, Transfer
-from warrener.transfers.factory import open_transfers
 from warrener.transfers.paths import confine_path
 from warrener.transfers.receiver import IncomingFile
-from warrener.transfers.sftp.files import ResumableSftpFile
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.registry import open_transfers
+from warrener_services.data_staging.transfers.sftp.files import ResumableSftpFile
 
 RUN = RunId("0123456789abcdef")
 TREE = {"a.csv": b"a", "deep/er/b c#%.csv": b"bb", "deep/empty": b"", "été/日本.txt": os.urandom(70_000)}

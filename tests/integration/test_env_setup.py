@@ -14,11 +14,11 @@ from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.kinds import TaskKind
 from warrener.environments.base import BuiltEnvironment
-from warrener.environments.factory import open_environments
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import Assignment
 from warrener.workflow.spec.kinds import EnvSpec
+from warrener_services.env_setup.builders.factory import open_environments
 from warrener_services.env_setup.executor import EnvExecutor
 
 

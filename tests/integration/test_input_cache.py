@@ -15,8 +15,8 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site import SiteLayout
 from warrener.transfers.base import SourceFile, Transfer
-from warrener.transfers.factory import open_transfers
-from warrener.transfers.input_cache import InputCache
+from warrener_services.data_staging.input_cache import InputCache
+from warrener_services.data_staging.transfers.registry import open_transfers
 
 DATA = os.urandom(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()

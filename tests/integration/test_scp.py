@@ -20,9 +20,9 @@ from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import SourceFile
-from warrener.transfers.scp import ScpTransfer
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.scp import ScpTransfer
 
 RUN = RunId("0123456789abcdef")
 

@@ -21,8 +21,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site import SiteLayout
 from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.factory import open_transfers
-from warrener.transfers.sftp.transfer import SftpTransfer
+from warrener_services.data_staging.transfers.registry import open_transfers
+from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 
 RUN = RunId("0123456789abcdef")
 

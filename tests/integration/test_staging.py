@@ -23,10 +23,10 @@ from warrener.core.kinds import TaskKind
 from warrener.core.sizes import format_size
 from warrener.fs.site import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.factory import open_transfers
 from warrener.transfers.http import HttpTransfer
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.registry import open_transfers
 
 RUN = RunId("0123456789abcdef")
 OTHER_RUN = RunId("0123456789abcdeg")

@@ -28,7 +28,7 @@ def test_service_does_not_import_unneeded_packages(program: str) -> None:
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
 def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
-    others = ("warrener.db", "warrener.environments.venv", "httpx")
+    others = ("warrener.db", "warrener_services.env_setup.builders.venv", "httpx")
     poll = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
     assert printed_by(poll) == "[]"
 

@@ -8,11 +8,11 @@ from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
 from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.factory import open_transfers
-from warrener.transfers.input_cache import InputCache
 from warrener.transfers.paths import require_directories
 from warrener.worker.startup import SlotGroup, get_site, run_worker
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.input_cache import InputCache
+from warrener_services.data_staging.transfers.registry import open_transfers
 
 
 async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:

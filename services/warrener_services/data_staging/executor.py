@@ -25,12 +25,12 @@ from warrener.scheduling.progress import update_progress
 from warrener.transfers.base import DirectoryStore, FileWriter, SourceFile, Transfer, TransferredFile
 from warrener.transfers.directories import join_location, transfer_directory
 from warrener.transfers.http import RestrictedHttpClient
-from warrener.transfers.input_cache import InputCache
 from warrener.transfers.local import FileTransfer, RunFileStore
 from warrener.transfers.paths import open_source
 from warrener.worker.executor import Assignment
 from warrener.workflow.planning.map_items import ReadItemsSpec, read_item_page
 from warrener.workflow.spec.kinds import StageItemSpec, StageSpec
+from warrener_services.data_staging.input_cache import InputCache
 from warrener_services.data_staging.sensors import check_file_sensor, check_url_sensor
 
 _PROGRESS_INTERVAL_S: Final = 1.0

@@ -7,9 +7,9 @@ import sys
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
-from warrener.environments.factory import open_environments
 from warrener.runtime.service import run_service
 from warrener.worker.startup import SlotGroup, get_site, run_worker
+from warrener_services.env_setup.builders.factory import open_environments
 from warrener_services.env_setup.executor import EnvExecutor
 
 

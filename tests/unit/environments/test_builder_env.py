@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.environments.venv import build_installer_env
+from warrener_services.env_setup.builders.venv import build_installer_env
 
 
 @pytest.fixture

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from warrener.environments.interpreter import PythonInterpreter
-from warrener.environments.venv import compute_digest
 from warrener.workflow.spec.kinds import EnvSpec
+from warrener_services.env_setup.builders.interpreter import PythonInterpreter
+from warrener_services.env_setup.builders.venv import compute_digest
 
 PYTHON = PythonInterpreter("/usr/bin/python3.11", "3.11.2", '{"libc": "glibc 2.36"}', has_ensurepip=True)
 NEWER = PythonInterpreter("/usr/bin/python3.11", "3.11.3", '{"libc": "glibc 2.37"}', has_ensurepip=True)

@@ -12,9 +12,9 @@ from warrener.core.kinds import TaskKind
 from warrener.fs.site import SiteLayout
 from warrener.fs.work_directory import remove_stale_outputs
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.factory import open_transfers
 from warrener.worker.executor import Assignment
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.registry import open_transfers
 
 RUN = RunId("0123456789abcdef")
 

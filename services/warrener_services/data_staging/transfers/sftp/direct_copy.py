@@ -24,7 +24,7 @@ from typing import Final
 from warrener.core.errors import UnavailableError
 from warrener.ssh.connections import SshConnectionPool, SshHost
 from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, ScriptSession, open_script_session
-from warrener.transfers.sftp.locations import SftpLocation
+from warrener_services.data_staging.transfers.sftp.locations import SftpLocation
 
 _DEFAULT_AUTHORIZED_KEYS: Final = ".ssh/authorized_keys"
 _KEY_TTL_S: Final = 120

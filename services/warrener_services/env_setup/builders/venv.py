@@ -21,7 +21,6 @@ from typing import Literal, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.environments.base import BuildLogCallback, BuiltEnvironment
-from warrener.environments.interpreter import PythonInterpreter, find_python
 from warrener.environments.lifecycle import (
     IntegrityChecker,
     hold_build_lock,
@@ -33,10 +32,11 @@ from warrener.environments.lifecycle import (
     record_use,
     remove_environment,
 )
-from warrener.environments.pip_config import translate_pip_config_to_uv
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.workflow.spec.kinds import EnvSpec
+from warrener_services.env_setup.builders.interpreter import PythonInterpreter, find_python
+from warrener_services.env_setup.builders.pip_config import translate_pip_config_to_uv
 
 _LINE_BYTES = 8192
 _DRAIN_TIMEOUT_S = 5.0

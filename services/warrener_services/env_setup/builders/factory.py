@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from warrener.environments.base import EnvironmentBuilder
-    from warrener.environments.venv import InstallerChoice
     from warrener.fs.site import SiteLayout
+    from warrener_services.env_setup.builders.venv import InstallerChoice
 
 
 def open_environments(
@@ -22,7 +22,7 @@ def open_environments(
         builder: The installer to use. `auto` uses uv if it is installed, and pip otherwise.
     """
     # Imported lazily, because every worker imports this package for cleanup but few build environments.
-    from warrener.environments.venv import VenvBuilder
+    from warrener_services.env_setup.builders.venv import VenvBuilder
 
     venv: EnvironmentBuilder = VenvBuilder(site.environments_dir, environ=environ, builder=builder)
     return {venv.manager: venv}

@@ -29,7 +29,7 @@ from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, ScriptSession, open_
 from warrener.transfers.base import SourceFile, TransferObserver, TransferredFile, pass_through
 from warrener.transfers.local import confine_to_run_dir, open_local_source
 from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, receive_file, verify_transfer
-from warrener.transfers.sftp.locations import SftpRoot, resolve_location
+from warrener_services.data_staging.transfers.sftp.locations import SftpRoot, resolve_location
 
 _MAX_CONCURRENT_FILES: Final = 2
 """The limit for concurrent reads on a host, and separately for writes. Each uses one of sshd's ten sessions.

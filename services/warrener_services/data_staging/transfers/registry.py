@@ -38,8 +38,8 @@ def open_transfers(
     from warrener.transfers.http import HttpTransfer
     from warrener.transfers.local import FileTransfer
     from warrener.transfers.paths import StagingRoots
-    from warrener.transfers.scp import ScpTransfer
-    from warrener.transfers.sftp.transfer import SftpTransfer
+    from warrener_services.data_staging.transfers.scp import ScpTransfer
+    from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 
     ssh = ssh or SshConnectionPool(Path("/nonexistent"))
     transfers: tuple[Transfer, ...] = (

@@ -40,8 +40,8 @@ from warrener.transfers.base import (
 from warrener.transfers.directories import DirectoryEntry, EntryKind, get_base_dir, list_matching_files
 from warrener.transfers.local import confine_to_run_dir, open_local_source
 from warrener.transfers.receiver import build_no_space_error, receive_file
-from warrener.transfers.sftp.direct_copy import DirectCopier
-from warrener.transfers.sftp.files import (
+from warrener_services.data_staging.transfers.sftp.direct_copy import DirectCopier
+from warrener_services.data_staging.transfers.sftp.files import (
     ResumableSftpFile,
     SftpUpload,
     get_disconnect_errors,
@@ -49,7 +49,7 @@ from warrener.transfers.sftp.files import (
     is_resumable,
     sync_remote_disk,
 )
-from warrener.transfers.sftp.locations import SftpLocation, SftpRoot, is_within, resolve_location
+from warrener_services.data_staging.transfers.sftp.locations import SftpLocation, SftpRoot, is_within, resolve_location
 
 if TYPE_CHECKING:
     import asyncssh

@@ -23,8 +23,8 @@ from warrener.ssh.connections import SshConnectionPool, SshHost
 from warrener.ssh.script_session import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES
 from warrener.transfers.base import RETRY_DELAYS_S, SourceFile, TransferredFile
 from warrener.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
-from warrener.transfers.sftp.direct_copy import DirectCopier
-from warrener.transfers.sftp.locations import SftpLocation
+from warrener_services.data_staging.transfers.sftp.direct_copy import DirectCopier
+from warrener_services.data_staging.transfers.sftp.locations import SftpLocation
 
 if TYPE_CHECKING:
     import asyncssh

@@ -1,0 +1,1 @@
+"""The built-in transfers, for `file:`, HTTP and SFTP URLs, and the registry of all installed transfers."""

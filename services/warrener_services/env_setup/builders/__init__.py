@@ -1,0 +1,1 @@
+"""The built-in environment builder, which creates Python virtual environments."""
