@@ -167,7 +167,7 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
         await client.submit_many(flow("fine", "ended", "true"), [{}] * 6, owner="bob")
         await client.submit(flow("slow", "late", "sleep 0.1", deadline="0.01s"), owner="bob")
         await (bad := await client.submit(flow("bad", "failed", "false"), owner="bob")).wait()
-        await client.retry(bad.id)
+        await client.rerun(bad.id)
         wanted = {"fine has succeeded": 6, "bad has failed": 2, "t of slow": 1}
         await server.wait_until(lambda: all(reported("bob").count(args) >= times for args, times in wanted.items()))
     assert "runs ended" in reported("bob"), "they are folded"

@@ -83,7 +83,7 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     terminal.check_output("tasks", "skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
     assert run.wait(60).state == "succeeded"
     assert client.get_task(run.id, "second").output == 7
-    nothing = terminal.run("rerun", run.id, "--failed")
+    nothing = terminal.run("rerun", run.id)
     assert (nothing.returncode, "was not changed: the run has no failed tasks" in nothing.stderr) == (2, True)
     terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more")
     while client.get_task(run.id, "first").attempt == 1:

@@ -95,7 +95,7 @@ async def a_large_rerun(scene: CrashScenario) -> None:
     run = await scene.submit("large", code=3)
     await scene.reaches(run, "failed")
     async with scene.crashing():
-        await scene.client.retry(run)
+        await scene.client.rerun(run)
     tasks = await scene.reaches(run, "succeeded")
     assert tasks.pop("first") == ("succeeded", 2)
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}

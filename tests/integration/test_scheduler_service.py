@@ -289,7 +289,7 @@ async def test_large_run_is_planned_outside_scheduler_loop(
         assert len(await world.store.read(lambda tx: tx.tasks.list_numbers(run))) == len(names)
         await want("cancel")
         await comes_to(RunState.CANCELLED)
-        await want("retry")
+        await want("rerun")
         await comes_to(RunState.RUNNING)
         counts = partial(world.store.read, lambda tx: tx.tasks.count_by_state(run))
         await wait_until(counts, lambda found: found.keys() <= {"ready", "dispatched"}, timeout_s=WITHIN_S)

@@ -140,7 +140,7 @@ class Execution:
             self.cluster.settle(CancelRunsMessage(owner="me", runs=[self.run]))
             self.finish()
             if self.state != RunState.SUCCEEDED:
-                self._command("retry")
+                self._command("rerun")
         else:
             name = self.rng.choice(self._names)
             self.log.append(f"--from {name}")

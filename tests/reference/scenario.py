@@ -269,17 +269,16 @@ class Scenario:
             await self._request("POST", f"/runs/{self.rng.choice(inner)}/cancel")
 
     async def _retry(self, run: RunModel) -> None:
+        """Rerun the unsuccessful tasks of a finished run. `_rerun` covers active runs."""
+        if run.state not in ("failed", "cancelled"):
+            return
         run.awaits_restart = True
-        if not await self._request("POST", f"/runs/{run.id}/retry"):
+        if not await self._request("POST", f"/runs/{run.id}/rerun", {}):
             run.awaits_restart = False
 
     async def _retry_all(self, _: RunModel) -> None:
-        failed = [run for run in self.runs.values() if run.state in ("failed", "cancelled")]
-        for run in failed:
-            run.awaits_restart = True
-        for answer in await self._request("POST", "/runs/retry", {"runs": [run.id for run in failed]}):
-            if answer["problem"]:
-                self.runs[answer["run"]].awaits_restart = False
+        for run in [*self.runs.values()]:
+            await self._retry(run)
 
     async def _rerun(self, run: RunModel) -> None:
         """Change the external source, and rerun a part of a run."""

@@ -154,7 +154,7 @@ class SimClient:
         if run is not None and self._checks.get_run_state(run) in ("failed", "cancelled"):
             self._trace.add("client", "retry", run)
             self._checks.reopened.add(run)
-            await self.send_command(run, "retry")
+            await self.send_command(run, "rerun")
 
     async def intervene(self, key: str, action: Literal["rerun", "pause"]) -> None:
         """Rerun the first task of a run and its downstream tasks, or pause the run for a few seconds."""

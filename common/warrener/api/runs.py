@@ -32,7 +32,8 @@ class RerunRequest(RunCommandRequest):
     tasks: list[TaskNameText] = Field(
         default=[],
         max_length=1_000,
-        description="The tasks to rerun, together with their downstream tasks. The default is all failed tasks.",
+        description="The tasks to rerun, together with their downstream tasks. "
+        "The default is all failed and cancelled tasks.",
     )
     skip_downstream: bool = Field(
         default=False, description="Rerun only the named tasks, without their downstream tasks."
@@ -102,7 +103,7 @@ class AuditEntryView(ResponseModel):
 
 
 MAX_BULK_RUNS = 10_000
-"""The maximum number of runs that one request can cancel or retry."""
+"""The maximum number of runs that one request can name."""
 
 
 class RunRequest(RequestModel):
@@ -190,7 +191,7 @@ class SubmitResponse(ResponseModel):
 
 
 class BulkRunsRequest(RequestModel):
-    """The IDs of runs to cancel, retry or look up in one transaction."""
+    """The IDs of runs to cancel or look up in one transaction."""
 
     runs: list[Annotated[str, Field(pattern=r"^(last|[0-9a-hjkmnp-tv-z]{1,16})$")]] = Field(
         min_length=1,
@@ -219,12 +220,11 @@ class BulkCancelRequest(BulkRunsRequest):
     )
 
 
-class BulkCommandResult(ResponseModel):
-    """The result of a bulk command for one run. The command was committed unless `problem` is set."""
+class BulkCancelResult(ResponseModel):
+    """The result of a bulk cancellation for one run. The command was committed unless `problem` is set."""
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request had no effect on this run.")
-    pending: LongString = Field(default="", description="Why the retry has not been executed yet. Empty if it has.")
 
 
 class RunResult(ResponseModel):
@@ -270,8 +270,7 @@ class RunView(ResponseModel):
     )
     resume_pending: bool = Field(
         default=False,
-        description="The run has finished, but a retry, rerun or skip is waiting for its scheduler. "
-        "Not set in lists of runs.",
+        description="The run has finished, but a rerun or skip is waiting for its scheduler. Not set in lists of runs.",
     )
 
     @property

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from warrener.api.admin import GatewayHealthView
 from warrener.api.runs import (
-    BulkCommandResult,
+    BulkCancelResult,
     RunCommandResponse,
     RunDetailView,
     RunPage,
@@ -255,19 +255,7 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
         """
         return responses.parse_view(RunView, await self._send(requests.build_cancel(run, reason)))
 
-    async def retry(self, run: str) -> RunCommandResponse:
-        """Retry the tasks of a run that did not succeed.
-
-        Like other run commands, this method waits briefly for the scheduler to execute the command. If the command is
-        only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
-        result of the run.
-
-        Raises:
-            ConflictError: If the run has neither failed nor been cancelled, or if the scheduler rejects the command.
-        """
-        return responses.parse_view(RunCommandResponse, await self._send(requests.build_retry(run)))
-
-    async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCommandResult]:
+    async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCancelResult]:
         """Cancel up to 10,000 runs in one request.
 
         Args:
@@ -278,23 +266,8 @@ class AsyncClient(AsyncFunctionCallApi, AsyncAdminApi, AsyncTaskListApi):
             One result per run. Its `problem` field is set if the run could not be cancelled.
         """
         return [
-            responses.parse_view(BulkCommandResult, item)
+            responses.parse_view(BulkCancelResult, item)
             for item in await self._send(requests.build_bulk_command("cancel", runs, reason))
-        ]
-
-    async def retry_many(self, runs: Sequence[str | HasRunId]) -> list[BulkCommandResult]:
-        """Retry up to 10,000 runs in one request. Like `retry`, this method waits briefly for the schedulers.
-
-        Args:
-            runs: The IDs of the runs, or the handles that `submit` returned.
-
-        Returns:
-            One result per run. Its `problem` field is set if the run could not be retried, and its `pending` field is
-            set if the retry is queued or has not been decided yet.
-        """
-        return [
-            responses.parse_view(BulkCommandResult, item)
-            for item in await self._send(requests.build_bulk_command("retry", runs))
         ]
 
     async def rerun(
@@ -657,9 +630,9 @@ class AsyncRun:
         """
         return await self._client.cancel(self.id)
 
-    async def retry(self) -> RunCommandResponse:
-        """Retry the run's tasks that did not succeed."""
-        return await self._client.retry(self.id)
+    async def rerun(self) -> RunCommandResponse:
+        """Run the failed and cancelled tasks of the run again."""
+        return await self._client.rerun(self.id)
 
     async def explain(self) -> RunExplanationView:
         """Return an explanation of what the run and its unfinished tasks are waiting for."""

@@ -171,20 +171,13 @@ def build_cancel(run: str, reason: str) -> HttpRequest:
     return HttpRequest("POST", build_path("runs", run, "cancel"), query, idempotent=run != LAST_RUN_NAME)
 
 
-def build_retry(run: str) -> HttpRequest:
-    """Build the request that retries a run. It is not repeated for `last`, which may be another run by then."""
-    return HttpRequest("POST", build_path("runs", run, "retry"), idempotent=run != LAST_RUN_NAME)
-
-
 class HasRunId(Protocol):
     """An object with a run ID, such as the `Run` that a submission returns."""
 
     id: str
 
 
-def build_bulk_command(
-    action: Literal["cancel", "retry"], runs: Sequence[str | HasRunId], reason: str = ""
-) -> HttpRequest:
+def build_bulk_command(action: Literal["cancel"], runs: Sequence[str | HasRunId], reason: str = "") -> HttpRequest:
     """Build the request that cancels or retries several runs."""
     names = _get_run_ids(runs)
     body = {"runs": names} | ({"reason": reason} if reason else {})

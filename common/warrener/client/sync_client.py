@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from warrener.api.admin import GatewayHealthView
 from warrener.api.runs import (
-    BulkCommandResult,
+    BulkCancelResult,
     RunCommandResponse,
     RunDetailView,
     RunPage,
@@ -346,19 +346,7 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
         """
         return responses.parse_view(RunView, self._send(requests.build_cancel(run, reason)))
 
-    def retry(self, run: str) -> RunCommandResponse:
-        """Retry the tasks of a run that did not succeed.
-
-        Like other run commands, this method waits briefly for the scheduler to execute the command. If the command is
-        only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
-        result of the run.
-
-        Raises:
-            ConflictError: If the run has neither failed nor been cancelled, or if the scheduler rejects the command.
-        """
-        return responses.parse_view(RunCommandResponse, self._send(requests.build_retry(run)))
-
-    def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCommandResult]:
+    def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCancelResult]:
         """Cancel up to 10,000 runs in one request.
 
         Args:
@@ -369,23 +357,8 @@ class Client(FunctionCallApi, AdminApi, TaskListApi):
             One result per run. Its `problem` field is set if the run could not be cancelled.
         """
         return [
-            responses.parse_view(BulkCommandResult, item)
+            responses.parse_view(BulkCancelResult, item)
             for item in self._send(requests.build_bulk_command("cancel", runs, reason))
-        ]
-
-    def retry_many(self, runs: Sequence[str | HasRunId]) -> list[BulkCommandResult]:
-        """Retry up to 10,000 runs in one request. Like `retry`, this method waits briefly for the schedulers.
-
-        Args:
-            runs: The IDs of the runs, or the handles that `submit` returned.
-
-        Returns:
-            One result per run. Its `problem` field is set if the run could not be retried, and its `pending` field is
-            set if the retry is queued or has not been decided yet.
-        """
-        return [
-            responses.parse_view(BulkCommandResult, item)
-            for item in self._send(requests.build_bulk_command("retry", runs))
         ]
 
     def rerun(
@@ -733,9 +706,9 @@ class Run:
         """
         return self._client.cancel(self.id)
 
-    def retry(self) -> RunCommandResponse:
-        """Retry the run's tasks that did not succeed."""
-        return self._client.retry(self.id)
+    def rerun(self) -> RunCommandResponse:
+        """Run the failed and cancelled tasks of the run again."""
+        return self._client.rerun(self.id)
 
     def explain(self) -> RunExplanationView:
         """Return an explanation of what the run and its unfinished tasks are waiting for."""

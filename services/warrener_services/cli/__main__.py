@@ -98,25 +98,15 @@ def main() -> None:
     try:
         app()
     except WarrenerError as error:
-        _print_error(error)
+        from warrener_services.cli.formatting.terminal import print_error
+
+        print_error(error)
         sys.exit(2 if isinstance(error, InvalidRequestError) else 1)
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Discard the output that is still buffered.
         sys.exit(f"warrener: the output cannot be written: {error.strerror}")
-
-
-def _print_error(error: WarrenerError) -> None:
-    from warrener_services.cli.formatting.terminal import print_stderr
-
-    first, *rest = str(error).splitlines() or [type(error).__name__]
-    if not rest:
-        print_stderr(f"warrener: {first}")
-        return
-    print_stderr(f"warrener: {len(rest) + 1} problems")
-    for line in (first, *rest):
-        print_stderr(f"  {line}")
 
 
 if __name__ == "__main__":

@@ -8,11 +8,11 @@ their own result.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
-from warrener.api.runs import BulkCommandResult, RunCommandRequest, RunCommandResponse, RunView
+from warrener.api.runs import RunCommandRequest, RunCommandResponse, RunView
 from warrener.core.errors import ConflictError, UnavailableError
 from warrener.core.ids import RunId, new_token
 from warrener.core.json_utils import Json, dump_json
@@ -63,71 +63,58 @@ async def submit_run_command(
     run, view, has_scheduler = await gateway.write(write)
     crash_point("gateway.command-stored")
     gateway.wake({run.shard})
-    outcome = (await wait_for_outcomes(gateway, [run.id], ticket, has_scheduler=has_scheduler))[run.id]
-    if outcome.problem:
-        raise ConflictError(outcome.problem)
+    if not has_scheduler:
+        pending = _format_unprocessed(run.id, "no scheduler is currently responsible for the run")
+        return RunCommandResponse(**dict(view), ticket=ticket, pending=pending)
+    pending = await _wait_for_outcome(gateway, run.id, ticket)
     # The command is already stored. A client that was told to retry would store a duplicate.
     with suppress(UnavailableError):
-        if has_scheduler:
-            view = await gateway.read(lambda tx: _build_view(tx, find_run(tx, run.id)))
-    return RunCommandResponse(**dict(view), ticket=ticket, pending=outcome.pending)
+        view = await gateway.read(lambda tx: _build_view(tx, find_run(tx, run.id)))
+    return RunCommandResponse(**dict(view), ticket=ticket, pending=pending)
 
 
-async def wait_for_outcomes(
-    gateway: GatewayContext, runs: Collection[RunId], ticket: str, *, has_scheduler: bool
-) -> dict[RunId, BulkCommandResult]:
-    """Wait up to `COMMAND_TIMEOUT_S` for the schedulers to apply, queue or reject the commands with a ticket.
-
-    Args:
-        gateway: The gateway that stored the commands.
-        runs: The runs that have a command with this ticket.
-        ticket: The ticket in the detail of the commands.
-        has_scheduler: Whether a scheduler leads the shard of any of these runs. If not, this function returns
-            immediately.
+async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) -> str:
+    """Wait up to `COMMAND_TIMEOUT_S` for the scheduler to apply, queue or reject the command with a ticket.
 
     Returns:
-        The outcome for each run. It has a `problem` if the command was rejected, and `pending` if the command is still
-        waiting.
+        Why the command is still pending, or an empty string if it has been applied.
+
+    Raises:
+        ConflictError: If the scheduler rejects the command.
     """
     clock = asyncio.get_running_loop().time
     deadline_s, delay_s = clock() + COMMAND_TIMEOUT_S, _FIRST_POLL_S
-    outcomes: dict[RunId, BulkCommandResult] = {}
-    while (
-        has_scheduler
-        and (remaining := {*runs} - outcomes.keys())
-        and clock() < deadline_s
-        and not gateway.run_watchers.closed
-    ):
+    while clock() < deadline_s and not gateway.run_watchers.closed:
         await asyncio.sleep(delay_s)
         delay_s = min(2 * delay_s, _MAX_POLL_S)
         # The command is already stored. A client that was told to retry would store a duplicate.
         with suppress(UnavailableError):
-            outcomes |= await gateway.read(partial(_read_outcomes, remaining, ticket))
-    cause = "the scheduler is still busy" if has_scheduler else "no scheduler is currently responsible for the run"
-    for run in {*runs} - outcomes.keys():
-        pending = (
-            f"The command was stored but has not been processed yet: {cause}. It may still be rejected; "
-            f"check the result with `warrener status {run}`."
+            if (pending := await gateway.read(partial(_read_outcome, run, ticket))) is not None:
+                return pending
+    return _format_unprocessed(run, "the scheduler is still busy")
+
+
+def _read_outcome(run: RunId, ticket: str, tx: Transaction) -> str | None:
+    """Return the outcome in the same way as `_wait_for_outcome`, or `None` if it is not known yet."""
+    commands, audit_entries = tx.commands.find_by_ticket([run], ticket)
+    for entry in audit_entries:
+        if entry.problem:
+            raise ConflictError(f"run {run} was not changed: {entry.problem}")
+    if not commands:
+        return ""
+    if commands[0].deferred and find_run(tx, run).blocked:
+        return (
+            f"Run {run} is queued, and will restart as soon as its concurrency limits allow; "
+            f"`warrener why {run}` shows what it is waiting for."
         )
-        outcomes[run] = BulkCommandResult(run=run, pending=pending)
-    return outcomes
+    return None
 
 
-def _read_outcomes(runs: set[RunId], ticket: str, tx: Transaction) -> dict[RunId, BulkCommandResult]:
-    """Return the outcomes that are known so far."""
-    commands, audit_entries = tx.commands.find_by_ticket(runs, ticket)
-    outcomes = {run: BulkCommandResult(run=run) for run in runs - {row.run for row in commands}}
-    for run in tx.runs.load([row.run for row in commands if row.deferred]).values():
-        if run.blocked:
-            pending = (
-                f"Run {run.id} is queued, and will restart as soon as its concurrency limits allow; "
-                f"`warrener why {run.id}` shows what it is waiting for."
-            )
-            outcomes[run.id] = BulkCommandResult(run=run.id, pending=pending)
-    for row in audit_entries:
-        if row.problem:
-            outcomes[row.run] = BulkCommandResult(run=row.run, problem=f"run {row.run} was not changed: {row.problem}")
-    return outcomes
+def _format_unprocessed(run: RunId, cause: str) -> str:
+    return (
+        f"The command was stored but has not been processed yet: {cause}. It may still be rejected; "
+        f"check the result with `warrener status {run}`."
+    )
 
 
 def _build_view(tx: Transaction, run: RunRow) -> RunView:

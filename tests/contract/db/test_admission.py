@@ -46,9 +46,9 @@ async def test_restart_waiting_for_quota_is_queued_and_not_counted(store: Store)
 
 async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:
     detail = '{"ticket":"abc"}'
-    refused = AuditEntry(RUN, "retry", NOW, detail=detail, problem="no")
+    refused = AuditEntry(RUN, "rerun", NOW, detail=detail, problem="no")
     await write(
-        store, ChangeSet(forwarded_commands=[NewRunCommand(RUN, "retry", NOW, detail=detail)], audit_entries=[refused])
+        store, ChangeSet(forwarded_commands=[NewRunCommand(RUN, "rerun", NOW, detail=detail)], audit_entries=[refused])
     )
     (command,) = await store.read(lambda tx: tx.commands.list_pending(SHARDS, 9))
     for is_deferred in (True, False):

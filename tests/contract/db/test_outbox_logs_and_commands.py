@@ -67,12 +67,12 @@ async def test_log_chunks_are_replaced_only_by_longer_ones(store: Store) -> None
 
 async def test_pending_commands_are_listed_in_order(store: Store) -> None:
     far = make_run_row(shard=2).id
-    for run, what in ((RUN, "cancel"), (far, "cancel"), (RUN, "retry")):
+    for run, what in ((RUN, "cancel"), (far, "cancel"), (RUN, "rerun")):
         await store.transact(
             lambda tx, run=run, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, NOW)]))
         )
     found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
-    assert [(one.run, one.action) for one in found] == [(RUN, "cancel"), (RUN, "retry")]
+    assert [(one.run, one.action) for one in found] == [(RUN, "cancel"), (RUN, "rerun")]
     await store.transact(lambda tx: tx.write(ChangeSet(done_commands=[found[0].id])))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
     assert [one.run for one in await store.read(lambda tx: tx.commands.list_by_run(far))] == [far]
@@ -81,7 +81,7 @@ async def test_pending_commands_are_listed_in_order(store: Store) -> None:
 async def test_audit_entries_are_listed_per_run(store: Store) -> None:
     cancel = AuditEntry(RUN, "cancel", NOW, "ada", "too slow", '{"everything":true}')
     late = AuditEntry(RUN, "skip", NOW, problem="it was over")
-    for one in (cancel, AuditEntry(make_run_row().id, "retry", NOW), late):
+    for one in (cancel, AuditEntry(make_run_row().id, "rerun", NOW), late):
         await store.transact(lambda tx, one=one: tx.write(ChangeSet(audit_entries=[one])))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.commands.list_audit_entries(RUN)) == [cancel, late]
 

@@ -223,7 +223,7 @@ async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(new_runs=[over])))
     found = await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
     assert {row.run for row in found} == {over.id}
-    await store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(over.id, "retry", NOW)])))
+    await store.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(over.id, "rerun", NOW)])))
     assert not await store.read(lambda tx: tx.retention.find_expired_rows(over.shard, later, 9))
     await store.transact(lambda tx: tx.retention.delete_rows(found, later))
     assert await store.read(lambda tx: tx.runs.load([over.id]))

@@ -1,4 +1,4 @@
-"""Run commands (cancel, retry, rerun, change) and dead letter replay through the gateway."""
+"""Run commands (cancel, rerun, change) and dead letter replay through the gateway."""
 
 from __future__ import annotations
 
@@ -36,7 +36,6 @@ async def test_thousand_runs_are_cancelled_in_one_request(client: AsyncClient, s
     assert set(reported.values()) == {""}
     commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 2_000))
     assert {(command.run, command.action) for command in commands} == {(run, "cancel") for run in runs[1:]}
-    assert {bool(one.problem) for one in await client.retry_many(runs)} == {True}
 
 
 async def test_cli_cancels_many_runs_in_one_request(
@@ -88,8 +87,8 @@ async def test_null_bytes_from_client_do_not_reach_database(
     [
         ("succeeded", "cancel", "has already succeeded"),
         ("cancelled", "cancel", "has already been cancelled"),
-        ("succeeded", "retry", "submit it with a different key"),
-        ("running", "retry", "only a failed or cancelled run"),
+        ("accepted", "rerun", "wait until it is running or has finished"),
+        ("cancelling", "rerun", "wait until it is running or has finished"),
     ],
 )
 async def test_command_is_rejected_if_run_state_forbids_it(

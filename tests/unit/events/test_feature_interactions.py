@@ -52,7 +52,7 @@ def test_change_keeps_wait_timeout_running_but_retry_restarts_it(
     events_harness.send_command(run, "change", priority=9)
     events_harness.advance_and_settle(minutes=10)
     assert events_harness.get_run(run).state == "failed"
-    events_harness.send_command(run, "retry")
+    events_harness.send_command(run, "rerun")
     events_harness.advance_and_settle(minutes=50)
     assert events_harness.get_run(run).state == "running"
 
@@ -160,7 +160,7 @@ def test_window_without_runs_is_not_satisfied_when_day_ends(events_harness: Even
     run = events_harness.start_run({"a": call(awaits={**TODAY, "timeout": "1d"})})
     events_harness.advance_and_settle(days=1)
     assert events_harness.get_task(run).cause == "timeout"
-    events_harness.send_command(run, "retry")
+    events_harness.send_command(run, "rerun")
     assert events_harness.get_task(run).state == "deferred"
 
 

@@ -29,7 +29,7 @@ def test_no_wait_is_lost_by_crash_between_chunks(
     events_harness.finish_attempts(cause="error")
     with force_chunking(monkeypatch):
         events_harness.transact(
-            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", events_harness.now)]))
+            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", events_harness.now)]))
         )
         for _ in range(3):
             events_harness.advance(seconds=1)

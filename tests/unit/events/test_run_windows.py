@@ -119,7 +119,7 @@ def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harnes
     # This later run is not a member of the windows, which are already resolved.
     events_harness.start_run({"a": call()}, "up")
     for one in (up, run):
-        events_harness.send_command(one, "retry")
+        events_harness.send_command(one, "rerun")
     events_harness.finish_attempts(up)
     assert (events_harness.get_task(run).state, events_harness.get_task(hoping).state) == ("dispatched", "dispatched")
 
@@ -333,7 +333,7 @@ def test_window_waits_for_retry(events_harness: EventsHarness, runs: str) -> Non
     for report in ({}, {"cause": "error"}):
         events_harness.finish_attempts(up := events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
-    events_harness.send_command(up, "retry")
+    events_harness.send_command(up, "rerun")
     run = waiter(events_harness, runs)
     assert events_harness.get_task(run).state == "deferred"
     events_harness.finish_attempts(up, cause="error")
@@ -349,7 +349,7 @@ def test_requested_retry_counts_before_scheduler_has_processed_it(events_harness
         )
     )
     events_harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(up, "retry", events_harness.now)]))
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(up, "rerun", events_harness.now)]))
     )
     for _ in range(2):
         run_sync(events_harness.event_processor.step())

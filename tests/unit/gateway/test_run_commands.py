@@ -25,7 +25,6 @@ from warrener_services.gateway.middleware.auth import TOKEN_HOLDER
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.routes.revisions import change
 from warrener_services.gateway.routes.run_commands import approve, pause, rerun, skip
-from warrener_services.gateway.routes.runs import retry
 
 CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 
@@ -73,7 +72,7 @@ async def test_identical_concurrent_commands_get_separate_results(
     assert [one.ticket == first.ticket for one in status(harness, run).audit_log] == [True, False]
 
 
-@pytest.mark.parametrize("what", ["retry", "rerun", "skip"])
+@pytest.mark.parametrize("what", ["rerun", "skip"])
 async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
     harness: SchedulerHarness,
     call_worker: FakeWorker,
@@ -86,7 +85,6 @@ async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
     finish_call(harness, call_worker, "a", code=1)
     assert status(harness, run).is_finished
     answer = await {
-        "retry": lambda: retry(run, gateway),
         "rerun": lambda: rerun(run, RerunRequest(), TOKEN_HOLDER, gateway),
         "skip": lambda: skip(run, SkipTaskRequest(task="a", succeeded=True), gateway),
     }[what]()

@@ -62,5 +62,5 @@ def test_bulk_command_resolves_names_and_applies_once_per_run() -> None:
 
 @pytest.mark.parametrize(("name", "is_repeated"), [("last", False), ("0" * 16, True)])
 def test_commands_for_last_are_not_repeated(name: str, is_repeated: bool) -> None:
-    commands = requests.build_cancel(name, ""), requests.build_retry(name), requests.build_bulk_command("retry", [name])
+    commands = requests.build_cancel(name, ""), requests.build_bulk_command("cancel", [name])
     assert {command.idempotent for command in commands} == {is_repeated}

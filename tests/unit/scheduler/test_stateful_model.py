@@ -157,7 +157,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             run = self._pick(runs, which)
             self.reopened.add(run)
             self.harness.transact(
-                lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", self.harness.now)]))
+                lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", self.harness.now)]))
             )
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))

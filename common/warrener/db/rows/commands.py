@@ -11,10 +11,10 @@ from warrener.core.ids import RunId
 from warrener.db.rows.runs import RunExclusion, RunRow
 
 CommandAction = Literal[
-    "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
+    "cancel", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
     "release", "rekey", "inherit_urgency", "admit",
 ]  # fmt: skip
-"""The action of a run command. Schedulers issue `halt`, `release`, `reline`, `lend` and `admit` themselves."""
+"""The action of a run command. Only schedulers issue `halt`, `release`, `rekey`, `inherit_urgency` and `admit`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class RunCommand:
     """Whether the command is postponed until its run is admitted."""
 
 
-REOPENING_ACTIONS = frozenset({"retry", "rerun", "skip"})
+REOPENING_ACTIONS = frozenset({"rerun", "skip"})
 """The actions that reopen a finished run."""
 TICKET_FIELD = "ticket"
 """The field in `detail` by which a gateway finds the audit entry for a command that it stored."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener_services.cli.commands.runs import restart_runs
 from warrener_services.cli.groups import command
 from warrener_services.cli.options import (
     CodeDirOption,
@@ -31,6 +30,8 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
 
 
+_MAX_CONCURRENT_COMMANDS = 16
+
 RunReasonOption = Annotated[str, typer.Option(help="A reason to record in the run's audit log.")]
 _PAUSE_SCOPES = ("workflow", "class", "kind", "owner", "project", "limit", "site", "target", "host", "worker")
 RunOrScopeArgument = Annotated[
@@ -45,7 +46,6 @@ RunOrScopeArgument = Annotated[
 _RERUN_EPILOG = """
 [bold]Examples[/bold]
   warrener rerun 01h8xk2m                    # failed and cancelled tasks
-  warrener rerun 01h8xk2m --failed           # also while the run is active
   warrener rerun 01h8xk2m --from clean       # clean and all tasks downstream
   warrener rerun 01h8xk2m --only report      # this task only
   warrener rerun 01h8xk2m --with plots.yaml  # failed and changed tasks
@@ -86,9 +86,6 @@ def rerun(
         list[str] | None, typer.Option("--from", metavar="TASK", help="Rerun this task and all downstream. Repeatable.")
     ] = None,
     only: Annotated[list[str] | None, typer.Option(metavar="TASK", help="Rerun only this task. Repeatable.")] = None,
-    failed: Annotated[
-        bool, typer.Option("--failed", help="Rerun failed tasks and all downstream, even if the run is still active.")
-    ] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="First cancel any affected tasks that are active.")] = False,
     fresh_items: Annotated[
         bool, typer.Option("--fresh-items", help="Make maps list their items again, and run all of them.")
@@ -110,34 +107,28 @@ def rerun(
 ) -> None:
     """Run failed or selected tasks of a run again.
 
-    Without options, this restarts one or more failed or cancelled runs. Succeeded tasks keep their results.
+    Without --from or --only, the failed and cancelled tasks run again, and succeeded tasks keep their results.
 
-    The options apply to a single run, which may still be active. The workflow stays the same unless you use --with.
+    The run may still be active. Its workflow stays the same unless you use --with.
     """
     from warrener.client.sync_client import Client
-    from warrener.core.errors import InvalidRequestError
+    from warrener_services.cli.formatting.terminal import print_error, print_json, print_line
     from warrener_services.cli.parsing import read_and_upload
 
-    if sum(map(bool, (from_, only, failed))) > 1:
-        raise InvalidRequestError("use only one of --failed, --from and --only")
+    if from_ and only:
+        raise InvalidRequestError("use only one of --from and --only")
     if workflow_file is None and (code_dir or env):
         raise InvalidRequestError("--dir and --env require --with FILE; otherwise the run keeps its code and values")
-    has_options = any((from_, only, failed, cancel, fresh_items, workflow_file is not None, reason))
-    if not has_options and rescue_to is None:
-        restart_runs(runs, as_json=as_json)
-        return
-    run, *others = runs
-    if others:
-        raise InvalidRequestError("options apply to a single run; to select tasks, use --from TASK or --only TASK")
     if rescue_to is not None:
-        if has_options:
-            raise InvalidRequestError("--rescue-to only writes a file, and cannot be combined with other options")
+        if any((runs[1:], from_, only, cancel, fresh_items, workflow_file is not None, reason)):
+            raise InvalidRequestError("--rescue-to only writes the file of one run, and takes no other options")
         with Client() as client:
-            write_rescue_file(client, run, rescue_to)
+            write_rescue_file(client, runs[0], rescue_to)
         return
     workflow = None if workflow_file is None else read_and_upload(workflow_file, code_dir, env).definition
-    send_run_command(
-        lambda client: client.rerun(
+
+    def send(client: Client, run: str) -> RunCommandResponse:
+        return client.rerun(
             run,
             from_ or only or (),
             skip_downstream=bool(only),
@@ -145,10 +136,42 @@ def rerun(
             fresh_items=fresh_items,
             workflow=workflow,
             reason=reason,
-        ),
-        "Rerunning tasks of {}. To follow it: warrener status {} --watch",
-        as_json=as_json,
-    )
+        )
+
+    accepted, problems = _send_concurrently(send, runs)
+    for problem in problems:
+        print_error(problem)
+    if as_json:
+        print_json(accepted)
+    else:
+        for run in accepted:
+            print_line(run.pending or f"Rerunning tasks of {run.id}. To follow it: warrener status {run.id} --watch")
+    raise typer.Exit(2 if problems else 0)
+
+
+def _send_concurrently(
+    send: Callable[[Client, str], RunCommandResponse], runs: Sequence[str]
+) -> tuple[list[RunCommandResponse], list[InvalidRequestError]]:
+    """Send a run command for each run, and return the responses and the rejections.
+
+    The requests are concurrent, because each of them waits for a scheduler.
+    """
+    from concurrent.futures import ThreadPoolExecutor
+
+    from warrener.client.sync_client import Client
+
+    accepted, problems = [], []
+    with Client() as client:
+        pool = ThreadPoolExecutor(_MAX_CONCURRENT_COMMANDS)
+        try:
+            for future in [pool.submit(send, client, run) for run in dict.fromkeys(runs)]:
+                try:
+                    accepted.append(future.result())
+                except InvalidRequestError as error:
+                    problems.append(error)
+        finally:
+            pool.shutdown(cancel_futures=True)  # Send no further commands after Ctrl-C or an outage.
+    return accepted, problems
 
 
 @command(_SKIP_EPILOG)

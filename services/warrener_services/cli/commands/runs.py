@@ -12,7 +12,7 @@ from warrener_services.cli.groups import command, create_group
 from warrener_services.cli.options import JsonOption, RunOrTaskArgument, RunsArgument, TaskArgument, split_run_and_task
 
 if TYPE_CHECKING:
-    from warrener.api.runs import BulkCommandResult, RunPage, RunView
+    from warrener.api.runs import RunPage, RunView
     from warrener.client.sync_client import Client
 
 
@@ -220,8 +220,7 @@ def cancel(
     from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 
     with Client() as client:
-        accepted, exit_code = _send_bulk_command(client, runs, partial(client.cancel_many, reason=reason))
-        run_ids = [item.run for item in accepted]
+        run_ids, exit_code = _cancel_runs(client, runs, reason)
         try:
             ended = [client.get_run(run).wait() for run in run_ids] if wait else []
         except KeyboardInterrupt:
@@ -237,28 +236,8 @@ def cancel(
     raise typer.Exit(exit_code)
 
 
-def restart_runs(runs: Sequence[str], *, as_json: bool) -> None:
-    """Restart failed or cancelled runs, and exit with code 2 if any of them is rejected."""
-    from warrener.client.sync_client import Client
-    from warrener_services.cli.formatting.terminal import print_json, print_line
-
-    with Client() as client:
-        accepted, exit_code = _send_bulk_command(client, runs, client.retry_many)
-        if as_json:
-            print_json(_fetch_run_views(client, [item.run for item in accepted]))
-    for item in () if as_json else accepted:
-        print_line(
-            item.pending
-            or f"Rerunning the failed and cancelled tasks of {item.run}, with the workflow as it was submitted. "
-            f"To follow it: warrener status {item.run} --watch"
-        )
-    raise typer.Exit(exit_code)
-
-
-def _send_bulk_command(
-    client: Client, runs: Sequence[str], send: Callable[[Sequence[str]], Sequence[BulkCommandResult]]
-) -> tuple[list[BulkCommandResult], int]:
-    """Send a command for several runs and print the rejections. Return the accepted results and the exit code."""
+def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list[str], int]:
+    """Cancel runs and print the rejections. Return the IDs of the runs that will be cancelled, and the exit code."""
     from warrener.api.runs import MAX_BULK_RUNS
     from warrener.core.errors import InvalidRequestError
     from warrener.core.ids import is_run_id
@@ -272,12 +251,14 @@ def _send_bulk_command(
         except InvalidRequestError as error:
             problems.append(str(error))
     results = [
-        item for first in range(0, len(ids), MAX_BULK_RUNS) for item in send([*ids][first : first + MAX_BULK_RUNS])
+        item
+        for first in range(0, len(ids), MAX_BULK_RUNS)
+        for item in client.cancel_many([*ids][first : first + MAX_BULK_RUNS], reason=reason)
     ]
     problems += [item.problem for item in results if item.problem]
     for problem in problems:
         print_stderr(f"warrener: {problem}")
-    return [item for item in results if not item.problem], 2 if problems else 0
+    return [item.run for item in results if not item.problem], 2 if problems else 0
 
 
 def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:

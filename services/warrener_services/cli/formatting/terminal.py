@@ -207,3 +207,14 @@ class OverloadReporter:
         self._has_reported = True
         print_stderr(f"warrener: {error}")
         print_stderr(f"Retrying in {pause_s:.0f} s. Press Ctrl-C to give up; nothing was submitted.")
+
+
+def print_error(error: Exception) -> None:
+    """Print an expected error to stderr, as a list if it describes several problems."""
+    first, *rest = str(error).splitlines() or [type(error).__name__]
+    if not rest:
+        print_stderr(f"warrener: {first}")
+        return
+    print_stderr(f"warrener: {len(rest) + 1} problems")
+    for line in (first, *rest):
+        print_stderr(f"  {line}")

@@ -29,7 +29,10 @@ router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 
 @router.post("/rerun", status_code=202, summary="Rerun tasks of a run")
 async def rerun(run: RunIdParam, request: RerunRequest, caller: CallerDep, gateway: GatewayDep) -> RunCommandResponse:
-    """Run tasks of a run again. If no tasks are named, the failed tasks and their downstream tasks run again."""
+    """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
+
+    If no tasks are named, the failed and cancelled tasks run again, and the succeeded tasks keep their results.
+    """
     if request.skip_downstream and not request.tasks:
         raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
     if request.workflow is not None:
@@ -169,6 +172,8 @@ def _check_run_state(run: RunRow, action: CommandAction) -> str:
     if action == "resume" and not is_paused:
         return f"run {run.id} is not paused"
     state = run.previous_state or run.state  # A run that is queued for a restart still accepts commands.
+    if action == "rerun" and run.state in (RunState.FAILED, RunState.CANCELLED):
+        return ""  # This includes a run that ended before it had any tasks.
     if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
         return f"run {run.id} is {run.state}; wait until it is running or has finished"
     return ""

@@ -1,4 +1,4 @@
-"""Routes to submit, list, inspect, wait for, cancel and retry runs."""
+"""Routes to submit, list, inspect, wait for and cancel runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
@@ -15,11 +15,9 @@ from pydantic import AfterValidator, Field, PlainValidator
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.runs import (
     BulkCancelRequest,
-    BulkCommandResult,
+    BulkCancelResult,
     BulkRunsRequest,
     PollResultsRequest,
-    RunCommandRequest,
-    RunCommandResponse,
     RunDetailView,
     RunPage,
     RunResult,
@@ -30,13 +28,13 @@ from warrener.api.runs import (
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView, TaskExplanationView
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage
-from warrener.core.ids import RunId, get_run_shard, is_run_id, new_token
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.ids import RunId, get_run_shard, is_run_id
+from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.core.validation import describe_value
 from warrener.db.base import ChangeSet, Transaction
-from warrener.db.rows.commands import TICKET_FIELD, NewRunCommand, get_operator_cancel_detail
+from warrener.db.rows.commands import NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.maintenance.run_status import load_run_statuses
@@ -61,7 +59,6 @@ from warrener_services.gateway.queries.runs import (
     list_run_results,
 )
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
-from warrener_services.gateway.run_commands import submit_run_command, wait_for_outcomes
 
 router = APIRouter(tags=["runs"])
 
@@ -287,9 +284,6 @@ def _list_competing_runs(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
     return tx.runs.list_by_concurrency_key(run.concurrency, MAX_PAGE_SIZE) if run.concurrency and run.blocked else ()
 
 
-BulkAction = Literal["cancel", "retry"]
-
-
 @router.post("/runs/{run}/cancel", status_code=202, summary="Cancel a run")
 async def cancel(
     run: RunIdParam,
@@ -310,41 +304,38 @@ async def cancel(
 
     The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks.
     """
-    view = await _cancel_run(gateway, run, reason)
+    now = gateway.clock.now()
+
+    def write(tx: Transaction) -> RunRow:
+        row = find_run(tx, run)
+        if problem := _store_cancel_commands(tx, [row], now, reason).get(row.id):
+            raise ConflictError(problem)
+        return row
+
+    row = await gateway.write(write)
+    gateway.wake({row.shard})
+    view = build_run_view(row)
     return await _wait_until_finished(gateway, view, wait_s) if wait_s else view
 
 
-@router.post("/runs/{run}/retry", status_code=202, summary="Retry a failed or cancelled run")
-async def retry(run: RunIdParam, gateway: GatewayDep) -> RunCommandResponse:
-    """Retry a failed or cancelled run. Succeeded tasks keep their results, and all other tasks run again."""
-    return await submit_run_command(
-        gateway, "retry", RunCommandRequest(), {}, lambda tx: _get_run_for_action(tx, run, "retry")
-    )
-
-
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
-async def cancel_many(request: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
+async def cancel_many(request: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCancelResult]:
     """Cancel several runs. The response is sent once all commands are committed in one transaction.
 
     The result for a run that has already finished contains a `problem`.
     """
-    return await _submit_bulk_commands(gateway, request, "cancel", request.reason)
+    now = gateway.clock.now()
+    ids = await _resolve_run_ids(gateway, request.runs)
 
+    def write(tx: Transaction) -> dict[RunId, str]:
+        rows = tx.runs.load(ids)
+        missing = {run: _RUN_NOT_FOUND.format(run) for run in ids if run not in rows}
+        return missing | _store_cancel_commands(tx, [rows[run] for run in ids if run in rows], now, request.reason)
 
-@router.post("/runs/retry", status_code=202, summary="Retry several failed or cancelled runs")
-async def retry_many(request: BulkRunsRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
-    """Retry several runs, and wait briefly for the schedulers to process the commands.
-
-    A rejected retry has a `problem` in its result. A retry that is queued or has not been processed yet has `pending`.
-    """
-    ticket = new_token(gateway.rng)
-    owned = await gateway.read(lambda tx: {item.shard for item in tx.shards.list_all() if item.leader})
-    stored = await _submit_bulk_commands(gateway, request, "retry", detail=dump_json({TICKET_FIELD: ticket}))
-    runs = [RunId(item.run) for item in stored if not item.problem]
-    outcomes = await wait_for_outcomes(
-        gateway, runs, ticket, has_scheduler=not owned.isdisjoint(map(get_run_shard, runs))
-    )
-    return [outcomes.get(RunId(item.run), item) for item in stored]
+    problems = await gateway.write(write)
+    if shards := {get_run_shard(run) for run in ids if run not in problems}:
+        gateway.wake(shards)
+    return [BulkCancelResult(run=run, problem=problems.get(run, "")) for run in ids]
 
 
 @router.post("/runs/completions", summary="Get the completion status of several runs")
@@ -388,59 +379,20 @@ def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
     return list(list_run_results(tx, runs))
 
 
-def _get_run_for_action(tx: Transaction, prefix: str, action: BulkAction) -> RunRow:
-    """Return a run whose state allows the action. Raise `NotFoundError` or `ConflictError` otherwise."""
-    run = find_run(tx, prefix)
-    if problem := _check_run_state(run, action):
-        raise ConflictError(problem)
-    return run
-
-
-async def _cancel_run(gateway: GatewayContext, prefix: str, reason: str) -> RunView:
-    now = gateway.clock.now()
-
-    def write(tx: Transaction) -> RunRow:
-        run = _get_run_for_action(tx, prefix, "cancel")
-        tx.write(ChangeSet(forwarded_commands=[_build_command(run, "cancel", now, reason)]))
-        return run
-
-    run = await gateway.write(write)
-    gateway.wake({run.shard})
-    return build_run_view(run)
-
-
-async def _submit_bulk_commands(
-    gateway: GatewayContext, request: BulkRunsRequest, action: BulkAction, reason: str = "", detail: str | None = None
-) -> list[BulkCommandResult]:
-    now = gateway.clock.now()
-    ids = await _resolve_run_ids(gateway, request.runs)
-
-    def write(tx: Transaction) -> dict[RunId, str]:
-        existing = tx.runs.load(ids)
-        problems = {
-            run: _check_run_state(existing[run], action) if run in existing else _RUN_NOT_FOUND.format(run)
-            for run in ids
-        }
-        tx.write(
-            ChangeSet(
-                forwarded_commands=[
-                    _build_command(existing[run], action, now, reason, detail) for run in ids if not problems[run]
-                ]
-            )
-        )
-        return problems
-
-    problems = await gateway.write(write)
-    if shards := {get_run_shard(run) for run, problem in problems.items() if not problem}:
-        gateway.wake(shards)
-    return [BulkCommandResult(run=run, problem=problem) for run, problem in problems.items()]
-
-
-def _build_command(
-    run: RunRow, action: BulkAction, now: datetime, reason: str, detail: str | None = None
-) -> NewRunCommand:
-    detail = get_operator_cancel_detail(run) if action == "cancel" else detail
-    return NewRunCommand(run.id, action, now, reason or None, detail)
+def _store_cancel_commands(tx: Transaction, runs: Sequence[RunRow], now: datetime, reason: str) -> dict[RunId, str]:
+    """Store a cancel command for each unfinished run, and return why each of the other runs cannot be cancelled."""
+    problems = {
+        run.id: f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
+        for run in runs
+        if run.state in FINAL_RUN_STATES and not run.is_reopening
+    }
+    commands = [
+        NewRunCommand(run.id, "cancel", now, reason or None, get_operator_cancel_detail(run))
+        for run in runs
+        if run.id not in problems
+    ]
+    tx.write(ChangeSet(forwarded_commands=commands))
+    return problems
 
 
 async def _wait_until_finished(gateway: GatewayContext, run: RunView, wait_s: float) -> RunView:
@@ -453,22 +405,6 @@ async def _wait_until_finished(gateway: GatewayContext, run: RunView, wait_s: fl
             if found.is_finished or clock() >= deadline_s or gateway.run_watchers.closed:
                 return found
             await watcher.wait(deadline_s - clock())
-
-
-def _check_run_state(run: RunRow, action: BulkAction) -> str:
-    """Return the reason why the run's state does not allow the action, or an empty string if it does."""
-    if action == "cancel" and run.state in FINAL_RUN_STATES and not run.is_reopening:
-        return f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
-    if action == "retry" and run.state == RunState.SUCCEEDED:
-        return f"run {run.id} has succeeded; to run it again, submit it with a different key"
-    if action == "retry" and run.previous_state is not None:
-        return f"run {run.id} is already queued to restart; `warrener why {run.id}` shows what it is waiting for"
-    if action == "retry" and run.state not in FINAL_RUN_STATES:
-        return (
-            f"run {run.id} is still {run.state}; only a failed or cancelled run can be retried, but "
-            f"`warrener rerun {run.id} --failed` reruns the failed tasks of an active run"
-        )
-    return ""
 
 
 _RUN_NOT_FOUND = (

@@ -1,4 +1,4 @@
-"""Executes run commands, such as cancel, retry, rerun, skip and approve, and records their audit entries.
+"""Executes run commands, such as cancel, rerun, skip and approve, and records their audit entries.
 
 A run command is a database row that the gateway or a scheduler writes. A handler returns True when the command is
 complete. If it returns False, the row stays, and a later tick calls the handler again.
@@ -84,7 +84,7 @@ CANCEL_BATCH_SIZE = 1_000
 """The maximum number of a run's tasks that one tick loads and cancels, in addition to those already in memory."""
 _WITHDRAWN_MESSAGE = "the run was cancelled before it could resume"
 
-_TASK_REOPENING_ACTIONS = frozenset({"retry", "rerun", "skip", "change", "add"})
+_TASK_REOPENING_ACTIONS = frozenset({"rerun", "skip", "change", "add"})
 """Commands that may reopen finished tasks. The results of the current tick must be propagated before they execute."""
 
 
@@ -161,8 +161,6 @@ def _defer_command(tick: Tick, command: RunCommand) -> bool:
 
 def _dry_run(tick: Tick, run: RunRow, command: RunCommand) -> str | None:
     """Return why a restart would be refused, so that the user gets the error now instead of after queueing."""
-    if command.action == "retry":
-        return "the run has succeeded" if run.previous_state == RunState.SUCCEEDED else None
     if run.tasks > LARGE_RUN_TASKS or any(other.id == run.id for other in tick.runs.ended):
         return None  # A dry run would take too long, or the run's final state is not committed yet.
     scratch = Tick(SchedulerState(epochs=tick.state.epochs), tick.config, tick.tx, tick.now)
@@ -345,21 +343,6 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     return True
 
 
-def retry_run(tick: Tick, run_id: RunId) -> None:
-    """Reopen the unsuccessful tasks of a failed or cancelled run."""
-    run = tick.runs.get_for_update(run_id)
-    if run is None or run.state not in (RunState.FAILED, RunState.CANCELLED):
-        return
-    if not run.tasks:  # The run finished before it was expanded into tasks.
-        run.blocked = None if run.concurrency is None else False  # The run has already passed admission for this retry.
-        tick.runs.transition(run, RunTransition.REPLAN)
-        return
-    graph = _load_complete_graph(tick, run)
-    rerun = set() if graph is None else graph.collect_downstream(graph.retry_roots or graph.result_setters)
-    if graph is not None and rerun:
-        reopen_tasks(tick, run, graph, rerun, respecified=apply_latest_specs(tick, run, graph, rerun))
-
-
 def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph | None:
     """Return a run's task graph, or None if tasks are missing because it is being archived or expanded."""
     graph = load_run_graph(tick, run)
@@ -367,12 +350,17 @@ def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph | None:
 
 
 def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Rerun a run's failed tasks or the named tasks, with or without their downstream tasks."""
+    """Rerun a run's unsuccessful tasks or the named tasks, with or without their downstream tasks."""
     detail = json.loads(command.detail or "{}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise InvalidStateError(f"the run is {run.state}")
+    has_failed = run.state in (RunState.FAILED, RunState.CANCELLED)
     if "digest" in detail:
         reject_large_run(run)
+    elif has_failed and not run.tasks:  # The run finished before it was expanded into tasks.
+        run.blocked = None if run.concurrency is None else False  # The run has already passed admission for this rerun.
+        tick.runs.transition(run, RunTransition.REPLAN)
+        return True
     _reject_large_active_run(run)
     graph = _load_complete_graph(tick, run)
     if graph is None:
@@ -383,7 +371,8 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         return True
     reject_removed_items(tick, graph, named)
     skip_downstream = bool(detail.get("skip_downstream"))
-    rerun = named if skip_downstream else graph.collect_downstream(named or graph.retry_roots)
+    roots = named or graph.retry_roots or (graph.result_setters if has_failed else set())
+    rerun = named if skip_downstream else graph.collect_downstream(roots)
     rerun, partial_maps = (
         add_parent_maps(graph, rerun, skip_downstream=skip_downstream) if named else (rerun, set[int]())
     )
@@ -593,18 +582,8 @@ def _withdraw_reopening(tick: Tick, run: RunRow, cancel: RunCommand) -> bool:
     return is_complete
 
 
-def _handle_retry(tick: Tick, run: RunRow, _: RunCommand) -> bool:
-    if run.state not in (RunState.FAILED, RunState.CANCELLED):
-        raise InvalidStateError(f"the run is {run.state}; only a failed or cancelled run can be retried")
-    retry_run(tick, run.id)
-    if run.state in FINAL_RUN_STATES:
-        raise InvalidStateError("it has no tasks to retry, or it is being archived; try `rerun --from TASK`")
-    return True
-
-
 _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "cancel": _handle_cancel,
-    "retry": _handle_retry,
     "rerun": _handle_rerun,
     "skip": _handle_skip,
     "change": _handle_change,

@@ -58,7 +58,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     elif not row.can_resume:
         _create_child_run(tick, row, previous)
     elif previous.state in _RETRYABLE_STATES and resumes and _has_same_work(tick, row, previous):
-        _request_command(tick, previous, "retry", _PARENT_RERUN_REASON)
+        _request_command(tick, previous, "rerun", _PARENT_RERUN_REASON)
         if _get_child_priority(tick, row) not in (None, previous.priority):
             propagate_urgency_to_child(tick, row)
         _defer_to_child(tick, row, previous)
@@ -317,7 +317,7 @@ def cancel_child(tick: Tick, row: TaskRow) -> None:
 
 
 def _find_active_child(tick: Tick, row: TaskRow) -> RunRow | None:
-    """Return a task's child run if it is active or about to be retried, including one created in this tick."""
+    """Return a task's child run if it is active or about to be rerun, including one created in this tick."""
     for new in tick.runs.new.values():
         if new.parent_task == row.ref and new.state not in FINAL_RUN_STATES:
             return new
@@ -325,7 +325,7 @@ def _find_active_child(tick: Tick, row: TaskRow) -> RunRow | None:
     child = None if loaded is None else tick.runs.get_current(loaded)
     return (
         child
-        if child is not None and (child.state not in FINAL_RUN_STATES or "retry" in _list_pending_actions(tick, child))
+        if child is not None and (child.state not in FINAL_RUN_STATES or "rerun" in _list_pending_actions(tick, child))
         else None
     )
 

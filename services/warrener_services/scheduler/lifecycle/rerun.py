@@ -1,4 +1,4 @@
-"""Reopens tasks for a retry, rerun, skip or revision, together with the downstream tasks that they affect."""
+"""Reopens tasks for a rerun, skip or revision, together with the downstream tasks that they affect."""
 
 from __future__ import annotations
 

@@ -11,7 +11,6 @@ from typer.testing import CliRunner
 
 from warrener.client.requests import HttpRequest
 from warrener.client.sync_client import Client
-from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.__main__ import app
 
 RUN = "d1zpmjh0g7qbnmez"
@@ -44,29 +43,30 @@ def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> Non
     ]
 
 
-def test_rerun_without_options_restarts_all_given_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    requests: list[HttpRequest] = []
-    runs = [RUN, f"e{RUN[1:]}"]
-
-    def send(_: Client, request: HttpRequest) -> list[dict[str, str]]:
-        requests.append(request)
-        return [{"run": run} for run in runs]
-
-    monkeypatch.setattr(Client, "_send", send)
-    done = CliRunner().invoke(app, ["rerun", *runs])
+@pytest.mark.parametrize(
+    ("options", "fields"),
+    [
+        ([], {"tasks": []}),
+        (["--from", "plot"], {"tasks": ["plot"], "skip_downstream": False}),
+        (["--only", "plot"], {"tasks": ["plot"], "skip_downstream": True}),
+        (["--fresh-items"], {"fresh_items": True}),
+        (["--reason", "fixed"], {"reason": "fixed"}),
+    ],
+)
+def test_rerun_applies_to_all_given_runs(
+    monkeypatch: pytest.MonkeyPatch, options: list[str], fields: dict[str, Any]
+) -> None:
+    requests, runs = answering(monkeypatch), [RUN, f"e{RUN[1:]}"]
+    done = CliRunner().invoke(app, ["rerun", *runs, RUN, *options])
     assert (done.exit_code, done.output.count("Rerunning")) == (0, 2)
-    (request,) = requests
-    assert request.path.endswith("/retry")
-    assert request.body["runs"] == runs
+    assert sorted(request.path for request in requests) == [f"/runs/{run}/rerun" for run in runs]
+    assert all(request.body.items() >= fields.items() for request in requests)
 
 
-@pytest.mark.parametrize("options", [["--failed"], ["--from", "plot"], ["--fresh-items"], ["--reason", "fixed"]])
-def test_rerun_with_options_applies_to_one_run(monkeypatch: pytest.MonkeyPatch, options: list[str]) -> None:
-    requests = answering(monkeypatch)
-    assert isinstance(CliRunner().invoke(app, ["rerun", RUN, "plot", *options]).exception, InvalidRequestError)
-    assert CliRunner().invoke(app, ["rerun", RUN, *options]).exit_code == 0
-    (request,) = requests
-    assert request.path.endswith(f"/runs/{RUN}/rerun")
+def test_rejected_rerun_does_not_stop_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    answering(monkeypatch)
+    done = CliRunner().invoke(app, ["rerun", "not/found", RUN])
+    assert (done.exit_code, done.stdout.count("Rerunning"), "not/found" in done.stderr) == (2, 1, True)
 
 
 def test_rerun_writes_rescue_file_without_changing_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

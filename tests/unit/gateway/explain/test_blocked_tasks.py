@@ -108,7 +108,7 @@ async def test_finished_run_explanation_mentions_pending_retry_command(
 ) -> None:
     run = submit_run(harness, {"a": call()})
     finish_call(harness, call_worker, "a", code=1)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     assert (await explain_run(run, gateway)).explanation.startswith("It will resume when a scheduler")
 
 

@@ -56,7 +56,7 @@ def test_grown_timeout_survives_restart_and_is_reset_by_manual_retry(
     harness.add_workers(worker)
     assert fail(harness, worker, FailureCause.TIMEOUT) == 300
     assert harness.get_task(run).state is TaskState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=1)
     assert fail(harness, worker, FailureCause.TIMEOUT) == 60
 

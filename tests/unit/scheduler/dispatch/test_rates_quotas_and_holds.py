@@ -160,7 +160,7 @@ class LimitFaultScenario:
 
     def strike(self) -> None:
         cluster, harness = self.cluster, self.rng.choice(self.cluster.schedulers)
-        match self.rng.choice(("crash", "move", "cancel", "retry", "worker")):
+        match self.rng.choice(("crash", "move", "cancel", "rerun", "worker")):
             case "crash":
                 harness.crash()
             case "move":  # The previous shard leader does not know about the move yet.

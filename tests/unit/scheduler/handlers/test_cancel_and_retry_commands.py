@@ -29,7 +29,7 @@ def test_run_cancelled_before_expansion_finishes_as_cancelled(
 def test_run_cancelled_before_expansion_can_be_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = insert_run(harness, {"a": call()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     harness.advance(seconds=2)
     assert harness.last_dispatch().run == run
@@ -169,7 +169,7 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
     harness.deliver(call_worker.report(harness.last_dispatch("a"), output=7))
     harness.deliver(call_worker.report(harness.last_dispatch("b"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.DISPATCHED, "c": TaskState.WAITING}
     again = harness.last_dispatch("b")
@@ -183,6 +183,6 @@ def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness,
 
 def test_running_run_is_not_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = harness.submit({"a": call()})
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.get_task(run).attempt == 1

@@ -63,7 +63,7 @@ def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarnes
     run = harness.submit({"a": job()})
     for number in (1, 2, 3):
         die_with(harness, "a", number, alive=other_worker)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=1)
     assert [alert.resolved for alert in harness.alerts if alert.kind == "task-poison"] == [False, True]
     for number in (4, 5):

@@ -555,14 +555,11 @@ def recovered(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> 
     return run
 
 
-@pytest.mark.parametrize("what", ["retry", "rerun"])
 @pytest.mark.parametrize("join", ["any", "all_done"])
-def test_join_after_handled_failure_is_not_rerun(
-    harness: SchedulerHarness, call_worker: FakeWorker, join: str, what: CommandAction
-) -> None:
+def test_join_after_handled_failure_is_not_rerun(harness: SchedulerHarness, call_worker: FakeWorker, join: str) -> None:
     run = recovered(harness, call_worker, join)
     before = len(harness.dispatches)
-    assert send_command(harness, run, what) is None
+    assert send_command(harness, run, "rerun") is None
     end(harness, call_worker, "other")
     assert [dispatch.task_name for dispatch in harness.dispatches[before:]] == ["other"]
     assert harness.get_run(run).state == RunState.SUCCEEDED

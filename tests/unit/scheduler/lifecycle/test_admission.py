@@ -16,7 +16,7 @@ from tests.support.cluster_harness import ClusterHarness, sleep_job
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, force_chunking
 from tests.support.schedules_harness import SCHEDULE_NAME
-from warrener.api.runs import BulkRunsRequest, ChangeRunRequest, RerunRequest
+from warrener.api.runs import ChangeRunRequest, RerunRequest
 from warrener.api.schedules import BackfillRequest, DeployRequest, TriggerRequest
 from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
@@ -134,7 +134,7 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
             match rng.choice(["restart"] * 5 + ["submit", "trigger", "cancel", "crash"]):
                 case "restart":
                     for run in rng.sample(ids, min(len(ids), 3)):
-                        cluster.send_command(run, rng.choice(["retry", "rerun"]))
+                        cluster.send_command(run, "rerun")
                 case "submit":
                     cluster.try_submit(tasks, top=top, logical_time=cluster.first_scheduler.now)
                 case "trigger":
@@ -167,7 +167,7 @@ def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
         events_harness.finish_attempts(cause="exit")
     failed = [fire.run for fire in events_harness.list_occurrences()]
     for run in failed:
-        events_harness.send_command(run, "retry")
+        events_harness.send_command(run, "rerun")
     events_harness.advance_and_settle()
     by_hand = trigger(events_harness.gateway, "now")
     events_harness.advance_and_settle()
@@ -196,7 +196,7 @@ def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     events_harness.client.announce("d")
     events_harness.advance_and_settle(seconds=2)
     failed, later = (run.id for run in events_harness.list_runs_of("w"))
-    events_harness.send_command(failed, "retry")
+    events_harness.send_command(failed, "rerun")
     assert_one_at_a_time(events_harness, [later, failed])
 
 
@@ -212,9 +212,9 @@ def test_directly_retried_child_run_obeys_limits_of_parent_run(top: dict[str, An
     events_harness.advance_and_settle(hours=1)
     (later,) = active(events_harness)
     outer = events_harness.get_run(failed).parent
-    events_harness.send_command(failed, "retry")
+    events_harness.send_command(failed, "rerun")
     if retries_outer:
-        events_harness.send_command(outer, "retry")
+        events_harness.send_command(outer, "rerun")
     events_harness.advance_and_settle(hours=1)  # The next scheduled run waits for both.
     assert_one_at_a_time(events_harness, [later, failed])
     assert events_harness.get_run(outer).state == ("succeeded" if retries_outer else "failed")
@@ -228,21 +228,25 @@ def test_retry_waits_for_quota() -> None:
     failed = failed_runs(events_harness, 2, {})
     events_harness.advance_and_settle(seconds=2)
     for run in failed:
-        events_harness.send_command(run, "retry")
+        events_harness.send_command(run, "rerun")
     assert "max_queued" in why(events_harness, failed[1])
     assert_one_at_a_time(events_harness, failed)
 
 
-def test_bulk_retry_distinguishes_queued_refused_and_restarted_runs() -> None:
+def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> None:
     events_harness = EventsHarness()
     failed = failed_runs(events_harness, 3, KEYED)
     events_harness.transact(
-        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(failed[0], "retry", events_harness.now)]))
+        lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(failed[0], "rerun", events_harness.now)]))
     )  # Another user's retry arrives first.
 
-    refused, *queued = answered(events_harness, runs.retry_many(BulkRunsRequest(runs=failed), events_harness.gateway))
-    assert "the run is running" in refused.problem
-    assert [(one.problem, "is queued" in one.pending) for one in queued] == [("", True)] * 2
+    async def rerun_all() -> list[Any]:
+        requests = (run_commands.rerun(run, RerunRequest(), TOKEN_HOLDER, events_harness.gateway) for run in failed)
+        return await asyncio.gather(*requests, return_exceptions=True)
+
+    refused, *queued = answered(events_harness, rerun_all())
+    assert "the run has no failed tasks" in str(refused)
+    assert ["is queued" in one.pending for one in queued] == [True] * 2
     assert_one_at_a_time(events_harness, failed)
 
 
@@ -285,7 +289,7 @@ def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: p
     events_harness.finish_attempts(cause="exit")
     with force_chunking(monkeypatch):
         events_harness.transact(
-            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(large, "retry", events_harness.now)]))
+            lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(large, "rerun", events_harness.now)]))
         )
         events_harness.advance(seconds=1)
         assert events_harness.get_run(large).is_reopening
@@ -310,7 +314,7 @@ def test_run_that_only_waits_for_retried_run_does_not_block_it(top: dict[str, An
     events_harness.finish_attempts(cause="exit")
     events_harness.advance_and_settle(days=1)
     first, second = (fire.run for fire in events_harness.list_occurrences())
-    events_harness.send_command(first, "retry")
+    events_harness.send_command(first, "rerun")
     events_harness.advance_and_settle(seconds=2)
     assert active(events_harness) == [second], "the second run still has other work"
     events_harness.finish_attempts()
@@ -324,7 +328,7 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
     first, second, third = (
         events_harness.start_run({"a": call(args={"p": "{{ params.p }}"})}, top=top) for _ in range(3)
     )
-    events_harness.send_command(retried, "retry")
+    events_harness.send_command(retried, "rerun")
     for run, change in (
         (third, ChangeRunRequest(priority=9, params={"p": 1})),
         (retried, ChangeRunRequest(priority=1)),
@@ -365,7 +369,7 @@ def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=imported)))
 
     for run in imported:
-        cluster.send_command(run.id, "retry")
+        cluster.send_command(run.id, "rerun")
     cluster.run_for(20)
 
     assert Counter(start.dispatch.run for start in cluster.starts) == {run.id: 2 for run in imported}

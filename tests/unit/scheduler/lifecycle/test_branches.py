@@ -177,7 +177,7 @@ def test_retry_reopens_and_rerenders_tasks_downstream_of_failure(
     succeed(harness, call_worker, "after")
     succeed(harness, call_worker, "mend")
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED, "after": TaskState.WAITING, "mend": TaskState.WAITING,

@@ -69,7 +69,7 @@ def test_retry_resets_count_of_operator_cancels() -> None:
     driver = RunDriver(**with_teardown("finally", "task"))
     driver.cancel()
     driver.finish()
-    driver.command("retry")
+    driver.command("rerun")
     driver.succeed("up")
     driver.cancel()
     assert driver.finish() == ["down"]
@@ -111,5 +111,5 @@ def test_on_failure_stop_starts_nothing_new_in_child_run() -> None:
     driver = RunDriver(tasks, workflows={"two-steps": TWO_STEPS}, on_failure="stop")
     driver.fail("other")
     assert (driver.finish(), driver.state) == (["drain"], RunState.FAILED)
-    driver.command("retry")
+    driver.command("rerun")
     assert (driver.finish(), driver.state) == (["delete", "other"], RunState.SUCCEEDED)

@@ -58,7 +58,7 @@ def test_failed_item_fails_its_successors_and_retry_runs_only_those(
     assert {states[name] for name in ("cut[0]", "put[0]", "cut", "put", "all")} == {TaskState.UPSTREAM_FAILED}
     assert harness.get_task(run, 3).message == "it needs get, which has failed"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     dispatches = len(harness.dispatches)
     for name in ("get[0]", "cut[0]", "put[0]"):
@@ -200,7 +200,7 @@ def test_retry_continues_chain_after_map_failed_fast(harness: SchedulerHarness, 
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "get[0]", code=1)
     assert (harness.get_states(run)["cut"], harness.get_run(run).state) == (TaskState.UPSTREAM_FAILED, RunState.FAILED)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=1)
     for n in range(3):
         finish_call(harness, call_worker, f"get[{n}]")

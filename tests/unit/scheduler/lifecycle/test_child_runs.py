@@ -97,7 +97,7 @@ def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call
     end(harness, call_worker, "two", well=False)
     assert harness.get_task(run).message == f"its child run {inner} has failed"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     for _ in range(3):
         harness.advance(seconds=2)
     end(harness, call_worker, "two")
@@ -158,7 +158,7 @@ def test_child_run_that_failed_while_paused_resumes_on_retry(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = submit(harness, {"clean": {"workflow": "clean"}}, clean={"tasks": {"wash": call()}})
-    for what in ("pause", "resume", "retry"):
+    for what in ("pause", "resume", "rerun"):
         harness.transact(
             lambda tx, what=what: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)]))
         )
@@ -314,7 +314,7 @@ def test_operator_can_retry_child_run_before_parent_task_retries(
     )
     inner = child(harness, run)
     end(harness, call_worker, "wash", well=False)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(inner, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(inner, "rerun", harness.now)])))
     harness.advance(seconds=2)
     if is_over:
         end(harness, call_worker, "wash", 7)
@@ -333,7 +333,7 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     end(harness, call_worker, "wash", well=False)
     for one in (inner, run):
         harness.transact(
-            lambda tx, one=one: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(one, "retry", harness.now)]))
+            lambda tx, one=one: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(one, "rerun", harness.now)]))
         )
         harness.advance(seconds=2)
         if one == inner:

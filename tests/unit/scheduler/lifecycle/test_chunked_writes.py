@@ -108,7 +108,6 @@ def picture(harness: SchedulerHarness, run: RunId) -> dict[str, Any]:
 
 
 COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
-    ("retry", {}),
     ("rerun", {}),
     ("rerun", {"tasks": ["a"]}),
     ("rerun", {"tasks": ["each", "make"]}),
@@ -151,7 +150,7 @@ def test_chunks_stay_close_to_byte_limit(
     long = call(needs=["a"], args={"x": "x" * 400})
     run = submit_run(harness, {"a": call(), **{f"b{n}": long for n in range(9)}})
     finish_call(harness, call_worker, "a", code=1)
-    send_command(harness, run, "retry", {})
+    send_command(harness, run, "rerun", {})
     monkeypatch.setattr(commands, "LARGE_RUN_TASKS", 0)
     monkeypatch.setattr(chunked_writes, "CHUNK_BYTES", 1_000)
     harness.advance(seconds=1)
@@ -186,7 +185,7 @@ def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
     # The parent run has one task, so only the child run counts as large.
     with force_chunking(monkeypatch, 1 if is_large else 99):
         for what in ("pause", "resume", "cancel"):
-            send_command(harness, run, "retry" if what == "pause" else what, {})
+            send_command(harness, run, "rerun" if what == "pause" else what, {})
             for _ in range(ticks if what == "pause" else 0):
                 harness.advance(seconds=1)
             if what == "pause":
@@ -207,7 +206,7 @@ def test_cancelling_task_cancels_its_child_run_that_is_being_reopened(
 ) -> None:
     run, child = begin_within(harness, call_worker)
     with force_chunking(monkeypatch, 1 if is_large else 99):
-        send_command(harness, run, "retry", {})
+        send_command(harness, run, "rerun", {})
         for _ in range(ticks):
             harness.advance(seconds=1)
         send_command(harness, run, "cancel", {})
@@ -226,7 +225,7 @@ def test_run_that_finished_while_paused_is_not_paused_after_retry(
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a", code=1)
     assert (harness.get_run(run).state, harness.get_run(run).paused_at) == (RunState.FAILED, None)
-    send_command(harness, run, "retry", {})
+    send_command(harness, run, "rerun", {})
     with force_chunking(monkeypatch, 0 if is_large else 99):
         go_on(harness, run)
     harness.advance(seconds=1)
@@ -309,7 +308,7 @@ def test_cancel_ends_tasks_reopened_by_earlier_chunks(
         go_on(harness, run)
         assert harness.get_states(run) == {**before, **dict.fromkeys(opened, TaskState.CANCELLED)}
         assert (harness.get_run(run).state in FINAL_RUN_STATES, harness.get_run(run).is_reopening) == (True, False)
-        send_command(harness, run, "retry", {})
+        send_command(harness, run, "rerun", {})
         go_on(harness, run)
     work(harness, call_worker, run, 2)
     harness.check_invariants()

@@ -41,7 +41,7 @@ def test_resource_cleaned_up_by_map_is_recreated_on_retry(harness: SchedulerHarn
     end(harness, call_worker, {"make": 0, "use": 1, "back[0]": 0})
     reader: Any = harness.store  # The rescue file route uses only the gateway's read method, which the store also has.
     assert asyncio.run(get_rescue_file(run, reader))["tasks"] == {}
-    send_command(harness, run, "retry")
+    send_command(harness, run, "rerun")
     assert (harness.get_states(run)["make"], harness.get_states(run)["use"]) == (
         TaskState.DISPATCHED,
         TaskState.WAITING,
@@ -73,5 +73,5 @@ def test_failed_abort_wins_over_successful_abort_also_after_retry(
     harness.deliver(*(call_worker.report(harness.last_dispatch(name)) for name in order))
     send_command(harness, run, "reject", tasks=["back"])
     assert harness.get_run(run).state == RunState.FAILED
-    send_command(harness, run, "retry")
+    send_command(harness, run, "rerun")
     assert harness.get_states(run)["back"] is TaskState.DEFERRED

@@ -67,7 +67,7 @@ def test_retry_fully_recreates_partly_created_resource(start: dict[str, Any], pa
     driver.succeed(parts[0])
     driver.fail(parts[1])
     assert driver.finish() == ["stop"]
-    driver.command("retry")
+    driver.command("rerun")
     assert driver.finish() == [*parts, "train", "stop"]
 
 

@@ -112,7 +112,7 @@ def test_cleaned_up_resource_is_recreated_on_retry(harness: SchedulerHarness, ca
     finish_call(harness, call_worker, "two", code=1)
     finish_call(harness, call_worker, "drop")
     finish_call(harness, call_worker, "report")
-    send_command(harness, run, "retry")
+    send_command(harness, run, "rerun")
     for name in ("make", "one", "two", "report", "drop"):
         finish_call(harness, call_worker, name)
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -130,7 +130,7 @@ def test_map_downstream_of_recreated_resource_uses_only_new_list(
     harness.advance(seconds=10)
     finish_call(harness, call_worker, "drop")
     assert harness.get_run(run).state == RunState.CANCELLED
-    send_command(harness, run, "retry")
+    send_command(harness, run, "rerun")
     assert harness.get_states(run)["use[0]"] is TaskState.SKIPPED
     finish_call(harness, call_worker, "make", output=[3])
     harness.advance(seconds=1)

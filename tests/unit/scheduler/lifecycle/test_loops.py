@@ -45,7 +45,7 @@ def test_task_fails_if_until_condition_never_becomes_true(harness: SchedulerHarn
         harness.advance(seconds=2)
     assert harness.get_task(run).message == "its `until` condition is still false after 4 iterations: output > 5"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.last_dispatch("refine").body["args"] == {"n": 1, "last": 0}
 

@@ -85,6 +85,6 @@ def test_retried_run_returns_to_its_site(harness: SchedulerHarness) -> None:
         north.report(harness.grant(north, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
     )
     assert harness.engine.state.sites == {}
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.routes[-1] == ("worker.job-n", ["a"], True)

@@ -152,7 +152,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.file.write_text("c")
     reading.read()
     reading.has_failed("names: the file changed while it was being read")
-    reading.send_command("retry")
+    reading.send_command("rerun")
     reading.read()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (["c"], [])
     reading.succeeds_with("each[0]")
@@ -215,7 +215,7 @@ def test_map_cancelled_while_reading_has_one_reader_after_retry(reading: MapRead
     reading.harness.deliver(report)
     reading.harness.advance(seconds=1)
     assert reading.harness.get_run(reading.run).state == RunState.CANCELLED
-    reading.send_command("retry")
+    reading.send_command("rerun")
     reading.read()
     reading.succeeds_with("each[0]", "each[1]")
 
@@ -289,7 +289,7 @@ def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) 
     reading.begin(TWO_PAGES)
     reading.send_command("cancel")
     reading.harness.drain("worker", "stager")
-    reading.send_command("retry")
+    reading.send_command("rerun")
     assert reading.send_command("change", priority=7) is None
     reader = reading.harness.get_task(reading.run, 3)
     assert (reader.name, reader.state, reader.task_queue) == ("each[]", TaskState.READY, "stage")

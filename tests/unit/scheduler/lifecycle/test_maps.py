@@ -259,7 +259,7 @@ def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness,
     for n, well in enumerate([True, False, True]):
         end(harness, call_worker, f"each[{n}]", output=n, well=well)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.get_states(run) == {
         "each": TaskState.DEFERRED,
@@ -298,7 +298,7 @@ def test_retry_ignores_items_of_earlier_list(harness: SchedulerHarness, call_wor
         for n in (0, 1):
             end(harness, call_worker, f"each[{n}]", well=n != failing)
         harness.dispatches.clear()
-        again = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("retry", None)
+        again = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("rerun", None)
         harness.transact(
             lambda tx, again=again: tx.write(
                 ChangeSet(forwarded_commands=[NewRunCommand(run, again[0], harness.now, None, again[1])])
@@ -315,7 +315,7 @@ def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, 
     end(harness, call_worker, "each[0]")
     description = harness.get_task(run, 2).message
     harness.dispatches.clear()
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert (harness.get_run(run).state, harness.get_task(run, 2).message, harness.dispatches) == (
         RunState.FAILED,

@@ -48,7 +48,7 @@ def test_generator_that_finishes_during_cancel_generates_its_tasks_on_retry() ->
     driver.cancel()
     driver.harness.deliver(driver.worker.report(dispatch, output=output))
     driver.finish()
-    driver.command("retry")
+    driver.command("rerun")
     driver.succeed("look", output=output)
     assert sorted(driver.finish()) == ["dig", "other"]
 

@@ -22,7 +22,7 @@ PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}
 def rerun_source_alone_then_retry(driver: RunDriver) -> None:
     driver.command("rerun", tasks=["source"], skip_downstream=True)
     driver.succeed("source")
-    driver.command("retry")
+    driver.command("rerun")
 
 
 def rerun_with_another_source(driver: RunDriver) -> None:
@@ -34,7 +34,6 @@ def rerun_with_another_source(driver: RunDriver) -> None:
 
 
 COMMANDS: dict[str, tuple[Callable[[RunDriver], None], bool]] = {
-    "retry": (lambda driver: driver.command("retry"), True),
     "rerun": (lambda driver: driver.command("rerun"), True),
     "rerun --from source": (lambda driver: driver.command("rerun", tasks=["source"]), False),
     "rerun --from work": (lambda driver: driver.command("rerun", tasks=["work"]), False),
@@ -83,7 +82,7 @@ def test_checkpoint_and_progress_are_passed_only_to_retry(command: str) -> None:
     )
 
 
-@pytest.mark.parametrize("command", ["retry", "rerun --from source", "rerun --from work", "rerun --only work"])
+@pytest.mark.parametrize("command", ["rerun", "rerun --from source", "rerun --from work", "rerun --only work"])
 def test_map_keeps_finished_items_only_on_retry(command: str) -> None:
     driver = RunDriver({"source": call(), "work": call(needs=["source"], for_each=[0, 1])})
     driver.succeed("source", "work[0]")
@@ -104,7 +103,7 @@ def test_retry_does_not_resume_task_whose_upstream_task_runs_again(how: str) -> 
     driver.fail("source")
     driver.succeed("load")
     driver.fail("check")
-    driver.command("retry")
+    driver.command("rerun")
     assert driver.finish() == ["source", "load", "check"]
 
 
@@ -112,7 +111,7 @@ def test_retry_does_not_resume_task_whose_parameters_changed() -> None:
     driver = RunDriver({"work": call(args={"p": "{{ params.p }}"})}, params={"p": 1})
     driver.command("change", params={"p": 2})
     driver.fail("work")
-    driver.command("retry")
+    driver.command("rerun")
     assert (driver.get_dispatch("work").body["args"], driver.get_dispatch("work").first_attempt) == ({"p": 2}, 2)
 
 
@@ -121,7 +120,7 @@ def test_each_loop_iteration_starts_over() -> None:
     driver.succeed("work")
     assert driver.get_dispatch("work").first_attempt == 2
     driver.fail("work")
-    driver.command("retry")  # A retry returns to the first iteration.
+    driver.command("rerun")  # A retry returns to the first iteration.
     assert driver.get_dispatch("work").first_attempt == 3
 
 
@@ -129,7 +128,7 @@ def test_retry_of_loop_does_not_resume_child_run_of_later_iteration() -> None:
     driver = RunDriver({"work": {"workflow": "inner", "repeat": {"max": 2}}}, workflows={"inner": INNER})
     driver.succeed("load", "check", "load")
     driver.fail("check")
-    driver.command("retry")
+    driver.command("rerun")
     assert driver.finish() == ["load", "check"] * 2
 
 
@@ -139,7 +138,7 @@ def test_rerun_does_not_adopt_child_run_retried_by_operator(is_finished: bool) -
     driver.succeed("load")
     inner = driver.get_dispatch("check").run
     driver.fail("check")
-    driver.command("retry", inner)
+    driver.command("rerun", inner)
     if is_finished:
         driver.succeed("check")
     driver.command("rerun", tasks=["work"])

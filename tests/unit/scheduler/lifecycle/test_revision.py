@@ -264,15 +264,12 @@ def test_revised_sub_workflow_starts_over(
     harness.check_invariants()
 
 
-@pytest.mark.parametrize("what", ["retry", "rerun"])
-def test_task_retried_or_rerun_after_change_uses_new_spec(
-    harness: SchedulerHarness, call_worker: FakeWorker, what: CommandAction
-) -> None:
+def test_task_rerun_after_change_uses_new_spec(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     assert not revise(harness, run, params={"x": 2})
     finish_call(harness, call_worker, "first", code=1)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, what, harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=1)
     assert harness.last_dispatch("first").body["args"] == {"x": 2}
     finish_call(harness, call_worker, "first")
@@ -384,7 +381,7 @@ def test_map_can_become_plain_task_and_vice_versa(harness: SchedulerHarness, cal
     finish_call(harness, call_worker, "a[1]")
     assert not revise(harness, run, "rerun", plain)
     finish_call(harness, call_worker, "a", code=1)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a", code=1)
     assert not revise(harness, run, "rerun", many)

@@ -79,7 +79,7 @@ def test_repaired_finally_task_can_be_retried(
             write("{")
         finish_call(harness, call_worker, name)
     write(sound)
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "last")
     assert harness.get_states(run)["last"] is TaskState.SUCCEEDED
@@ -101,7 +101,7 @@ def test_finally_tasks_run_after_first_cancel_and_stop_on_second(
     assert harness.get_task(run, 3).attempt == 0
 
 
-@pytest.mark.parametrize("what", ["retry", "skip"])
+@pytest.mark.parametrize("what", ["rerun", "skip"])
 def test_finally_tasks_run_again_when_run_is_reopened(
     harness: SchedulerHarness, call_worker: FakeWorker, what: Any
 ) -> None:
@@ -115,7 +115,7 @@ def test_finally_tasks_run_again_when_run_is_reopened(
         )
     )
     harness.advance(seconds=2)
-    if what == "retry":
+    if what == "rerun":
         assert harness.get_states(run) == {
             "first": TaskState.DISPATCHED,
             "other": TaskState.SUCCEEDED,
@@ -237,7 +237,7 @@ def test_failure_stops_run_again_after_retry(harness: SchedulerHarness, call_wor
         finish_call(harness, call_worker, "a", code=1)
         harness.advance(seconds=1)
         assert harness.get_states(run) == {"a": TaskState.FAILED, "b": TaskState.CANCELLED}
-        harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+        harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
         harness.advance(seconds=2)
 
 
@@ -272,12 +272,12 @@ def test_retry_clears_earlier_abort(harness: SchedulerHarness, call_worker: Fake
     finish_call(harness, call_worker, "a", code=code)
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
     finish_call(harness, call_worker, "a", code=code)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "a", code=3 - code)
     assert harness.get_run(run).state == (RunState.FAILED if code == 0 else RunState.SUCCEEDED)

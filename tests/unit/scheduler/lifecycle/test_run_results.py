@@ -55,7 +55,7 @@ def test_finally_task_reads_updated_result_after_retry(
     finish_call(harness, call_worker, "a", code=3)
     assert finish_and_get_args(harness, call_worker) == BADLY
     with force_chunking(monkeypatch, maximum):
-        send_command(harness, run, "retry")
+        send_command(harness, run, "rerun")
         if not maximum:
             harness.expand_run(run)
         for _ in range(5):
@@ -245,7 +245,7 @@ def test_finally_map_recomputes_items_from_run_result(harness: SchedulerHarness,
         finish_call(harness, call_worker, "a", code=code)
         harness.advance(seconds=1)
         assert finish_and_get_args(harness, call_worker, "last[0]") == f"ada: {state}"
-        send_command(harness, run, "retry")
+        send_command(harness, run, "rerun")
 
 
 def test_finally_map_changed_while_active_can_still_read_run_result(

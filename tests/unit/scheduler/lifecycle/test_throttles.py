@@ -169,6 +169,6 @@ def test_max_parallel_of_each_map_also_limits_retried_items(
 
     finish_items(AttemptOutcome.FAILED, cause=FailureCause.ERROR)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     finish_items(AttemptOutcome.SUCCEEDED)
     assert harness.get_run(run).state == RunState.SUCCEEDED

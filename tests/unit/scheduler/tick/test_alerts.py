@@ -47,7 +47,7 @@ def test_permanently_failed_task_raises_one_alert_that_retry_resolves(
 
 
 def retry(harness: SchedulerHarness, run: RunId) -> None:
-    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "retry", harness.now)])))
+    harness.transact(lambda tx: tx.write(ChangeSet(forwarded_commands=[NewRunCommand(run, "rerun", harness.now)])))
     harness.advance(seconds=2)
 
 
