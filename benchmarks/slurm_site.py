@@ -29,7 +29,7 @@ from warrener.targets.base import Target
 from warrener.worker.executor import Assignment
 from warrener.worker.startup import get_site
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.target_factory import TargetFactory
+from warrener_services.job_submission.factory import TargetFactory
 
 _STEADY_S: Final = 120
 _SETTLES_S: Final = 25

@@ -42,14 +42,14 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatusUnknown,
 )
-from warrener.targets.batch import member
-from warrener.targets.batch.base import BatchCommand, CommandResult, JobArray
-from warrener.targets.batch.command_runner import LocalCommandRunner
-from warrener.targets.batch.slurm import SlurmBatchSystem
-from warrener.targets.batch.store import BatchStore
-from warrener.targets.batch.target import BatchTarget
 from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.local import LocalTarget
+from warrener_plugins.hpc.batch import member
+from warrener_plugins.hpc.batch.base import BatchCommand, CommandResult, JobArray
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.store import BatchStore
+from warrener_plugins.hpc.batch.target import BatchTarget
 
 WAIT_FOR_GO_SCRIPT = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
 
@@ -146,7 +146,7 @@ async def test_losing_batch_directory_fails_no_attempt(
     again, job, slurm, tmp_path, monkeypatch, *, by_new_instance: bool
 ) -> None:
     # Submit as soon as both attempts are there.
-    monkeypatch.setattr("warrener.targets.batch.submitter.MAX_BATCH_SIZE", 2)
+    monkeypatch.setattr("warrener_plugins.hpc.batch.submitter.MAX_BATCH_SIZE", 2)
     request: list[str] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv[0]))
     target = again(

@@ -31,9 +31,9 @@ from warrener.targets.base import (
     JobStatusUnknown,
     Target,
 )
-from warrener.targets.batch.base import BatchCommand, CommandResult
-from warrener.targets.batch.command_runner import LocalCommandRunner
-from warrener.targets.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.base import BatchCommand, CommandResult
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 
 
 @pytest.fixture

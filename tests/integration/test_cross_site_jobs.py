@@ -26,10 +26,10 @@ from warrener.fs.code_package import build_package
 from warrener.messages.dispatches import RunSite
 from warrener.worker.executor import Assignment
 from warrener.worker.host.site_inventory import get_site_dir_id
-from warrener_services.cli.doctor.targets.checks import check_target_host
+from warrener_plugins.hpc.remote.site_client import CrossSiteJob, RemoteSiteClient
+from warrener_services.cli.doctor.targets import check_target_host
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.remote_site import CrossSiteJob, RemoteSiteClient
-from warrener_services.job_submission.target_factory import TargetFactory
+from warrener_services.job_submission.factory import TargetFactory
 
 MIB = 1024 * 1024
 
@@ -275,7 +275,7 @@ async def test_restarted_worker_cleans_up_job_that_never_started(sites: TwoSites
 
 async def test_unresponsive_site_makes_attempt_lost(sites: TwoSites, monkeypatch: pytest.MonkeyPatch) -> None:
     def silence(_: str, answer: Any) -> Any:
-        monkeypatch.setattr("warrener_services.job_submission.remote_site.PROBE_INTERVAL_S", 0.1)
+        monkeypatch.setattr("warrener_plugins.hpc.remote.site_client.PROBE_INTERVAL_S", 0.1)
         sites.way.cut()
         return answer
 

@@ -19,11 +19,11 @@ from warrener.core.clock import SystemClock
 from warrener.core.findings import Finding
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.failover import FailoverLeaseDirectory
-from warrener.targets.remote.diagnostics import HostDiagnostics
 from warrener.worker.failover import FailoverCoordinator
-from warrener_services.cli.doctor.targets import checks
-from warrener_services.cli.doctor.targets.checks import evaluate_host
-from warrener_services.cli.doctor.targets.slurm import evaluate_slurm_config
+from warrener_plugins.hpc.remote.diagnostics import HostDiagnostics
+from warrener_plugins.hpc.slurm_checks import evaluate_slurm_config
+from warrener_services.cli.doctor import targets as checks
+from warrener_services.cli.doctor.targets import evaluate_host
 
 
 def text(findings: Iterable[Finding]) -> str:

@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import WorkerName
 from warrener.fs.site import SiteLayout
-from warrener.targets.remote.channel import RpcChannel
+from warrener_plugins.hpc.remote.channel import RpcChannel
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
 
@@ -143,7 +143,7 @@ async def test_job_survives_host_outage_while_its_output_is_read(
 async def test_job_reports_target_down_until_it_starts(
     sshd: SshServer, worker: JobExecutorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener.targets.remote.target._RETRY_DELAY_S", 0.1)
+    monkeypatch.setattr("warrener_plugins.hpc.remote.target._RETRY_DELAY_S", 0.1)
     server, job = sshd, worker.make_assignment("true")
     server.drop_connections()
     performing = asyncio.create_task(worker.executor.execute(job))

@@ -23,13 +23,13 @@ from warrener.db.rows.runs import DefinitionRow, RunRow
 from warrener.db.store import open_store
 from warrener.fs.safe_io import get_filesystem_time_s
 from warrener.fs.site import SiteLayout
-from warrener.maintenance.remote_cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
 from warrener.maintenance.site_cleanup import RetentionPolicy, select_removals
 from warrener.messages.base import decode, encode
 from warrener.messages.control import RunCompletion, RunCompletionRequest, RunCompletionResponse
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
-from warrener_services.job_submission.target_factory import TargetFactory
+from warrener_plugins.hpc.remote.cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
+from warrener_services.job_submission.factory import TargetFactory
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.retention import serve_run_end_requests
 

@@ -13,8 +13,8 @@ from tests.support.attempts import ENV, REF, shell, start, wait_for_end
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
 from warrener.targets.base import Job, JobLost, Target
-from warrener.targets.batch.base import BatchCommand
-from warrener.targets.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.base import BatchCommand
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"
 _LATE = FAST_TIMEOUTS._replace(report_wait_s=8.0)  # Accounting records lag by a few seconds.

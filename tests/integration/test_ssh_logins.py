@@ -20,9 +20,9 @@ from warrener.core.errors import InvalidRequestError, TaskFailedError, Unavailab
 from warrener.fs.secrets import read_secret
 from warrener.ssh.connections import SshConnectionPool
 from warrener.ssh.known_hosts import OfferedHostKey, pin_host_key
-from warrener_services.cli.doctor.targets.probe import PROBE_MODULE
+from warrener_plugins.hpc.probe import PROBE_MODULE
 from warrener_services.cli.host_keys import verify_and_pin_host_key
-from warrener_services.job_submission.target_factory import TargetFactory
+from warrener_services.job_submission.factory import TargetFactory
 
 STRANGE = asyncssh.generate_private_key("ssh-ed25519")
 

@@ -10,11 +10,11 @@ from functools import cache
 from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
-from warrener.targets.batch.command_runner import CommandRunner, LocalCommandRunner
-from warrener.targets.batch.slurm import SlurmBatchSystem
-from warrener.targets.batch.submitter import BatchTimeouts
-from warrener.targets.batch.target import BatchTarget
 from warrener.targets.failover import FailoverLeaseDirectory
+from warrener_plugins.hpc.batch.command_runner import CommandRunner, LocalCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.submitter import BatchTimeouts
+from warrener_plugins.hpc.batch.target import BatchTarget
 
 FAST_TIMEOUTS = BatchTimeouts(
     batch_window_s=0.05,

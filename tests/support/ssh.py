@@ -15,8 +15,8 @@ from typing import Any
 from tests.support.servers.sshd import SshServer
 from warrener.config.settings import Settings
 from warrener.ssh.connections import SshConnectionPool
-from warrener.targets.remote.ssh import build_ssh_connector
-from warrener.targets.remote.target import RemoteTarget
+from warrener_plugins.hpc.remote.ssh import build_ssh_connector
+from warrener_plugins.hpc.remote.target import RemoteTarget
 
 _opened: list[SshConnectionPool] = []
 

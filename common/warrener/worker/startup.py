@@ -46,7 +46,7 @@ from warrener.worker.service import WorkerService
 from warrener.worker.slots import ResourcePool
 
 if TYPE_CHECKING:
-    from warrener.targets.remote.channel import ChannelFactory
+    from warrener_plugins.hpc.remote.channel import ChannelFactory
 
 FINAL_REPORT_RESERVE_S = 4.0
 """The part of the stop timeout that is reserved for sending reports, after the grace period for running work."""

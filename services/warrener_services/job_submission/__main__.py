@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import sys
 
+from warrener_plugins.hpc.remote.cleanup import CLEANUP_SERVER_MODULE
+
 from warrener.broker.base import Broker
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
-from warrener.maintenance.remote_cleanup import CLEANUP_SERVER_MODULE
 from warrener.runtime.service import run_service
 from warrener.worker.failover import FailoverCoordinator
 from warrener.worker.startup import RemoteTargetOptions, SlotGroup, get_site, run_worker
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.target_factory import TargetFactory
+from warrener_services.job_submission.factory import TargetFactory
 
 
 async def run(settings: Settings, broker: Broker | None = None, slot_group: SlotGroup | None = None) -> None:

@@ -44,8 +44,8 @@ from warrener.transfers.local import confine_to_run_dir
 from warrener.transfers.paths import open_source
 from warrener.transfers.receiver import receive_file
 from warrener.workflow.spec.kinds import JobSpec
+from warrener_plugins.hpc.remote.cross_site import CrossSiteFileStager
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
-from warrener_services.job_submission.cross_site import CrossSiteFileStager
 from warrener_services.job_submission.progress import TransferProgress, WaitReporter
 
 _MAX_UPLOAD_ROUNDS = 4

@@ -35,11 +35,11 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.core.ids import RunId
 from warrener.targets.base import JobHandle, JobLost
-from warrener.targets.batch.base import BatchCommand, SubmitUnconfirmed
-from warrener.targets.batch.command_runner import LocalCommandRunner
-from warrener.targets.batch.slurm import SlurmBatchSystem
-from warrener.targets.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchTimeouts
-from warrener.targets.batch.target import BatchTarget
+from warrener_plugins.hpc.batch.base import BatchCommand, SubmitUnconfirmed
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchTimeouts
+from warrener_plugins.hpc.batch.target import BatchTarget
 
 T = TypeVar("T")
 

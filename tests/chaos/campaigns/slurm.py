@@ -29,12 +29,12 @@ from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef, RunId
 from warrener.runtime.logs import configure_logs
 from warrener.targets.base import Job, JobActive, JobFinished, JobHandle, JobLost, JobStatusUnknown
-from warrener.targets.batch.base import BatchCommand, CommandResult
-from warrener.targets.batch.command_runner import LocalCommandRunner
-from warrener.targets.batch.slurm import SlurmBatchSystem
-from warrener.targets.batch.store import BatchStore
-from warrener.targets.batch.submitter import BatchTimeouts
-from warrener.targets.batch.target import BatchTarget
+from warrener_plugins.hpc.batch.base import BatchCommand, CommandResult
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.store import BatchStore
+from warrener_plugins.hpc.batch.submitter import BatchTimeouts
+from warrener_plugins.hpc.batch.target import BatchTarget
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunContext
 from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
-from warrener_services.cli.doctor.targets.checks import evaluate_accounts
+from warrener_services.cli.doctor.targets import evaluate_accounts
 
 HPC = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob@example.org": "chem"}}
 DESCRIBED = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})

@@ -40,8 +40,8 @@ from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
 from warrener.runtime.messaging import request_reply
 
 if TYPE_CHECKING:
-    from warrener.maintenance.remote_cleanup import RemoteSiteCleaner
-    from warrener.targets.remote.channel import ChannelFactory
+    from warrener_plugins.hpc.remote.channel import ChannelFactory
+    from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
 
 T = TypeVar("T")
 _MAX_INTERVAL_S = 3600.0
@@ -127,7 +127,7 @@ class PeriodicSiteCleaner:
             UnavailableError: If the host or the schedulers do not respond.
         """
         # Imported lazily, so that other workers start faster.
-        from warrener.maintenance.remote_cleanup import RemoteSiteCleaner
+        from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
 
         with closing(await connect()) as channel:
             cleaning = _CleanupThread().run(

@@ -15,9 +15,9 @@ from warrener_services.cli.options import JsonOption
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
     from warrener.core.ids import RunId
-    from warrener.maintenance.remote_cleanup import RemoteSiteCleaner
     from warrener.maintenance.site_cleanup import CleanupCandidate, CleanupResult, Removal, RetentionPolicy, SiteCleaner
     from warrener.messages.control import RunCompletion
+    from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -129,8 +129,8 @@ def _open_cleaner(settings: Settings, *, is_remote: bool) -> Iterator[SiteCleane
                 on_file=_create_progress_callback(),
             )
             return
-        from warrener.maintenance.remote_cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
-        from warrener_services.job_submission.target_factory import TargetFactory
+        from warrener_plugins.hpc.remote.cleanup import CLEANUP_SERVER_MODULE, RemoteSiteCleaner
+        from warrener_services.job_submission.factory import TargetFactory
 
         with asyncio.Runner() as runner:
             place, wait = TargetFactory(settings), runner.get_loop().run_until_complete

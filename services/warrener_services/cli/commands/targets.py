@@ -215,8 +215,8 @@ def check(
     """
     from warrener.core.errors import InvalidRequestError
     from warrener.scheduling.retries import parse_duration
+    from warrener_services.cli.doctor import targets as checks
     from warrener_services.cli.doctor.runner import report_findings
-    from warrener_services.cli.doctor.targets import checks
 
     try:
         within_s = parse_duration(wait).total_seconds()

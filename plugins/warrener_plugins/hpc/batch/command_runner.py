@@ -1,0 +1,147 @@
+"""Runs the commands of a batch system, and limits their rate because all users of a cluster share its controller."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final, Protocol, TypeVar
+
+import structlog
+
+from warrener_plugins.hpc.batch.base import NOT_STARTED_EXIT_CODE, BatchCommand, CommandResult
+
+T = TypeVar("T")
+INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
+"""The only worker variables that commands inherit. Batch systems pass variables on to jobs and store them in logs."""
+MAX_OUTPUT_BYTES = 64 * 1024 * 1024
+
+
+class CommandRunner(Protocol):
+    """Runs commands on a host where the batch system's tools are available."""
+
+    async def run(self, command: BatchCommand[T]) -> T:
+        """Run a command and return its parsed result."""
+        ...
+
+
+class LocalCommandRunner:
+    """Runs commands on this host, with the additional environment variables in `env`."""
+
+    def __init__(self, env: Mapping[str, str] | None = None) -> None:
+        found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
+        self._env = {"PATH": os.defpath} | found | dict(env or {})
+
+    async def run(self, command: BatchCommand[T]) -> T:
+        return command.parse(await self._execute(command))
+
+    async def _execute(self, command: BatchCommand[T]) -> CommandResult:
+        pipe = asyncio.subprocess.PIPE
+        stdin_fd = _create_memory_file(command.stdin)
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *command.argv, stdin=stdin_fd, stdout=pipe, stderr=pipe, env=self._env, start_new_session=True
+            )
+        except OSError as error:
+            return CommandResult(NOT_STARTED_EXIT_CODE, stderr=f"{command.argv[0]} cannot be started: {error.strerror}")
+        finally:
+            os.close(stdin_fd)
+        try:
+            async with asyncio.timeout(command.timeout_s):
+                out, err = await process.communicate()
+        except TimeoutError:
+            return CommandResult(None)
+        finally:
+            if process.returncode is None:
+                with contextlib.suppress(ProcessLookupError):
+                    # Kill the whole group, because the command may be a site-specific wrapper script.
+                    os.killpg(process.pid, signal.SIGKILL)
+                await process.wait()
+        return CommandResult(process.returncode, _decode_output(out), _decode_output(err))
+
+
+def _create_memory_file(text: str) -> int:
+    """Return a descriptor of an in-memory file that contains a text. Unlike a pipe, it can safely be left unread."""
+    file = os.memfd_create("given", os.MFD_CLOEXEC)
+    with os.fdopen(os.dup(file), "wb") as writer:
+        writer.write(os.fsencode(text))
+    os.lseek(file, 0, os.SEEK_SET)
+    return file
+
+
+def _decode_output(data: bytes) -> str:
+    return data[:MAX_OUTPUT_BYTES].decode(errors="replace")
+
+
+log = structlog.get_logger(__name__)
+
+
+SLOWDOWN_DURATION_S: Final = 600.0
+
+
+class RateLimiter:
+    """Allows at most `max_calls` calls in any window of `window_s` seconds."""
+
+    def __init__(self, max_calls: int, window_s: float) -> None:
+        self._max_calls, self._window_s = max_calls, window_s
+        self._call_times_s: deque[float] = deque(maxlen=max_calls)
+        self._halved_until_s = float("-inf")
+        self._lock = asyncio.Lock()
+
+    def halve(self) -> None:
+        self._halved_until_s = asyncio.get_running_loop().time() + SLOWDOWN_DURATION_S
+
+    async def acquire(self) -> None:
+        """Wait until another call is allowed."""
+        async with self._lock:
+            await asyncio.sleep(self._get_wait_s())
+            self._call_times_s.append(asyncio.get_running_loop().time())
+
+    def _get_wait_s(self) -> float:
+        """Return how long the next call must wait."""
+        now_s = asyncio.get_running_loop().time()
+        max_calls = self._max_calls if now_s >= self._halved_until_s else max(1, self._max_calls // 2)
+        return (
+            max(0.0, self._call_times_s[-max_calls] + self._window_s - now_s)
+            if len(self._call_times_s) >= max_calls
+            else 0.0
+        )
+
+
+class RateLimitedRunner:
+    """A `CommandRunner` that limits the rate of queries and updates.
+
+    If `is_rate_limited` detects that the controller is throttling requests, both rates are halved for ten minutes.
+    """
+
+    def __init__(
+        self,
+        runner: CommandRunner,
+        is_rate_limited: Callable[[CommandResult], bool],
+        *,
+        queries_per_minute: int,
+        updates_per_second: int,
+    ) -> None:
+        self._runner, self._is_rate_limited = runner, is_rate_limited
+        self._rates = {"look": RateLimiter(queries_per_minute, 60.0), "act": RateLimiter(updates_per_second, 1.0)}
+
+    async def run(self, command: BatchCommand[T]) -> T:
+        rate = self._rates.get(command.rate_class)
+        if rate is not None:
+            await rate.acquire()
+
+        def read(result: CommandResult) -> T:
+            if self._is_rate_limited(result):
+                log.warning(
+                    "rate limited by the batch system, halving the request rate for ten minutes",
+                    command=command.argv[0], output=(result.stderr or result.stdout).strip()[:300],
+                )  # fmt: skip
+                for limiter in self._rates.values():
+                    limiter.halve()
+            return command.parse(result)
+
+        return await self._runner.run(replace(command, parse=read))

@@ -1,0 +1,451 @@
+"""Derives the status of attempts from their status files and from the batch system's job list.
+
+With 10,000 attempts, most are unchanged from one poll to the next, so their states are cached. An attempt's files are
+read only if it has a new event, or if its files and the batch system disagree.
+
+Only the runner's exit report (`end.json`) is trusted for the result of a command, because batch systems alter exit
+codes and report jobs as completed that never started. If a member ends without an exit report, its final state is
+inferred from the batch system and saved as the attempt's verdict.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import signal
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from warrener.core.ids import AttemptRef
+from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
+from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchMember, BatchSystem
+from warrener_plugins.hpc.batch.queue import BatchQueueCache, filter_pending
+from warrener_plugins.hpc.batch.starter import BatchAttemptStarter
+from warrener_plugins.hpc.batch.status_files import (
+    AttemptStatusFiles,
+    NodeEventWatcher,
+    deliver_secrets,
+    read_status_files,
+    save_verdict,
+    try_block_start,
+)
+from warrener_plugins.hpc.batch.store import BatchStore
+from warrener_plugins.hpc.batch.submitter import BatchTimeouts, JobCounts
+
+_KILLED_STATES: Final[dict[str, JobFinished]] = {
+    "time": JobFinished(-signal.SIGKILL, 0.0, "timeout"),
+    "memory": JobFinished(-signal.SIGKILL, 0.0, out_of_memory=True),
+}
+
+_NODE_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}")
+
+
+def infer_final_state(
+    rows: Sequence[BatchJobStatus], *, has_started: bool, log_tail: str = ""
+) -> JobFinished | JobLost:
+    """Infer the final state of an attempt whose jobs have all ended, from the batch system's last status.
+
+    `log_tail` is the end of the batch's log, which is added to the error message.
+    """
+    if not rows:
+        return JobLost(
+            f"the job has disappeared, and the batch system has no record of how it ended{_format_log_suffix(log_tail)}"
+        )
+    row = rows[-1]
+    if row.termination_cause in _KILLED_STATES:
+        return _KILLED_STATES[row.termination_cause]
+    if row.termination_cause == "user" and row.node and not has_started:
+        # Slurm itself cancels a job that a node cannot start.
+        return JobLost(f"job {row.id} failed to start on node {row.node}", is_target_fault=True)
+    if row.termination_cause == "user":
+        return JobFinished(
+            -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
+        )
+    if row.phase != "ended":
+        then = "the cause was not reported" if row.phase == "running" else "requeued"
+        return JobLost(
+            f"job {row.id} was interrupted in the batch system, and {then} ({row.reason or row.native_state})", True
+        )
+    how = "was terminated by the cluster" if row.termination_cause else "ended without reporting a result"
+    where = f" on node {row.node}" if row.node else ""
+    return JobLost(
+        f"job {row.id} {how}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
+        row.termination_cause in ("preempted", "node_failure"),
+    )
+
+
+def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
+    """Return the node that lost an attempt or failed to start it. The result is empty if the job was preempted.
+
+    `node` is the node on which the attempt started, if it did. It is needed because a requeued job no longer has a
+    node.
+    """
+    if rows and rows[-1].termination_cause == "preempted":
+        return ""
+    found = node or (rows[-1].node if rows else "")
+    return found if _NODE_NAME_PATTERN.fullmatch(found) else ""
+
+
+def attribute_external_stop(end: JobFinished, rows: Sequence[BatchJobStatus]) -> JobFinished | JobLost:
+    """Determine the cause for an attempt that was stopped by something other than its worker.
+
+    The runner cannot know who sent the signal: the job itself, a user, or the cluster preempting the job. The batch
+    system's status tells them apart.
+    """
+    if not rows or (rows[-1].phase == "ended" and not rows[-1].termination_cause):
+        return end
+    inferred = infer_final_state(rows, has_started=True)
+    if isinstance(inferred, JobLost):
+        return inferred
+    return replace(end, stop_reason=inferred.stop_reason, error=inferred.error, out_of_memory=inferred.out_of_memory)
+
+
+def _format_log_suffix(log_tail: str) -> str:
+    return f": {log_tail}" if log_tail else ""
+
+
+_NOT_SUBMITTED: Final = JobActive("waiting", "not submitted yet")
+_EVALUATION_BATCH_SIZE: Final = 50
+"""The number of attempts whose verdicts are saved with one thread call and one fencing check."""
+
+
+@dataclass(slots=True, eq=False)
+class TrackedAttempt:
+    """The state of an attempt as of the last poll."""
+
+    ref: AttemptRef
+    directory: Path
+    secrets: Mapping[str, str] | None = None
+    is_starting: bool = False
+    stop_requested_s: float | None = None
+    """When the attempt was requested to stop."""
+    status_files: AttemptStatusFiles | None = None
+    state: JobStatus = _NOT_SUBMITTED
+    event_count: int = 1
+    """The number of events seen for the attempt. `events_read` is that number when its files were last read."""
+    events_read: int = 0
+    poll_number: int = -1
+    """The value of the queue's `poll_count` when the attempt was last evaluated."""
+    missing_since_s: float | None = None
+    """When the batch system stopped listing the job as active, if there is no final result yet."""
+    heartbeat_mtime: int = 0
+    """The runner's last heartbeat. It is tracked while the batch system does not list the job as active."""
+    reported_phase: str = ""
+    """The phase that was last reported to the worker."""
+    unschedulable_since_s: float | None = None
+    """When the batch system first reported that the job can never start."""
+
+    @property
+    def is_finished(self) -> bool:
+        return isinstance(self.state, JobFinished | JobLost)
+
+
+class BatchJobPoller:
+    """Tracks the status of attempts, using their files and the batch system's job list."""
+
+    def __init__(
+        self,
+        attempts: Path,
+        store: BatchStore,
+        system: BatchSystem,
+        queue: BatchQueueCache,
+        starter: BatchAttemptStarter,
+        *,
+        timeouts: BatchTimeouts,
+    ) -> None:
+        self._attempts, self._store, self._events = attempts, store, NodeEventWatcher(attempts)
+        self._system, self._queue, self._starter, self._timeouts = system, queue, starter, timeouts
+        self._by_name: dict[str, TrackedAttempt] = {}
+        """The tracked attempts, keyed by directory name."""
+        self._tracked: dict[AttemptRef, TrackedAttempt] = {}
+        self.job_counts = JobCounts(0, 0)
+        self._unread: set[TrackedAttempt] = set()
+        self._last_polled: tuple[Sequence[TrackedAttempt], int] = ((), -1)
+        self._last_reported: Sequence[TrackedAttempt] = ()
+        self._has_unfinished = self._has_new_states = False
+
+    def get_or_track(self, ref: AttemptRef) -> TrackedAttempt:
+        """Return the tracked state of an attempt, and start tracking it if necessary."""
+        attempt = self._tracked.get(ref)
+        if attempt is None:
+            attempt = self._tracked[ref] = self._by_name[ref.file_name] = TrackedAttempt(
+                ref, self._attempts / ref.file_name
+            )
+        return attempt
+
+    def list_tracked(self) -> Sequence[TrackedAttempt]:
+        return list(self._tracked.values())
+
+    def untrack(self, ref: AttemptRef) -> None:
+        """Stop tracking an attempt and remove its event files. This method blocks on disk I/O."""
+        attempt = self._tracked.pop(ref, None)
+        if attempt is not None:
+            self._unread.discard(attempt)
+        self._by_name.pop(ref.file_name, None)
+        self._events.remove(ref.file_name)
+
+    def clear_stale_events(self) -> None:
+        self._events.clear_stale()
+
+    async def poll(self, tracked_attempts: Sequence[TrackedAttempt]) -> JobStatusUnknown | None:
+        """Update the status of the given attempts. Returns `None` on success, or the reason for the failure."""
+        await self._starter.recover()
+        try:
+            fresh = await asyncio.to_thread(self._events.poll)
+        except OSError as error:
+            return JobStatusUnknown(f"cannot read the attempts directory: {error}")
+        for name in fresh:
+            if name in self._by_name:
+                self.mark_dirty(self._by_name[name])
+        poll_count = self._queue.poll_count
+        # The elements are compared by identity first, so this check is cheap.
+        if self._unread or (tracked_attempts, poll_count) != self._last_polled:
+            await self._evaluate_changed(
+                [attempt for attempt in tracked_attempts if self._has_changed(attempt, poll_count)], poll_count
+            )
+            self._last_polled = tracked_attempts, poll_count
+            self._has_unfinished = not all(attempt.is_finished for attempt in tracked_attempts)
+        if self._has_unfinished:
+            self._queue.refresh_if_due()
+        return None
+
+    def mark_dirty(self, attempt: TrackedAttempt) -> None:
+        """Mark an attempt so that the next poll rereads its files."""
+        attempt.event_count += 1
+        self._unread.add(attempt)
+
+    def mark_reported(self, tracked_attempts: Sequence[TrackedAttempt]) -> bool:
+        """Record the current phases as reported, and return whether any attempt has changed phase or has finished."""
+        if self._last_reported is tracked_attempts and not self._has_new_states:
+            return False
+        self._last_reported, self._has_new_states, is_new = tracked_attempts, False, False
+        for attempt in tracked_attempts:
+            phase = attempt.state.phase if isinstance(attempt.state, JobActive) else type(attempt.state).__name__
+            is_new = is_new or attempt.is_finished or phase != attempt.reported_phase
+            attempt.reported_phase = phase
+        return is_new
+
+    def _has_changed(self, attempt: TrackedAttempt, poll_count: int) -> bool:
+        return (
+            attempt.event_count != attempt.events_read or attempt.poll_number != poll_count
+        ) and not attempt.is_finished
+
+    async def _evaluate_changed(self, changed: Sequence[TrackedAttempt], poll_count: int) -> None:
+        await self._refresh_status_files(
+            [
+                attempt
+                for attempt in changed
+                if attempt.event_count != attempt.events_read or not self._is_consistent(attempt)
+            ]
+        )
+        for first in range(0, len(changed), _EVALUATION_BATCH_SIZE):
+            for attempt, state in (await self._evaluate(changed[first : first + _EVALUATION_BATCH_SIZE])).items():
+                attempt.state, attempt.poll_number = state, poll_count
+                if isinstance(state, JobStatusUnknown):
+                    self.mark_dirty(attempt)  # Retry on the next poll.
+                elif attempt.is_finished:
+                    self._unread.discard(attempt)
+        if changed:
+            self._has_new_states, self.job_counts = True, self._count_jobs()
+
+    def _count_jobs(self) -> JobCounts:
+        submitted = [
+            attempt.state
+            for attempt in self.list_tracked()
+            if not attempt.is_starting and isinstance(attempt.state, JobActive)
+        ]
+        return JobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
+
+    async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedAttempt]) -> None:
+        """Read the status files of the given attempts, and deliver secrets to the members that request them."""
+        if not tracked_attempts:
+            return
+        event_counts = [attempt.event_count for attempt in tracked_attempts]
+        for attempt, event_count, status_files in zip(
+            tracked_attempts,
+            event_counts,
+            await asyncio.to_thread(_read_all_status_files, tracked_attempts),
+            strict=True,
+        ):
+            attempt.status_files, attempt.events_read = status_files, event_count
+            # An earlier worker process requested the stop.
+            if status_files.stop_requested and attempt.stop_requested_s is None:
+                attempt.stop_requested_s = asyncio.get_running_loop().time()
+            if attempt.event_count == event_count:
+                self._unread.discard(attempt)
+            if status_files.needs_secrets:
+                self.mark_dirty(attempt)  # Keep checking until the member has read the secrets or has exited.
+                if attempt.secrets is not None:
+                    # The disk may be full. The request stays, so the next poll retries.
+                    with contextlib.suppress(OSError):
+                        await asyncio.to_thread(deliver_secrets, attempt.directory, attempt.secrets)
+
+    def _is_consistent(self, attempt: TrackedAttempt) -> bool:
+        """Return whether the batch system's status agrees with the attempt's last known status files."""
+        if attempt.status_files is None or attempt.status_files.end is not None:
+            return False
+        rows = self._get_job_statuses(attempt.status_files, self._starter.get_members(attempt.ref))
+        if attempt.status_files.has_started:
+            return any(row.phase == "running" for row in rows)
+        return bool(rows) and len(filter_pending(rows)) == len(rows)
+
+    async def _evaluate(self, tracked_attempts: Sequence[TrackedAttempt]) -> Mapping[TrackedAttempt, JobStatus]:
+        """Return the status of the given attempts, after saving any new verdicts."""
+        states: dict[TrackedAttempt, JobStatus] = {}
+        concluded: dict[TrackedAttempt, JobStatus] = {}
+        for attempt in tracked_attempts:
+            status_files = attempt.status_files
+            assert status_files is not None
+            if (recorded := self._get_recorded_end(attempt, status_files)) is not None:
+                states[attempt] = recorded
+            elif status_files.end is None:
+                concluded[attempt] = await self._evaluate_unfinished(attempt, status_files)
+            else:
+                concluded[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
+        if stopped := [attempt for attempt, state in concluded.items() if state is NEVER_STARTED]:
+            concluded |= await asyncio.to_thread(
+                lambda: {attempt: _close_unstarted(attempt, NEVER_STARTED) for attempt in stopped}
+            )
+        states |= concluded
+        verdicts = {attempt: state for attempt, state in concluded.items() if isinstance(state, JobFinished | JobLost)}
+        if verdicts and not await self._starter.is_fenced():
+            states.update(await asyncio.to_thread(_save_verdicts, verdicts))
+        return states
+
+    def _get_recorded_end(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus | None:
+        """Return the final state recorded in an attempt's files, or `None` if they are not conclusive."""
+        if status_files.end is not None and status_files.is_final:
+            return status_files.end
+        # Wait for the first job list, which shows the jobs to cancel and the nodes to avoid.
+        if status_files.verdict is not None and self._queue.poll_count:
+            return self._exclude_failed_node(
+                attempt,
+                status_files.verdict,
+                self._get_job_statuses(status_files, self._starter.get_members(attempt.ref)),
+            )
+        return None
+
+    def _evaluate_external_stop(
+        self, attempt: TrackedAttempt, status_files: AttemptStatusFiles, end: JobFinished
+    ) -> JobStatus:
+        """Wait a limited time for the batch system to report who stopped an attempt."""
+        now_s = asyncio.get_running_loop().time()
+        since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
+        rows = self._get_job_statuses(status_files, ())
+        is_known = self._queue.polled_s > since_s and all(row.phase != "running" for row in rows)
+        if not is_known and now_s - since_s < self._timeouts.report_wait_s:
+            self._queue.refresh_soon()
+            self.mark_dirty(attempt)
+            return JobActive("running")
+        return self._exclude_failed_node(attempt, attribute_external_stop(end, rows), rows)
+
+    async def _evaluate_unfinished(self, attempt: TrackedAttempt, status_files: AttemptStatusFiles) -> JobStatus:
+        members = self._starter.get_members(attempt.ref) if status_files.owner is None else {status_files.owner.member}
+        if not members and not status_files.has_started and attempt.stop_requested_s is None:
+            return _NOT_SUBMITTED
+        rows = self._get_job_statuses(status_files, members)
+        # A job that has started but is pending again was requeued. An attempt never runs twice, so it is lost.
+        could_begin = [row for row in filter_pending(rows) if not row.termination_cause]
+        if active := [row for row in rows if row.phase == "running"] or (
+            could_begin if not status_files.has_started else []
+        ):
+            attempt.missing_since_s = None
+            # The files are more recent than the batch system's job list.
+            return (
+                JobActive("running") if status_files.has_started else await self._evaluate_pending(attempt, active[0])
+            )
+        return await self._evaluate_missing(attempt, status_files, rows, members)
+
+    async def _evaluate_pending(self, attempt: TrackedAttempt, row: BatchJobStatus) -> JobStatus:
+        """Return the status of a pending attempt. If it stays unschedulable for too long, it ends as refused."""
+        reason = self._system.describe_pending(row)
+        if row.phase != "never" or self._queue.error:
+            attempt.unschedulable_since_s = None if row.phase != "never" else attempt.unschedulable_since_s
+            return JobActive("waiting", self._queue.error or reason)
+        attempt.unschedulable_since_s = (
+            self._queue.polled_s if attempt.unschedulable_since_s is None else attempt.unschedulable_since_s
+        )
+        if self._queue.polled_s - attempt.unschedulable_since_s < self._timeouts.unschedulable_s:
+            return JobActive("waiting", reason)
+        return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "refused", reason))
+
+    def _get_job_statuses(
+        self, status_files: AttemptStatusFiles, members: Collection[BatchMember]
+    ) -> Sequence[BatchJobStatus]:
+        """Return the status of the job that claimed an attempt, or else of all jobs that could still claim it."""
+        if status_files.owner is not None:
+            self._queue.add_id(status_files.owner.member.batch, status_files.owner.batch_id)
+            return [
+                row
+                for row in self._queue.get_member_statuses(status_files.owner.member)
+                if row.id == status_files.owner.id
+            ]
+        return [row for member in members for row in self._queue.get_member_statuses(member)]
+
+    async def _evaluate_missing(
+        self,
+        attempt: TrackedAttempt,
+        status_files: AttemptStatusFiles,
+        rows: Sequence[BatchJobStatus],
+        members: Collection[BatchMember],
+    ) -> JobStatus:
+        """Evaluate an attempt that has no exit report and that the batch system does not list as active."""
+        present = (
+            JobActive("running")
+            if status_files.has_started
+            else JobActive("waiting", self._queue.error or "submitted to the batch system")
+        )
+        polled_s = self._queue.polled_s
+        if attempt.is_starting or polled_s == float("-inf"):
+            return present
+        if (
+            attempt.stop_requested_s is not None
+            and not status_files.has_started
+            and polled_s > attempt.stop_requested_s
+        ):
+            return NEVER_STARTED  # A job may still claim the attempt until `_evaluate` has blocked its start.
+        # The batch system has forgotten the job, but it is still running.
+        if attempt.heartbeat_mtime != status_files.heartbeat_mtime:
+            attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
+        attempt.missing_since_s = polled_s if attempt.missing_since_s is None else attempt.missing_since_s
+        if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
+            self._queue.refresh_soon()
+            return present
+        names = sorted({member.batch for member in members})
+        if not rows and names:
+            rows = [row for row in await self._queue.get_history(names) if row.member in members]
+        log_tail = await asyncio.to_thread(self._store.read_log_tail, names[0]) if names else ""
+        end = self._exclude_failed_node(
+            attempt, infer_final_state(rows, has_started=status_files.has_started, log_tail=log_tail), rows
+        )
+        return end if status_files.has_started else await asyncio.to_thread(_close_unstarted, attempt, end)
+
+    def _exclude_failed_node(
+        self, attempt: TrackedAttempt, end: JobFinished | JobLost, rows: Sequence[BatchJobStatus]
+    ) -> JobFinished | JobLost:
+        """If the attempt was lost, exclude its node for the task's later attempts. Returns `end` unchanged."""
+        owner = attempt.status_files.owner if attempt.status_files is not None else None
+        if isinstance(end, JobLost) and (node := find_failed_node(rows, owner.node if owner is not None else "")):
+            self._starter.exclude_node(node, attempt.ref.task)
+        return end
+
+
+def _close_unstarted(attempt: TrackedAttempt, end: JobFinished | JobLost) -> JobStatus:
+    """Block an attempt from starting and return `end`, or report it as running if a job has just claimed it."""
+    try:
+        return end if try_block_start(attempt.directory) else JobActive("running")
+    except OSError as error:
+        return JobStatusUnknown(f"cannot record the job's final state: {error}")
+
+
+def _save_verdicts(
+    verdicts: Mapping[TrackedAttempt, JobFinished | JobLost],
+) -> Mapping[TrackedAttempt, JobFinished | JobLost]:
+    return {attempt: save_verdict(attempt.directory, verdict) for attempt, verdict in verdicts.items()}
+
+
+def _read_all_status_files(tracked_attempts: Sequence[TrackedAttempt]) -> Sequence[AttemptStatusFiles]:
+    return [read_status_files(attempt.directory) for attempt in tracked_attempts]

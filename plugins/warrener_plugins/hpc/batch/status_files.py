@@ -1,0 +1,219 @@
+"""Reads and writes the files through which a worker tracks an attempt that runs on a compute node.
+
+Nodes also announce events by creating empty files in one shared directory:
+
+    news/<attempt>.begun    a member has claimed the attempt
+    news/<attempt>.ended    the runner has written the exit report
+
+A poll of 10,000 attempts therefore lists one directory, and reads only the files of the attempts with new events.
+Events can be lost if the disk is full or a job removes them. The next query of the batch system then shows which
+attempts to read.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from itertools import takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.targets import attempt_dir as disk
+from warrener.targets.base import JobFinished, JobLost
+from warrener.targets.runner import EXTERNAL_STOP_MESSAGE
+from warrener_plugins.hpc.batch.base import BatchMember
+
+_SIGNAL_EXIT_CODES = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for code in (-number, 128 + number))
+"""Exit codes of a command that the batch system may have killed. Its signal can reach the command before the runner."""
+_VERDICT_BYTES = 64 * 1024
+
+
+class OwningJob(NamedTuple):
+    """The job that claimed an attempt: its batch member, its job ID, and the node that it runs on."""
+
+    member: BatchMember
+    id: str
+    node: str = ""
+
+    @property
+    def batch_id(self) -> str:
+        """The ID of the job's batch, which is the numeric prefix of its own ID. It is empty if the file is damaged."""
+        return "".join(takewhile(str.isdecimal, self.id))
+
+
+class AttemptStatusFiles(NamedTuple):
+    """A snapshot of an attempt's files.
+
+    Attributes:
+        end: The runner's exit report.
+        has_started: Whether a job has claimed the attempt.
+        owner: The job that claimed it. This is also `None` if that job has damaged the `owner` file.
+        needs_secrets: Whether the member is waiting for its secrets.
+        stop_requested: Whether the attempt has been requested to stop.
+        heartbeat_mtime: A timestamp that keeps changing while the runner is alive.
+        verdict: The final state that a worker inferred from the batch system.
+    """
+
+    end: JobFinished | None
+    has_started: bool
+    owner: OwningJob | None
+    needs_secrets: bool
+    stop_requested: bool
+    heartbeat_mtime: int
+    verdict: JobFinished | JobLost | None
+
+    @property
+    def is_final(self) -> bool:
+        """Whether both the result and its cause are known, so that the batch system need not be consulted."""
+        if self.end is None or self.end.stop_reason is not None:
+            return self.end is not None
+        return self.end.error != EXTERNAL_STOP_MESSAGE and self.end.exit_code not in _SIGNAL_EXIT_CODES
+
+
+def read_status_files(directory: Path) -> AttemptStatusFiles:
+    """Read the status files in an attempt directory."""
+    owner, end = _read_owner(directory), disk.read_exit_status(directory)
+    return AttemptStatusFiles(
+        end, bool(owner), _parse_owner(owner),
+        os.path.lexists(directory / "asks"), os.path.lexists(directory / "stop"),
+        disk.get_heartbeat_mtime(directory), _read_verdict(directory, end),
+    )  # fmt: skip
+
+
+def read_owning_job(directory: Path) -> OwningJob | None:
+    """Return the job that claimed an attempt, or `None` if there is none or the `owner` file is damaged."""
+    return _parse_owner(_read_owner(directory))
+
+
+def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
+    """Write secrets to the request file that a member has created.
+
+    The file is never created here, so no secret reaches the disk if the member has already removed it.
+    """
+    records = disk.encode_records([f"{name}={value}" for name, value in secrets.items()])
+    with open_directory(directory) as dir_fd:
+        file = os.open("asks", os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
+        with os.fdopen(file, "wb") as writer:
+            writer.write(records + b"\0")
+
+
+def try_block_start(directory: Path) -> bool:
+    """Prevent jobs from claiming an attempt by creating an empty `owner` file, and return whether it is unclaimed.
+
+    Raises:
+        OSError: If the file cannot be created.
+    """
+    with contextlib.suppress(FileExistsError, FileNotFoundError), open_directory(directory) as dir_fd:
+        os.close(os.open("owner", os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=dir_fd))
+    return not _read_owner(directory)
+
+
+def save_verdict(directory: Path, verdict: JobFinished | JobLost) -> JobFinished | JobLost:
+    """Save an attempt's inferred final state unless one is already saved, and return the one that applies.
+
+    Verdicts are saved because a batch system can contradict itself: a controller that was killed may report finished
+    jobs as running again. If the disk is full, nothing is saved and the next worker process evaluates the attempt
+    again.
+    """
+    if isinstance(verdict, JobLost):
+        fields: list[object] = ["lost", *verdict]
+    else:
+        fields = ["ended", verdict.exit_code, verdict.stop_reason, verdict.error, verdict.out_of_memory]
+    temp_name = f"verdict.{os.urandom(8).hex()}"
+    with contextlib.suppress(OSError), open_directory(directory) as dir_fd:
+        write_atomically(dir_fd, temp_name, json.dumps(fields).encode())
+        try:
+            os.link(temp_name, "verdict", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
+        finally:
+            os.unlink(temp_name, dir_fd=dir_fd)
+        if isinstance(verdict, JobLost):  # This is the first verdict, and a lost job has no exit report to merge.
+            return verdict
+    return _read_verdict(directory, disk.read_exit_status(directory)) or verdict
+
+
+def _read_verdict(directory: Path, report: JobFinished | None) -> JobFinished | JobLost | None:
+    """Return the saved verdict merged with the runner's exit report, or `None` if it is missing or damaged."""
+    try:
+        with open_directory(directory) as dir_fd:
+            fields = json.loads(read_regular_file("verdict", _VERDICT_BYTES, dir_fd=dir_fd))
+    except (OSError, ValueError, RecursionError):
+        return None
+    match fields:
+        case ["lost", str(reason), bool(caused_by_target)]:
+            return JobLost(reason, caused_by_target)
+        case ["ended", int(code), "timeout" | "refused" | None as stopped, str() | None as error, bool(oom)] if (
+            report is not None or code < 0 or stopped == "refused"  # Only the runner's report can establish a success.
+        ) and abs(code) <= disk.MAX_EXIT_CODE:
+            return replace(report or JobFinished(code, 0.0), stop_reason=stopped, error=error, out_of_memory=oom)
+        case _:
+            return None
+
+
+def _read_owner(directory: Path) -> str:
+    """Return the content of the `owner` file, an empty string if the attempt is unclaimed, or "damaged"."""
+    # Check this first, because a job writes `owner` before it starts its runner.
+    has_started = disk.has_runner(directory)
+    try:
+        with open_directory(directory) as dir_fd:
+            text = read_regular_file("owner", 1000, dir_fd=dir_fd).decode(errors="replace")
+    except FileNotFoundError:
+        text = ""
+    except OSError:
+        return "damaged"
+    return text or ("damaged" if has_started else "")
+
+
+def _parse_owner(text: str) -> OwningJob | None:
+    match text.split(" "):
+        case [batch, index, number, *node] if index.isdecimal():
+            return OwningJob(BatchMember(batch, int(index)), number, " ".join(node))
+        case _:
+            return None
+
+
+_EVENTS = ("begun", "ended")
+
+
+def prepare_end_event_path(directory: Path) -> Path:
+    """Return the path of an attempt's `ended` event file, and create its directory. Raises `OSError` on failure."""
+    events_dir = directory.parent.with_name("news")
+    events_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return events_dir / f"{directory.name}.ended"
+
+
+class NodeEventWatcher:
+    """Watches the event files of the attempts in a directory. Every method blocks on disk I/O."""
+
+    def __init__(self, attempts: Path) -> None:
+        self._attempts, self._directory = attempts, attempts.with_name("news")
+        self._seen: frozenset[str] = frozenset()
+
+    def poll(self) -> Collection[str]:
+        """Return the names of the attempts with new events.
+
+        Raises `OSError` if the attempts directory is unreachable.
+        """
+        with open_directory(self._attempts):
+            pass
+        current: frozenset[str] = frozenset()
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            current = frozenset(os.listdir(self._directory))  # noqa: PTH208 - avoids creating a Path for each entry
+        new, self._seen = current - self._seen, current
+        return {name.rpartition(".")[0] for name in new}
+
+    def remove(self, name: str) -> None:
+        for event in _EVENTS:
+            with contextlib.suppress(OSError):
+                (self._directory / f"{name}.{event}").unlink()
+
+    def clear_stale(self) -> None:
+        """Remove the event files of attempts that no longer exist."""
+        with contextlib.suppress(OSError):
+            for name in {file.stem for file in self._directory.iterdir()}:
+                if not (self._attempts / name).exists():
+                    self.remove(name)

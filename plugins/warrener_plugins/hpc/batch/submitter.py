@@ -1,0 +1,267 @@
+"""Groups attempts that arrive at about the same time into batches, and submits the batches one at a time.
+
+If many of our jobs are already pending, a new attempt loses nothing by waiting here for others. The batching window
+therefore grows with the number of pending jobs. When the cluster stops accepting jobs, submission pauses until a tenth
+of our jobs have left it, or for up to five minutes.
+
+An unconfirmed submission may still have been accepted. A job of that batch that has started proves it. Otherwise the
+batch is searched for by name, and is resubmitted only if two consecutive successful queries do not list it. If that
+still produces a duplicate, each attempt runs only once, because members claim attempts with an atomic hard link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+import structlog
+
+from warrener.targets.base import JobStatusUnknown
+from warrener_plugins.hpc.batch.base import (
+    BatchSystem,
+    SubmitAccepted,
+    SubmitDeferred,
+    SubmitRejected,
+    SubmitResult,
+    SubmitTooLarge,
+    SubmitUnconfirmed,
+)
+from warrener_plugins.hpc.batch.command_runner import CommandRunner
+from warrener_plugins.hpc.batch.store import MAX_BATCH_SIZE, AttemptSubmission, BatchStore, StoredBatch
+
+log = structlog.get_logger(__name__)
+
+_REQUIRED_CLEAN_POLLS = 2
+_MAX_BACKOFF_S = 300.0
+
+
+class BatchTimeouts(NamedTuple):
+    """Timeouts, polling intervals and rate limits of a batch target.
+
+    Attributes:
+        batch_window_s: How long to wait for more attempts before submitting a batch.
+        file_poll_s: The interval between checks of the status files.
+        queue_poll_s: The interval between queries of the batch system.
+        fast_queue_poll_s: The delay before the first query after a change.
+        report_wait_s: How long to wait for the exit report of a member that is no longer listed.
+        confirm_poll_s: The interval between searches for an unconfirmed batch.
+        resubmit_delay_s: The initial delay before a deferred submission is retried.
+        stop_grace_s: How long a runner has to obey a stop request before its job is cancelled.
+        unschedulable_s: How long a job may stay unschedulable before it is given up.
+        max_batch_window_s: The batching window when many jobs are already pending.
+        queries_per_minute: The rate limit for status queries.
+        updates_per_second: The rate limit for submissions and cancellations.
+    """
+
+    batch_window_s: float = 0.2
+    file_poll_s: float = 1.0
+    queue_poll_s: float = 60.0
+    fast_queue_poll_s: float = 10.0
+    report_wait_s: float = 90.0
+    confirm_poll_s: float = 30.0
+    resubmit_delay_s: float = 30.0
+    stop_grace_s: float = 45.0
+    unschedulable_s: float = 600.0
+    max_batch_window_s: float = 10.0
+    queries_per_minute: int = 6
+    updates_per_second: int = 2
+
+
+DEFAULT_BATCH_TIMEOUTS = BatchTimeouts()
+
+
+class JobCounts(NamedTuple):
+    """The number of attempts in the batch system, and how many of them have not started."""
+
+    total: int
+    waiting: int
+
+
+@dataclass(slots=True)
+class _PendingBatch:
+    """Attempts with the same resource options that are waiting to be submitted, and when the wait began."""
+
+    since_s: float
+    attempts: list[tuple[AttemptSubmission, asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected]]] = field(
+        default_factory=list
+    )
+
+
+class BatchSubmitter:
+    """Submits attempts in batches. `confirm` resolves batches that an earlier worker process left unconfirmed."""
+
+    def __init__(
+        self,
+        store: BatchStore,
+        system: BatchSystem,
+        runner: CommandRunner,
+        timeouts: BatchTimeouts,
+        get_job_counts: Callable[[], JobCounts],
+    ) -> None:
+        self._store, self._system, self._runner, self._timeouts = store, system, runner, timeouts
+        self._get_job_counts = get_job_counts
+        self._pending: dict[tuple[str, ...], _PendingBatch] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._batch_full = asyncio.Event()
+        self._lock = asyncio.Lock()
+        self._max_batch_size = MAX_BATCH_SIZE
+        """The size limit for the next batch. It adapts, because clusters have limits whose remaining headroom varies.
+        """
+        self._deferral = SubmitDeferred("")
+        """The reason why the cluster last deferred a submission."""
+        self._backoff_until_s = float("-inf")
+        self._resume_below = 0
+        self._backoff_s = 0.0
+
+    def get_deferral(self) -> SubmitDeferred | None:
+        """Return the reason why submissions are paused, or `None` if they are not."""
+        return self._deferral if self.get_retry_delay_s() > 0 else None
+
+    def get_retry_delay_s(self) -> float:
+        """Return the time until submissions resume."""
+        if self._get_job_counts().total < self._resume_below:
+            return 0.0
+        return max(0.0, self._backoff_until_s - asyncio.get_running_loop().time())
+
+    async def submit(self, attempt: AttemptSubmission) -> StoredBatch | SubmitDeferred | SubmitRejected:
+        """Submit an attempt as part of a batch, and return that batch or the reason why it was not submitted.
+
+        Raises:
+            OSError: If the batch cannot be stored.
+        """
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[StoredBatch | SubmitDeferred | SubmitRejected] = loop.create_future()
+        pending = self._pending.setdefault(attempt.resource_options, _PendingBatch(loop.time()))
+        pending.attempts.append((attempt, future))
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._submit_all())
+        elif len(pending.attempts) >= self._max_batch_size:
+            self._batch_full.set()
+        return await future
+
+    async def confirm(self, stored: StoredBatch) -> StoredBatch | SubmitDeferred | SubmitRejected:
+        """Determine whether an unconfirmed batch was submitted, and submit it if it was not."""
+        while (accepted := await self._find_started(stored.batch.name)) is None:
+            try:
+                async with asyncio.timeout(self._timeouts.confirm_poll_s):
+                    await self._lock.acquire()
+            except TimeoutError:  # Another batch holds the lock. A job of this batch may have started in the meantime.
+                continue
+            try:
+                result = await self._submit_until_resolved(stored, unconfirmed=True)
+            finally:
+                self._lock.release()
+            return SubmitDeferred(result.reason) if isinstance(result, SubmitTooLarge) else result
+        return await self._record_accepted(stored, accepted)
+
+    async def _submit_all(self) -> None:
+        """Submit each group of pending attempts when its window ends or it fills a batch."""
+        while self._pending:
+            resource_options, pending = min(self._pending.items(), key=lambda item: self._get_due_time_s(item[1]))
+            remaining_s = self._get_due_time_s(pending) - asyncio.get_running_loop().time()
+            if remaining_s <= 0:
+                await self._submit_pending(resource_options, pending)
+                continue
+            self._batch_full.clear()
+            try:
+                async with asyncio.timeout(remaining_s):
+                    await self._batch_full.wait()
+            except TimeoutError:
+                pass
+
+    def _get_due_time_s(self, pending: _PendingBatch) -> float:
+        """Return the time at which a group of pending attempts should be submitted."""
+        if len(pending.attempts) >= self._max_batch_size:
+            return float("-inf")
+        share = min(1.0, self._get_job_counts().waiting / MAX_BATCH_SIZE)
+        return pending.since_s + max(self._timeouts.batch_window_s, share * self._timeouts.max_batch_window_s)
+
+    async def _submit_pending(self, resource_options: tuple[str, ...], pending: _PendingBatch) -> None:
+        entries = pending.attempts[: self._max_batch_size]
+        del pending.attempts[: self._max_batch_size]
+        pending.since_s = asyncio.get_running_loop().time()
+        if not pending.attempts:
+            del self._pending[resource_options]
+        result: StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected
+        try:
+            result = self.get_deferral() or await self._submit_batch([attempt for attempt, _ in entries])
+        except Exception as error:  # noqa: BLE001 - the error is passed on to every waiting caller
+            for _, future in entries:
+                future.set_exception(error)
+            return
+        if isinstance(result, SubmitTooLarge):
+            self._max_batch_size = max(1, len(entries) // 2)
+            if len(entries) > 1:
+                requeued = self._pending.setdefault(resource_options, pending)
+                requeued.attempts[:0], requeued.since_s = entries, float("-inf")
+                return
+            result = SubmitDeferred(result.reason)
+        if isinstance(result, SubmitDeferred):
+            self._start_backoff(result)
+        elif isinstance(result, StoredBatch):
+            self._max_batch_size = min(MAX_BATCH_SIZE, self._max_batch_size + self._max_batch_size // 4 + 1)
+            self._backoff_s = 0.0
+        for _, future in entries:
+            future.set_result(result)
+
+    def _start_backoff(self, result: SubmitDeferred) -> None:
+        """Pause submissions until a tenth of our jobs have left, or for a delay that doubles with each deferral."""
+        if result is self._deferral:
+            return
+        self._backoff_s = min(_MAX_BACKOFF_S, max(self._timeouts.resubmit_delay_s, 2 * self._backoff_s))
+        self._deferral, self._backoff_until_s = result, asyncio.get_running_loop().time() + self._backoff_s
+        self._resume_below = self._get_job_counts().total * 9 // 10
+
+    async def _submit_batch(
+        self, attempts: Sequence[AttemptSubmission]
+    ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
+        async with self._lock:
+            return await self._submit_until_resolved(
+                await asyncio.to_thread(self._store.create, attempts), unconfirmed=False
+            )
+
+    async def _submit_until_resolved(
+        self, stored: StoredBatch, *, unconfirmed: bool
+    ) -> StoredBatch | SubmitDeferred | SubmitTooLarge | SubmitRejected:
+        """Submit a batch, searching for it and resubmitting it until the outcome is certain."""
+        name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
+        result: SubmitResult = SubmitUnconfirmed("the worker exited during the submission")
+        if not unconfirmed:
+            result = await self._runner.run(command)
+        while isinstance(result, SubmitUnconfirmed):
+            log.warning("batch submission is unconfirmed, searching for the batch", batch=name, reason=result.reason)
+            found = await self._find_submitted(name)
+            result = await self._runner.run(command) if found is None else found
+        if not isinstance(result, SubmitAccepted):
+            await asyncio.to_thread(self._store.remove, name)
+            return result
+        return await self._record_accepted(stored, result)
+
+    async def _record_accepted(self, stored: StoredBatch, accepted: SubmitAccepted) -> StoredBatch:
+        await asyncio.to_thread(self._store.record_submitted, stored.batch.name, accepted.id)
+        return replace(stored, id=accepted.id)
+
+    async def _find_started(self, name: str) -> SubmitAccepted | None:
+        number = await asyncio.to_thread(self._store.find_started_id, name)
+        return None if number is None else SubmitAccepted(number)
+
+    async def _find_submitted(self, name: str) -> SubmitAccepted | None:
+        """Search for a batch by its started jobs and by name, until two successful queries in a row do not list it."""
+        clean_polls = 0
+        while clean_polls < _REQUIRED_CLEAN_POLLS:
+            await asyncio.sleep(self._timeouts.confirm_poll_s)
+            if accepted := await self._find_started(name):
+                return accepted
+            current = await self._runner.run(self._system.build_status_command())
+            history = await self._runner.run(self._system.build_history_command([name]))
+            if isinstance(current, JobStatusUnknown):
+                clean_polls = 0
+                continue
+            known = [*current, *(() if isinstance(history, JobStatusUnknown) else history)]
+            if ids := {row.batch_id for row in known if row.member.batch == name}:
+                # The lowest ID is ours, because any other job must have copied the name later.
+                return SubmitAccepted(min(ids, key=int))
+            clean_polls += 1
+        return None

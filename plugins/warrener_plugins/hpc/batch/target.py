@@ -1,0 +1,196 @@
+"""The batch target. Each attempt is a job in a batch system, supervised by a runner on its compute node.
+
+The worker runs on the login node and shares the attempt directories with the compute nodes. An attempt has the same
+files as on the local target, plus `owner`, which names the member that claimed it. The files determine the attempt's
+state:
+
+    end.json                    it has finished
+    verdict                     it has finished, and the result was inferred from the batch system
+    owner                       it has started; the batch system shows whether that job still exists
+    no owner, in a batch        it is pending; the batch system gives the reason
+    no owner, in no batch       it has only been prepared, so it is safe to submit
+
+If an attempt is lost before it starts, it gets an empty `owner` file, so that a late job cannot run it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Literal
+
+from warrener.core.errors import FencedError, TaskFailedError
+from warrener.core.ids import AttemptRef
+from warrener.fs.job_files import is_disk_full
+from warrener.targets import attempt_dir as disk
+from warrener.targets.base import DISK_FULL, Job, JobFinished, JobHandle, JobOutputReader, JobPostponed, JobStatus
+from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
+from warrener.targets.output_reader import LocalOutputReader
+from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem
+from warrener_plugins.hpc.batch.command_runner import CommandRunner, RateLimitedRunner
+from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedAttempt
+from warrener_plugins.hpc.batch.queue import BatchQueueCache, filter_pending
+from warrener_plugins.hpc.batch.starter import BatchAttemptStarter
+from warrener_plugins.hpc.batch.store import BatchStore
+from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSubmitter, BatchTimeouts
+
+STOP_POLL_INTERVAL_S = 5.0
+"""How often a runner on a compute node checks for a stop request."""
+
+
+class BatchTarget:
+    """Runs jobs through a batch system.
+
+    `attempts` is the parent of the attempt directories. It must be on a file system that the compute nodes share with
+    this host. The directories for batches and events are created next to it.
+    """
+
+    def __init__(
+        self,
+        attempts: Path,
+        system: BatchSystem,
+        runner: CommandRunner,
+        timeouts: BatchTimeouts = DEFAULT_BATCH_TIMEOUTS,
+        stop_poll_interval_s: float = STOP_POLL_INTERVAL_S,
+        *,
+        lease_dir: FailoverLeaseDirectory | None = None,
+    ) -> None:
+        """Create the target. A shorter `stop_poll_interval_s` stops jobs sooner but adds load on the file server."""
+        self._attempts, self._timeouts = attempts.absolute(), timeouts
+        self._store = BatchStore(self._attempts.with_name("batches"))
+        runner = RateLimitedRunner(
+            runner,
+            system.is_rate_limited,
+            queries_per_minute=timeouts.queries_per_minute,
+            updates_per_second=timeouts.updates_per_second,
+        )
+        submitter = BatchSubmitter(self._store, system, runner, timeouts, lambda: self._poller.job_counts)
+        self._queue = BatchQueueCache(system, runner, timeouts, self._on_queue_refresh)
+        self._starter = BatchAttemptStarter(
+            self._attempts,
+            system,
+            submitter,
+            self._store,
+            queue=self._queue,
+            stop_poll_interval_s=stop_poll_interval_s,
+            lease_dir=lease_dir,
+        )
+        self._poller = BatchJobPoller(
+            self._attempts, self._store, system, self._queue, self._starter, timeouts=timeouts
+        )
+        self._starting: dict[AttemptRef, asyncio.Task[JobHandle | JobPostponed]] = {}
+
+    async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
+        starting = self._starting.get(ref)
+        if starting is None:
+            starting = self._starting[ref] = asyncio.create_task(self._start(ref, job, metadata))
+            starting.add_done_callback(lambda _: self._starting.pop(ref, None))
+        return await asyncio.shield(starting)
+
+    async def _start(self, ref: AttemptRef, job: Job, note: str) -> JobHandle | JobPostponed:
+        attempt, result = self._poller.get_or_track(ref), None
+        attempt.secrets, attempt.is_starting = job.secrets, True
+        try:
+            result = await self._starter.start(ref, job, note)
+        except FencedError as error:
+            result = JobPostponed(str(error), FENCED_RETRY_S)
+        except TaskFailedError as error:
+            if not is_disk_full(error) or self._starter.get_members(ref):
+                raise
+            result = DISK_FULL
+        finally:
+            attempt.is_starting = False
+            if isinstance(result, JobHandle):
+                self._queue.refresh_soon()
+            else:
+                self._poller.untrack(ref)
+        return result
+
+    async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
+        loop, tracked = asyncio.get_running_loop(), [self._poller.get_or_track(job.ref) for job in jobs]
+        until_s = loop.time() + timeout_s
+        while True:
+            error = await self._poller.poll(tracked)
+            remaining_s = until_s - loop.time()
+            if remaining_s <= 0 or (error is None and self._poller.mark_reported(tracked)):
+                return {attempt.ref: error or attempt.state for attempt in tracked}
+            await asyncio.sleep(min(remaining_s, self._timeouts.file_poll_s))
+            if error is not None:
+                return {attempt.ref: error for attempt in tracked}
+
+    def open_output(self, job: JobHandle) -> JobOutputReader:
+        return LocalOutputReader(self.get_attempt_dir(job.ref))
+
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
+        if await self._starter.is_fenced():
+            return
+        await asyncio.to_thread(disk.write_stop_reason, self.get_attempt_dir(job.ref), reason)
+        attempt = self._poller.get_or_track(job.ref)
+        self._poller.mark_dirty(attempt)
+        if attempt.stop_requested_s is None:
+            attempt.stop_requested_s = asyncio.get_running_loop().time()
+        self._queue.refresh_debounced()  # A pending job is cancelled after the next query.
+
+    async def list_jobs(self) -> Sequence[JobHandle]:
+        found = await asyncio.to_thread(lambda: list(disk.iter_attempts(self._attempts)))
+        await asyncio.to_thread(self._poller.clear_stale_events)
+        return [replace(job, lease_until_s=None) for job in found]
+
+    async def clean_up(self, job: JobHandle) -> None:
+        if await self._starter.is_fenced():
+            return
+        await asyncio.to_thread(self._remove, job.ref)
+        for batch in await self._starter.forget(job.ref):
+            await self._queue.cancel_batch(batch)
+            await asyncio.to_thread(self._store.remove, batch)
+
+    def get_attempt_dir(self, ref: AttemptRef) -> Path:
+        """Return the directory that holds an attempt's files."""
+        return self._attempts / ref.file_name
+
+    def _remove(self, ref: AttemptRef) -> None:
+        disk.remove_attempt_dir(self.get_attempt_dir(ref))
+        self._poller.untrack(ref)
+
+    async def _on_queue_refresh(self, now_s: float) -> None:
+        await self._cancel_stopped(now_s)
+        await self._cancel_removed()
+        self._queue.prune_ids(self._starter.is_open)
+
+    async def _cancel_removed(self) -> None:
+        """Cancel the pending jobs of removed batches. They reappear when a controller forgets that they had finished.
+
+        Running members are left alone, because someone else may have removed the batch directory.
+        """
+        waiting = [batch for batch in self._queue.list_pending_batches() if not self._starter.is_open(batch)]
+        removed = await asyncio.to_thread(self._store.find_removed, waiting) if waiting else ()
+        if removed and not await self._starter.is_fenced():
+            await self._queue.cancel(
+                [row for batch in removed for row in filter_pending(self._queue.get_batch_statuses(batch))]
+            )
+
+    async def _cancel_stopped(self, now_s: float) -> None:
+        """Cancel the jobs of stopped attempts that are still pending, or whose runners have not stopped in time."""
+        if rows := [
+            row for attempt in self._poller.list_tracked() for row in self._find_jobs_to_cancel(attempt, now_s)
+        ]:
+            await self._queue.cancel(rows)
+            self._queue.refresh_soon()
+            if filter_pending(rows):  # Pending jobs disappear immediately, and no runner reports that.
+                self._queue.refresh_debounced()
+
+    def _find_jobs_to_cancel(self, attempt: TrackedAttempt, now_s: float) -> Sequence[BatchJobStatus]:
+        stop_requested_s, is_refused = (
+            attempt.stop_requested_s,
+            isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "refused",
+        )
+        if stop_requested_s is None and not is_refused:
+            return ()
+        rows = [
+            row for member in self._starter.get_members(attempt.ref) for row in self._queue.get_member_statuses(member)
+        ]
+        if stop_requested_s is not None and now_s - stop_requested_s > self._timeouts.stop_grace_s:
+            return [row for row in rows if row.phase != "ended"]
+        return filter_pending(rows)

@@ -1,0 +1,170 @@
+"""An RPC client that multiplexes concurrent requests to a remote helper over one pair of streams."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any, Protocol
+
+import structlog
+
+from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, describe_error
+from warrener.targets.base import DiskFullError
+from warrener_plugins.hpc.remote import codec
+from warrener_plugins.hpc.remote.bootstrap import build_helper_archive
+
+log = structlog.get_logger(__name__)
+
+_HANDSHAKE_TIMEOUT_S = 60.0
+
+
+class ChannelClosedError(UnavailableError):
+    """The channel has closed. The helper may or may not have received the request."""
+
+
+class StreamReaderLike(Protocol):
+    """The stream from which responses are read."""
+
+    async def readexactly(self, n: int, /) -> bytes: ...
+    async def readuntil(self, separator: bytes, /) -> bytes: ...
+
+
+class StreamWriterLike(Protocol):
+    """The stream to which requests are written."""
+
+    def write(self, data: bytes, /) -> object: ...
+    async def drain(self) -> None: ...
+
+
+ChannelFactory = Callable[[], Awaitable["RpcChannel"]]
+"""Opens a channel and completes its handshake, or raises `UnavailableError` with the reason."""
+
+
+class ProtocolError(OSError):
+    """The remote host sent a malformed response."""
+
+
+@contextmanager
+def translate_protocol_errors() -> Iterator[None]:
+    """Convert errors from parsing a response into `ProtocolError`."""
+    try:
+        yield
+    except (ValueError, TypeError, KeyError, OverflowError) as error:
+        raise ProtocolError("the remote host sent a malformed response") from error
+
+
+class RpcChannel:
+    """A connection to a remote helper. Call `handshake` first. The `close` callback must close the streams."""
+
+    def __init__(self, reader: StreamReaderLike, writer: StreamWriterLike, close: Callable[[], object]) -> None:
+        self._reader, self._writer, self._close = reader, writer, close
+        self._request_ids = itertools.count()
+        self._pending: dict[int, asyncio.Future[Mapping[str, Any]]] = {}
+        self._read_task: asyncio.Task[None] | None = None
+        self.is_closed = False
+        self.banner_bytes = 0
+        """The number of bytes that the host printed before the helper started."""
+
+    async def handshake(self, options: Mapping[str, Any]) -> None:
+        """Start the helper, uploading it if necessary. Raises `UnavailableError` with the reason on failure."""
+        archive, digest, modules = build_helper_archive()
+        try:
+            async with asyncio.timeout(_HANDSHAKE_TIMEOUT_S):
+                self._writer.write(json.dumps({**options, "digest": digest, "modules": modules}).encode() + b"\n")
+                status = await self._read_status()
+                if status == "send":
+                    self._writer.write(b"%d\n" % len(archive) + archive)
+                    await self._writer.drain()
+                    status = await self._read_status()
+        except Exception as error:
+            self.close()
+            setting = options.get("python_setting", "WARRENER_TARGET_PYTHON")
+            raise UnavailableError(
+                f"cannot start Python 3.11 or newer on the remote host; set {setting} to its path"
+            ) from error
+        if status != "ready":
+            self.close()
+            old, reason = status.removeprefix("old "), status.removeprefix("broken ")
+            raise UnavailableError(
+                f"Python 3.11 or newer is required on the remote host, but it has {old}"
+                if old != status
+                else reason[:500]
+            )
+        self._read_task = asyncio.create_task(self._read_responses())
+
+    async def call(self, method: str, **params: Any) -> Any:
+        """Call a method of the helper and return its result.
+
+        Errors from the helper are re-raised as `TaskFailedError`, `FencedError`, `DiskFullError`, `OSError` or
+        `RuntimeError`.
+
+        Raises:
+            ChannelClosedError: If the channel closes before the response arrives.
+        """
+        if self.is_closed:
+            raise ChannelClosedError("the connection to the remote host is closed")
+        request_id = next(self._request_ids)
+        future = self._pending[request_id] = asyncio.get_running_loop().create_future()
+        try:
+            self._writer.write(codec.encode_frame({"id": request_id, "do": method, "with": params}))
+            response = await future
+        except OSError as error:
+            raise ChannelClosedError("the connection to the remote host is closed") from error
+        except asyncio.CancelledError:
+            # An abandoned poll would consume the updates that the next poll waits for. Other calls run to completion.
+            if method == "poll":
+                with suppress(OSError):
+                    self._writer.write(codec.encode_frame({"id": request_id}))
+            raise
+        finally:
+            self._pending.pop(request_id, None)
+        if "failed" in response:
+            cause, message, blames_host = response["failed"]
+            raise TaskFailedError(FailureCause(cause), str(message), blames_host=bool(blames_host))
+        if "fenced" in response:
+            raise FencedError(str(response["fenced"])[:500])
+        if "no_room" in response:
+            raise DiskFullError(str(response["no_room"])[:500])
+        if "broke" in response:
+            raise (OSError if response.get("os_error") else RuntimeError)(f"on the remote host: {response['broke']}")
+        return response["is"]
+
+    def close(self) -> None:
+        """Close the channel. The remote jobs keep running."""
+        self.is_closed = True
+        if self._read_task is not None:
+            self._read_task.cancel()
+        self._fail_pending()
+        self._close()
+
+    async def _read_status(self) -> str:
+        """Return the next handshake status, skipping any login banner before it."""
+        self.banner_bytes += len(await self._reader.readuntil(codec.HANDSHAKE_MARKER)) - len(codec.HANDSHAKE_MARKER)
+        return (await self._reader.readuntil(b"\n")).decode(errors="replace").strip()
+
+    async def _read_responses(self) -> None:
+        """Read and dispatch responses until the channel closes or fails."""
+        try:
+            while True:
+                (length,) = codec.FRAME_LENGTH.unpack(await self._reader.readexactly(codec.FRAME_LENGTH.size))
+                if length > codec.MAX_FRAME_BYTES:
+                    break
+                self._resolve_response(json.loads(await self._reader.readexactly(length)))
+        except Exception as error:  # noqa: BLE001 - every transport has its own exception types
+            log.info("connection to a remote host lost", reason=describe_error(error))
+        finally:
+            self.is_closed = True
+            self._fail_pending()
+
+    def _resolve_response(self, response: Mapping[str, Any]) -> None:
+        future = self._pending.get(response["id"])
+        if future is not None and not future.done():
+            future.set_result(response)
+
+    def _fail_pending(self) -> None:
+        for future in self._pending.values():
+            if not future.done():
+                future.set_exception(ChannelClosedError("the connection to the remote host was lost"))

@@ -1,0 +1,78 @@
+"""Cleans up a site on an SSH host. `remote_cleanup_server` does the work there, with the code for local sites."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import asdict
+from typing import Any, Final, TypeVar
+
+from pydantic import TypeAdapter
+
+from warrener.core.ids import RunId, is_run_id
+from warrener.maintenance.site_cleanup import (
+    REMOVAL_BATCH_SIZE,
+    CleanupCandidate,
+    CleanupResult,
+    Removal,
+    RetentionPolicy,
+    RunStatusLookup,
+    fetch_run_statuses,
+)
+from warrener_plugins.hpc.remote import cleanup_server
+from warrener_plugins.hpc.remote.channel import RpcChannel, translate_protocol_errors
+
+CLEANUP_SERVER_MODULE: Final = cleanup_server.__name__
+"""The module that must be running at the remote end of the RPC channel."""
+
+T = TypeVar("T")
+
+
+class RemoteSiteCleaner:
+    """The equivalent of `SiteCleaner` for a site on an SSH host. Its methods can also raise `UnavailableError`.
+
+    The `wait` argument is a function that blocks until a coroutine has finished, and returns its result.
+    """
+
+    def __init__(self, channel: RpcChannel, get_statuses: RunStatusLookup, wait: Callable[[Any], Any]) -> None:
+        self._channel, self._get_statuses, self._wait = channel, get_statuses, wait
+        self.has_only_unknown_runs = False
+
+    def get_free_bytes(self) -> int:
+        return self._call(int, "get_free_bytes")
+
+    def get_disk_bytes(self) -> int:
+        return self._call(int, "get_disk_bytes")
+
+    def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
+        statuses = self._fetch_statuses(self._call(list[str], "list_runs"))
+        self.has_only_unknown_runs = bool(statuses) and not any(statuses.values())
+        return (
+            []
+            if self.has_only_unknown_runs
+            else self._call(list[CleanupCandidate], "scan", retention=asdict(retention), statuses=statuses)
+        )
+
+    def remove(self, removals: Sequence[Removal]) -> CleanupResult:
+        result = CleanupResult()
+        for first in range(0, max(1, len(removals)), REMOVAL_BATCH_SIZE):
+            batch = removals[first : first + REMOVAL_BATCH_SIZE]
+            statuses = self._fetch_statuses(
+                [removal.candidate.name for removal in batch]
+            )  # A run may have been retried since the scan.
+            batch_result = self._call(CleanupResult, "remove", removals=list(map(asdict, batch)), statuses=statuses)
+            result.removed += [removal for removal in batch if removal in batch_result.removed]
+            result.errors = list(dict.fromkeys(result.errors + batch_result.errors))
+        return result
+
+    def _fetch_statuses(self, names: Collection[str]) -> cleanup_server.RunStatusMap:
+        runs = [RunId(name) for name in names if is_run_id(name)]
+        known = {
+            run: (status.finished_ago_s, status.retriable)
+            for run, status in fetch_run_statuses(self._get_statuses, runs).items()
+        }
+        return {run: known.get(run) for run in runs}
+
+    def _call(self, result_type: type[T], method: str, **arguments: Any) -> T:
+        response = self._wait(self._channel.call(method, **arguments))
+        with translate_protocol_errors():
+            return TypeAdapter(result_type).validate_python(response)

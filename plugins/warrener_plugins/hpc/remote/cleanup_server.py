@@ -1,0 +1,64 @@
+"""The RPC server that cleans up a site on an SSH host. `remote_cleanup` is its client.
+
+The server cannot look up which runs have finished, so each request includes their statuses. A run that the request does
+not mention is assumed to be still running.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from warrener.core.ids import RunId
+from warrener.fs.site import SiteLayout
+from warrener.maintenance.site_cleanup import CleanupCandidate, Removal, RetentionPolicy, SiteCleaner, list_run_entries
+from warrener_plugins.hpc.remote.rpc_server import serve_rpc
+
+RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
+"""For each run, the seconds since it finished and whether it can be retried, or `None` if it is not in the database."""
+
+
+class _RunStatus(NamedTuple):
+    finished_ago_s: float | None = None
+    retriable: bool = False
+
+
+def main(options: dict[str, Any]) -> None:
+    """Serve requests on standard input and output. `options["root"]` is the site's root directory."""
+    serve_rpc(_CleanupServer(SiteLayout("there", Path(options["root"]))))
+
+
+class _CleanupServer:
+    """The server's RPC methods. Requests arrive one at a time, so the methods may block on disk I/O."""
+
+    def __init__(self, site: SiteLayout) -> None:
+        self._site, self._cleaner = site, SiteCleaner(site, self._get_statuses)
+        self._statuses: RunStatusMap = {}
+
+    async def get_free_bytes(self) -> int:
+        return self._cleaner.get_free_bytes()
+
+    async def get_disk_bytes(self) -> int:
+        return self._cleaner.get_disk_bytes()
+
+    async def list_runs(self) -> Any:
+        return list(list_run_entries(self._site))
+
+    async def scan(self, retention: dict[str, Any], statuses: RunStatusMap) -> Any:
+        self._statuses = statuses
+        return [asdict(found) for found in self._cleaner.scan(RetentionPolicy(**retention))]
+
+    async def remove(self, removals: list[Any], statuses: RunStatusMap) -> Any:
+        self._statuses = statuses
+        return asdict(
+            self._cleaner.remove(
+                [Removal(CleanupCandidate(**removal["candidate"]), removal["reason"]) for removal in removals]
+            )
+        )
+
+    def _get_statuses(self, runs: Collection[RunId]) -> Mapping[RunId, _RunStatus]:
+        return {
+            run: _RunStatus(*status) for run in runs if (status := self._statuses.get(run, _RunStatus())) is not None
+        }

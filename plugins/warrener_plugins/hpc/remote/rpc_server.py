@@ -1,0 +1,66 @@
+"""The request loop of a remote helper. It reads requests from stdin and dispatches each one to a method."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from warrener.core.errors import FencedError, TaskFailedError
+from warrener.targets.base import DiskFullError
+from warrener_plugins.hpc.remote import codec
+
+_MAX_BUFFER_BYTES = 1024 * 1024
+
+
+def serve_rpc(handler: object) -> None:
+    """Serve requests by calling the handler's method of the same name, until the channel closes."""
+    response_fd = os.dup(1)
+    os.dup2(2, 1)  # Redirect stdout to stderr, so that log output cannot corrupt the responses.
+    asyncio.run(_serve(handler, response_fd))
+
+
+async def _serve(handler: object, response_fd: int) -> None:
+    """Handle requests concurrently. A message that contains only a request ID cancels that request."""
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader(limit=_MAX_BUFFER_BYTES)
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+    transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(response_fd, "wb"))
+    writer = asyncio.StreamWriter(transport, protocol, None, loop)
+    tasks: dict[int, asyncio.Task[None]] = {}
+    while True:
+        try:
+            (length,) = codec.FRAME_LENGTH.unpack(await reader.readexactly(codec.FRAME_LENGTH.size))
+            request = json.loads(await reader.readexactly(length))
+        except asyncio.IncompleteReadError:
+            break
+        request_id = request["id"]
+        if "do" in request:
+            tasks[request_id] = asyncio.create_task(_handle_request(getattr(handler, request["do"]), request, writer))
+            tasks[request_id].add_done_callback(partial(tasks.pop, request_id))
+        elif request_id in tasks:
+            tasks[request_id].cancel()
+    for task in tasks.values():
+        task.cancel()
+
+
+async def _handle_request(
+    method: Callable[..., Awaitable[Any]], request: dict[str, Any], writer: asyncio.StreamWriter
+) -> None:
+    try:
+        response = {"is": await method(**request["with"])}
+    except TaskFailedError as error:
+        response = {"failed": [error.cause, str(error), error.blames_host]}
+    except FencedError as error:
+        response = {"fenced": str(error)}
+    except DiskFullError as error:
+        response = {"no_room": str(error)}
+    except Exception as error:  # noqa: BLE001 - the error is sent to the client
+        is_plain = isinstance(error, OSError)
+        response = {"broke": str(error) if is_plain else f"{type(error).__name__}: {error}", "os_error": is_plain}
+    writer.write(codec.encode_frame({"id": request["id"], **response}))
+    await writer.drain()

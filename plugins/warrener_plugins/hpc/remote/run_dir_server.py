@@ -1,0 +1,216 @@
+"""The helper that runs at a run's site and serves the run directory to its cross-site jobs.
+
+A cross-site job also gets a private directory at the run's site, as if it ran there. Its outputs are therefore
+committed by the same steps as those of any other job, and a later attempt fences it in the same way, no matter where
+that attempt runs. Every request is idempotent.
+
+    work/<attempt>/lock          created only by `begin`, so it is missing once a later attempt has started
+    work/<attempt>/.<name>.part  an output that is being uploaded
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import hashlib
+import os
+import shutil
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path, PurePosixPath
+from typing import Any, Final
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef
+from warrener.core.sizes import format_binary_size
+from warrener.fs.job_files import (
+    JobFile,
+    StatSignature,
+    collect_inputs,
+    copy_if_identical,
+    create_entry,
+    hash_file,
+    is_disk_full,
+    open_parent,
+    set_mode,
+)
+from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file
+from warrener.fs.site import SITE_ID_FILE, SiteLayout
+from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
+from warrener.targets.base import DiskFullError
+from warrener_plugins.hpc.remote import codec
+from warrener_plugins.hpc.remote.file_cache import read_file_chunk
+from warrener_plugins.hpc.remote.rpc_server import serve_rpc
+
+_WRITE_FLAGS: Final = os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+
+
+def main(options: dict[str, Any]) -> None:
+    """Serve requests on the standard streams."""
+    serve_rpc(RunDirectoryHandler(SiteLayout(options["site"], Path(options["root"]))))
+
+
+class RunDirectoryHandler:
+    """Handles the helper's requests. Each public method is one RPC method."""
+
+    def __init__(self, site: SiteLayout) -> None:
+        self._site = site
+        self._digests: dict[StatSignature, str] = {}
+        self._probe_pool = ThreadPoolExecutor(1)
+        """A dedicated thread.
+
+        The shared ones may all be reading large files, and the worker would consider the helper dead.
+        """
+
+    async def get_site_dir_id(self) -> str:
+        """Return the unique ID of the site directory, or an empty string if it has none.
+
+        Raises:
+            TaskFailedError: If the site belongs to a different user.
+        """
+        return await asyncio.get_running_loop().run_in_executor(self._probe_pool, self._read_site_dir_id)
+
+    async def step(self, name: str, ref: list[Any], project: str, given: list[Any]) -> Any:
+        """Call the named method of `_AttemptFileOperations` for an attempt."""
+        steps = _AttemptFileOperations(self._site, codec.decode_ref(ref), project, self._digests)
+        try:
+            return await asyncio.to_thread(getattr(steps, name), *given)
+        except OSError as error:
+            if is_disk_full(error):
+                raise DiskFullError(f"the disk or the quota of site {self._site.name} is full") from error
+            raise
+
+    def _read_site_dir_id(self) -> str:
+        file = self._site.root / SITE_ID_FILE
+        if not file.exists():
+            return ""
+        if file.stat().st_uid != os.getuid():
+            message = (
+                f"WARRENER_OTHER_SITES logs in to site {self._site.name} as a different user than the site's "
+                "workers run as"
+            )
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        return read_regular_file(file, 100).decode(errors="replace").strip()
+
+
+class _AttemptFileOperations:
+    """The file operations of one attempt, in the order in which they are called. All of them block on disk I/O."""
+
+    def __init__(self, site: SiteLayout, ref: AttemptRef, project: str, digests: dict[StatSignature, str]) -> None:
+        self._work_dir, self._run_dir = AttemptWorkDirectory(site.work_dir, ref), site.get_run_dir(ref.run, project)
+        self._site, self._digests = site, digests
+
+    def begin(self, names: list[str], iteration: int) -> list[JobFile]:
+        """Fence the task's earlier attempts, and return this attempt's inputs with their digests."""
+        if not os.path.lexists(self._work_dir.directory / "lock"):
+            self._work_dir.prepare(self._run_dir, iteration)
+            (self._work_dir.directory / "lock").touch(0o600)
+        return [hash_file(self._run_dir, file, self._digests) for file in collect_inputs(self._run_dir, names)]
+
+    def read(self, name: str, at: int, max_bytes: int) -> str:
+        return b64encode(read_file_chunk(self._run_dir, name, at, max_bytes)).decode()
+
+    def expect(self, raw_files: list[Any]) -> dict[str, int]:
+        """Return the outputs that still have to be uploaded, each with the number of bytes received so far."""
+        with self._lock_work_dir():
+            files = [] if self._work_dir.is_committing else [JobFile(*file) for file in raw_files]
+            missing = {file: at for file in files if (at := self._get_received_bytes(file)) is not None}
+            incoming_bytes, disk = (
+                sum(file.size_bytes - at for file, at in missing.items()),
+                shutil.disk_usage(self._site.work_dir),
+            )
+        if 0 < disk.total < incoming_bytes:
+            raise OSError(
+                f"the files need {format_binary_size(incoming_bytes)}, "
+                f"but the disk's total size is {format_binary_size(disk.total)}"
+            )
+        if disk.total and disk.free < incoming_bytes:
+            free = format_binary_size(disk.free)
+            raise DiskFullError(f"{free} free at site {self._site.name}, {format_binary_size(incoming_bytes)} needed")
+        return {file.name: at for file, at in missing.items()}
+
+    def write(self, raw_file: list[Any], at: int, data: str) -> None:
+        """Write a chunk of an output. After the last chunk, keep the file if its digest matches, or else delete it."""
+        file, chunk = JobFile(*raw_file), b64decode(data)
+        part = _get_partial_file(file)
+        with self._lock_work_dir() as directory:
+            try:
+                with os.fdopen(os.open(part.name, _WRITE_FLAGS | os.O_CREAT, 0o600, dir_fd=directory), "wb") as opened:
+                    opened.seek(at)
+                    opened.write(chunk)
+            except OSError:
+                # Otherwise two partial files could fill the disk and wait for each other forever.
+                self._delete_partial(part)
+                raise
+            if at + len(chunk) < file.size_bytes:
+                return
+            if hash_file(self._work_dir.directory, part).sha256 == file.sha256:
+                self._commit_file(part, file)
+            self._delete_partial(part)
+
+    def move(self, names: list[str], input_names: list[str], iteration: int) -> None:
+        with self._lock_work_dir():
+            self._work_dir.commit_outputs(names, self._run_dir, inputs=input_names, iteration=iteration)
+
+    def remove(self, with_outputs: bool) -> None:  # noqa: FBT001 - RPC arguments are positional
+        with suppress(TaskFailedError), self._lock_work_dir():
+            self._work_dir.roll_back_outputs(self._run_dir, include_complete=with_outputs)
+            (self._work_dir.directory / "lock").unlink()
+        self._work_dir.remove()
+
+    def _get_received_bytes(self, file: JobFile) -> int | None:
+        """Return how many bytes of an output have arrived, or `None` if it is complete.
+
+        If the run directory already has an identical file, it is copied from there and counts as complete.
+        """
+        if file.kind != "file":
+            create_entry(self._work_dir.files_dir, file)
+        if os.path.lexists(self._work_dir.files_dir / file.name):
+            return None
+        part = _get_partial_file(file)
+        with suppress(FileNotFoundError):
+            return min(file.size_bytes, (self._work_dir.directory / part.name).lstat().st_size)
+        try:
+            if not copy_if_identical(self._run_dir, file.name, self._work_dir.directory, part):
+                return 0
+            self._commit_file(part, file)
+        finally:
+            self._delete_partial(part)
+        return None
+
+    def _commit_file(self, part: JobFile, file: JobFile) -> None:
+        set_mode(self._work_dir.directory, part)
+        with open_regular_file(self._work_dir.directory / part.name) as whole:
+            os.fsync(whole.fileno())
+        with open_parent(self._work_dir.files_dir, file.name, create=True) as above:
+            os.rename(self._work_dir.directory / part.name, PurePosixPath(file.name).name, dst_dir_fd=above)
+
+    def _delete_partial(self, part: JobFile) -> None:
+        (self._work_dir.directory / part.name).unlink(missing_ok=True)
+
+    @contextmanager
+    def _lock_work_dir(self) -> Iterator[int]:
+        """Lock the attempt's directory and yield its descriptor, waiting for any step from before a disconnect.
+
+        Raises:
+            TaskFailedError: If a later attempt has fenced this one.
+        """
+        try:
+            with (
+                open_directory(self._work_dir.directory) as directory,
+                os.fdopen(os.open("lock", _WRITE_FLAGS, dir_fd=directory), "wb") as lock,
+            ):
+                with suppress(OSError):  # Some file systems do not support locks.
+                    fcntl.flock(lock, fcntl.LOCK_EX)
+                os.lstat("lock", dir_fd=directory)
+                yield directory
+        except FileNotFoundError:
+            if (self._work_dir.directory / "lock").exists():
+                raise
+            raise build_superseded_error() from None
+
+
+def _get_partial_file(file: JobFile) -> JobFile:
+    return file._replace(name=f".{hashlib.sha256(f'{file.sha256} {file.name}'.encode()).hexdigest()[:32]}.part")

@@ -1,0 +1,268 @@
+"""The worker's side of a target on another host.
+
+Every request is idempotent, so a broken channel only costs time. Remote jobs have no lease, and keep running while
+their host is unreachable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import PurePath
+from random import Random
+from typing import Any, Literal, TypeVar
+from weakref import WeakValueDictionary
+
+import structlog
+from pydantic import TypeAdapter
+
+from warrener.core.backoff import Backoff
+from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
+from warrener.core.ids import AttemptRef
+from warrener.fs.job_files import JobFile
+from warrener.targets.base import (
+    ActiveWorkerRecord,
+    Job,
+    JobActive,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobOutputReader,
+    JobPostponed,
+    JobStatus,
+    JobStatusUnknown,
+    OutputChunk,
+    TargetUnreachable,
+)
+from warrener_plugins.hpc.remote import codec
+from warrener_plugins.hpc.remote.channel import ChannelFactory, ProtocolError, RpcChannel, translate_protocol_errors
+
+log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+_STATE_ADAPTERS = {
+    kind.__name__: TypeAdapter[JobStatus](kind) for kind in (JobActive, JobFinished, JobLost, JobStatusUnknown)
+}
+_FILES_ADAPTER = TypeAdapter(list[JobFile])
+_CHUNK_BYTES = 1024 * 1024
+_MAX_CONCURRENT_CHUNKS = 2
+"""On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
+_MAX_CONCURRENT_STOPS = 200
+"""The limit for concurrent kill requests, and separately for cleanups. Each open request uses memory on both hosts."""
+_RETRY_DELAY_S = 30.0
+_READ_TIMEOUT_S = 60.0
+"""How long an output reader waits for a response. It occupies a thread while it waits."""
+_MAX_LISTING_CHARS = 256 * 1024 * 1024
+"""The maximum total size of a job listing: the metadata of all jobs, plus `_JOB_OVERHEAD_CHARS` for each."""
+_JOB_OVERHEAD_CHARS = 500
+_MAX_PROGRESS_CHARS = 4_000
+
+
+class RemoteTarget:
+    """A `Target`, `RemoteFileStore` and `FailoverStore` that forwards every call to a remote helper."""
+
+    def __init__(self, connect: ChannelFactory, rng: Random) -> None:
+        self._connect, self._rng = connect, rng
+        self._channel: RpcChannel | None = None
+        self._connect_lock = asyncio.Lock()
+        self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
+        """The start requests of jobs that have secrets, kept until cleanup because only the worker stores secrets."""
+        self._stop_reasons: dict[AttemptRef, str] = {}
+        """The reasons of the jobs that were requested to stop, kept until cleanup."""
+        self._token = 0
+        self._chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
+        self._stop_semaphore, self._cleanup_semaphore = (
+            asyncio.Semaphore(_MAX_CONCURRENT_STOPS),
+            asyncio.Semaphore(_MAX_CONCURRENT_STOPS),
+        )
+        self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
+
+    async def read_active_record(self, host: str) -> ActiveWorkerRecord:
+        response = await self._call_with_retry("read_active_record", host=host)
+        with translate_protocol_errors():
+            token, payload, silent_s = response
+            return ActiveWorkerRecord(int(token), str(payload), float(silent_s))
+
+    async def acquire(self, token: int) -> bool:
+        is_taken = bool(await self._call_with_retry("acquire", token=token))
+        self._token = token if is_taken else 0
+        return is_taken
+
+    async def write_active_record(self, payload: str) -> Sequence[str]:
+        response = await self._call_with_retry("write_active_record", payload=payload)
+        with translate_protocol_errors():
+            return [str(host) for host in response]
+
+    async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
+        try:
+            await self._get_channel()
+        except UnavailableError as error:
+            return TargetUnreachable(str(error), _RETRY_DELAY_S)
+        payload = {"ref": ref, "job": codec.encode_job(job), "note": metadata}
+        postponed = await self._call_with_retry("start", **payload)
+        if postponed is None and job.secrets:
+            self._with_secrets[ref] = payload
+        return JobHandle(ref, metadata) if postponed is None else JobPostponed(*postponed)
+
+    async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
+        try:
+            channel = await self._get_channel()
+            payload = await channel.call("poll", jobs=[job.ref for job in jobs], timeout_s=timeout_s)
+            with translate_protocol_errors():
+                found = zip(jobs, payload, strict=True)
+                return {job.ref: _STATE_ADAPTERS[kind].validate_python(raw_state) for job, (kind, raw_state) in found}
+        except (UnavailableError, ProtocolError) as error:
+            reason = str(error)
+            await asyncio.sleep(min(timeout_s, 1.0))
+            return {job.ref: JobStatusUnknown(reason) for job in jobs}
+
+    def open_output(self, job: JobHandle) -> JobOutputReader:
+        return RemoteOutputReader(self._call_once, job.ref, asyncio.get_running_loop())
+
+    async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
+        # Record this first, because the job may be cleaned up before the response arrives.
+        self._stop_reasons[job.ref] = reason
+        async with self._stop_semaphore:
+            await self._call_with_retry("kill", ref=job.ref, reason=reason)
+
+    async def list_jobs(self) -> Sequence[JobHandle]:
+        found: list[JobHandle] = []
+        size = 0
+        while page := await self._call_with_retry("list_jobs", after=found[-1].ref.file_name if found else ""):
+            with translate_protocol_errors():
+                found += [JobHandle(codec.decode_ref(ref), str(note)) for ref, note in page]
+                size += sum(_JOB_OVERHEAD_CHARS + len(note) for _, note in page)
+            if size > _MAX_LISTING_CHARS:
+                raise OSError("the remote host listed more jobs than a worker can have")
+        return found
+
+    async def clean_up(self, job: JobHandle) -> None:
+        self._with_secrets.pop(job.ref, None)
+        self._stop_reasons.pop(job.ref, None)
+        async with self._cleanup_semaphore:
+            await self._call_with_retry("clean_up", ref=job.ref)
+
+    async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        missing = await self._call_fenced("fill_from_cache", directory=str(directory), files=list(files))
+        with translate_protocol_errors():
+            return {digest for digest in missing if isinstance(digest, str)}
+
+    async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        payload = await self._call_fenced("cache_outputs", directory=str(directory), names=list(names))
+        with translate_protocol_errors():
+            return _FILES_ADAPTER.validate_python(payload)
+
+    async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
+        change = partial(self._call_fenced, directory=str(directory), sha256=file.sha256)
+        async with self._upload_locks.setdefault(file.sha256, asyncio.Lock()):
+            for _ in range(2):  # Try twice, because a partial upload from an earlier worker process may be damaged.
+                if (arrived := await change("get_received_bytes")) is None:
+                    return
+                with translate_protocol_errors():
+                    offsets = range(max(0, arrived), max(1, file.size_bytes), _CHUNK_BYTES)
+                for at in offsets:
+                    async with self._chunk_semaphore:
+                        chunk = await asyncio.to_thread(os.pread, source, _CHUNK_BYTES, at)
+                        await change("write", at=at, data=b64encode(chunk).decode())
+                    on_progress(at + len(chunk))
+                if await change("finish"):
+                    return
+        raise OSError(f"{file.name} was corrupted or modified during the transfer")
+
+    async def download(self, directory: PurePath, file: JobFile) -> AsyncIterator[bytes]:
+        at = 0
+        while at < file.size_bytes:
+            async with self._chunk_semaphore:
+                payload = await self._call_with_retry(
+                    "fetch", directory=str(directory), name=file.name, at=at, max_bytes=_CHUNK_BYTES
+                )
+            if not (chunk := b64decode(payload)):
+                return  # The file has shrunk. The caller's verification detects that.
+            at += len(chunk)
+            yield chunk
+
+    def close(self) -> None:
+        """Close the channel. The remote jobs keep running."""
+        if self._channel is not None:
+            self._channel.close()
+
+    async def _call_fenced(self, method: str, **payload: Any) -> Any:
+        """Call a method that modifies files, and block forever if another worker has become the active one.
+
+        In that case this worker soon notices that it has been fenced, and shuts down.
+        """
+        try:
+            return await self._call_with_retry(method, **payload)
+        except FencedError:  # Being fenced is not a failure of the job.
+            return await asyncio.get_running_loop().create_future()
+
+    async def _call_with_retry(self, method: str, **payload: Any) -> Any:
+        """Call a method, retrying with backoff until the helper responds."""
+        backoff, logged_errors = Backoff(self._rng), set[str]()
+        while True:
+            try:
+                return await self._call_once(method, **payload)
+            except UnavailableError as error:
+                if str(error) not in logged_errors:
+                    log.warning("remote host unavailable, retrying", method=method, reason=str(error))
+                logged_errors.add(str(error))
+                await backoff.wait()
+
+    async def _call_once(self, method: str, **payload: Any) -> Any:
+        return await (await self._get_channel()).call(method, **payload)
+
+    async def _get_channel(self) -> RpcChannel:
+        async with self._connect_lock:
+            if self._channel is None or self._channel.is_closed:
+                self._channel = await self._connect()
+                if self._token:
+                    await self._channel.call("set_lease_token", token=self._token)
+                # The helper is a new process, so resend the secrets that jobs may still request.
+                for payload in list(self._with_secrets.values()):
+                    # That job then times out waiting for its secrets, and reports it.
+                    with suppress(TaskFailedError, OSError):
+                        await self._channel.call("start", **payload)
+                # Resend the stop requests too, or the helper would wait for a job that never started.
+                for ref, reason in list(self._stop_reasons.items()):
+                    with suppress(OSError):
+                        await self._channel.call("kill", ref=ref, reason=reason)
+            return self._channel
+
+
+class RemoteOutputReader:
+    """Reads a remote job's output. The methods are called in threads, and send their requests on the worker's loop."""
+
+    def __init__(
+        self, call: Callable[..., Coroutine[Any, Any, Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        self._call, self._ref, self._loop = call, ref, loop
+        self._position: list[Any] | None = None
+
+    def read(self, max_bytes: int) -> Sequence[OutputChunk]:
+        chunks, self._position = self._call_blocking("read", place=self._position, max_bytes=max_bytes)
+        return [
+            OutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
+            for stream, data, missing in chunks
+        ]
+
+    def skip_to_tail(self, tail_bytes: int) -> None:
+        self._position = self._call_blocking("skip_to_tail", place=self._position, tail_bytes=tail_bytes)
+
+    def read_result(self, max_bytes: int) -> bytes | None:
+        payload: str | None = self._call_blocking("read_result", max_bytes=max_bytes)
+        return None if payload is None else payload.encode("latin-1")
+
+    def read_progress(self) -> str:
+        return str(self._call_blocking("read_progress"))[:_MAX_PROGRESS_CHARS]
+
+    def _call_blocking(self, method: str, **payload: Any) -> Any:
+        future = asyncio.run_coroutine_threadsafe(self._call(method, ref=self._ref, **payload), self._loop)
+        try:
+            return future.result(_READ_TIMEOUT_S)
+        except TimeoutError:
+            future.cancel()
+            raise UnavailableError(f"the remote host did not respond within {_READ_TIMEOUT_S:g} s") from None

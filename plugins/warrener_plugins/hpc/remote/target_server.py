@@ -1,0 +1,159 @@
+"""The remote helper that runs a local or batch target on behalf of a worker, until the channel closes.
+
+The jobs keep running after that, because runners and batch systems need neither the helper nor the worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from warrener.fs.job_files import JobFile
+from warrener.targets.base import JobHandle, JobPostponed
+from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.local import LocalTarget
+from warrener.targets.output_reader import LocalOutputReader
+from warrener_plugins.hpc.batch.command_runner import LocalCommandRunner
+from warrener_plugins.hpc.batch.registry import BATCH_SYSTEMS
+from warrener_plugins.hpc.batch.submitter import BatchTimeouts
+from warrener_plugins.hpc.batch.target import BatchTarget
+from warrener_plugins.hpc.remote import codec
+from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
+from warrener_plugins.hpc.remote.rpc_server import serve_rpc
+
+_PAGE_CHARACTERS = 4 * 1024 * 1024
+
+
+def main(options: dict[str, Any]) -> None:
+    """Serve requests on the standard streams. `options` specifies the directory and, optionally, the batch system."""
+    root, timeouts = Path(options["root"]), BatchTimeouts(**options["timeouts"])
+    lease_dir = FailoverLeaseDirectory(root / "failover" / options["worker"], options["orphan_after_s"])
+    target: LocalTarget | BatchTarget
+    if options["batch_system"]:
+        system = BATCH_SYSTEMS[options["batch_system"]](options["options"])
+        target = BatchTarget(
+            root / "attempts",
+            system,
+            LocalCommandRunner(options["env"]),
+            timeouts,
+            options["stop_poll_interval_s"],
+            lease_dir=lease_dir,
+        )
+    else:
+        target = LocalTarget(root / "attempts", lease_dir=lease_dir)
+    files = JobFileCache(root / "inputs", options["worker"], options.get("cache_bytes", DEFAULT_CACHE_BYTES))
+    serve_rpc(_TargetHandler(target, lease_dir, files))
+
+
+class _TargetHandler:
+    """Handles the helper's requests. Each public method is one RPC method."""
+
+    def __init__(
+        self, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
+    ) -> None:
+        self._target, self._lease_dir, self._files = target, lease_dir, files
+
+    async def read_active_record(self, host: str) -> Any:
+        return await self._lease_dir.read_active_record(host)
+
+    async def acquire(self, token: int) -> bool:
+        return await self._lease_dir.acquire(token)
+
+    async def set_lease_token(self, token: int) -> None:
+        """Restore the fencing token that the worker acquired over an earlier channel."""
+        self._lease_dir.token = token
+
+    async def write_active_record(self, payload: str) -> Any:
+        return await self._lease_dir.write_active_record(payload)
+
+    async def start(self, ref: list[Any], job: dict[str, Any], note: str) -> Any:
+        parsed_job = codec.decode_job(job)
+        parsed_job = replace(parsed_job, env={**_get_base_env(), **parsed_job.env})
+        result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=note)
+        return list(result) if isinstance(result, JobPostponed) else None
+
+    async def poll(self, jobs: list[Any], timeout_s: float) -> Any:
+        handles = [JobHandle(codec.decode_ref(ref), "") for ref in jobs]
+        states = await self._target.poll(handles, timeout_s)
+        return [codec.encode_state(states[job.ref]) for job in handles]
+
+    async def kill(self, ref: list[Any], reason: Any) -> None:
+        await self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason)
+
+    async def list_jobs(self, after: str) -> Any:
+        """Return one page of the jobs whose directory names sort after `after`. Paging is needed for long metadata.
+
+        An offset would not be safe: other workers may remove their directories in the meantime, and a job that is
+        skipped would run twice.
+        """
+        page, size = [], 0
+        remaining = (job for job in await self._target.list_jobs() if job.ref.file_name > after)
+        for job in sorted(remaining, key=lambda job: job.ref.file_name):
+            page.append((job.ref, job.metadata))
+            size += len(job.metadata)
+            if size > _PAGE_CHARACTERS:
+                break
+        return page
+
+    async def clean_up(self, ref: list[Any]) -> None:
+        await self._target.clean_up(JobHandle(codec.decode_ref(ref), ""))
+        attempt = self._target.get_attempt_dir(codec.decode_ref(ref))
+        if not await self._lease_dir.is_fenced_now():
+            await asyncio.to_thread(self._files.remove, attempt.parent.with_name("work") / attempt.name)
+
+    async def read(self, ref: list[Any], place: list[Any] | None, max_bytes: int) -> Any:
+        reader = self._create_reader(ref, place)
+        pieces = await asyncio.to_thread(reader.read, max_bytes)
+        return codec.encode_chunks(list(pieces)), reader.position
+
+    async def skip_to_tail(self, ref: list[Any], place: list[Any] | None, tail_bytes: int) -> Any:
+        reader = self._create_reader(ref, place)
+        await asyncio.to_thread(reader.skip_to_tail, tail_bytes)
+        return reader.position
+
+    async def read_result(self, ref: list[Any], max_bytes: int) -> Any:
+        found = await asyncio.to_thread(self._create_reader(ref, None).read_result, max_bytes)
+        return None if found is None else found.decode("latin-1")
+
+    async def read_progress(self, ref: list[Any]) -> str:
+        return await asyncio.to_thread(self._create_reader(ref, None).read_progress)
+
+    async def fill_from_cache(self, directory: str, files: list[Any]) -> Any:
+        return await self._apply_fenced(self._files.fill_from_cache, directory, [JobFile(*file) for file in files])
+
+    async def cache_outputs(self, directory: str, names: list[str]) -> Any:
+        return await self._apply_fenced(self._files.cache_outputs, directory, names)
+
+    async def get_received_bytes(self, directory: str, sha256: str) -> Any:
+        return await self._apply_fenced(self._files.get_received_bytes, directory, sha256)
+
+    async def write(self, directory: str, sha256: str, at: int, data: str) -> None:
+        await self._apply_fenced(self._files.write, directory, sha256, at, b64decode(data))
+
+    async def finish(self, directory: str, sha256: str) -> Any:
+        return await self._apply_fenced(self._files.finish, directory, sha256)
+
+    async def fetch(self, directory: str, name: str, at: int, max_bytes: int) -> str:
+        return b64encode(await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)).decode()
+
+    async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
+        """Run a file operation, unless another worker has become the active one."""
+        await asyncio.to_thread(self._lease_dir.raise_if_fenced)
+        return await asyncio.to_thread(change, Path(directory), *args)
+
+    def _create_reader(self, ref: list[Any], place: list[Any] | None) -> LocalOutputReader:
+        reader = LocalOutputReader(self._target.get_attempt_dir(codec.decode_ref(ref)))
+        if place is not None:
+            reader.position = place
+        return reader
+
+
+def _get_base_env() -> dict[str, str]:
+    """Return the environment variables of this host that jobs inherit."""
+    found = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "TMPDIR") if name in os.environ}
+    return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found

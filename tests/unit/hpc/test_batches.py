@@ -1,0 +1,357 @@
+"""Tests for submitting, polling and cancelling batch jobs, with a scripted batch system."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from tests.support.worker_harness import virtual_time
+from warrener.core.ids import RunId, TaskRef
+from warrener.targets.base import JobFinished, JobLost
+from warrener_plugins.hpc.batch.base import (
+    BatchCommand,
+    BatchMember,
+    CommandResult,
+    JobArray,
+    SubmitDeferred,
+    SubmitUnconfirmed,
+)
+from warrener_plugins.hpc.batch.command_runner import SLOWDOWN_DURATION_S, RateLimitedRunner
+from warrener_plugins.hpc.batch.queue import BatchQueueCache
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
+from warrener_plugins.hpc.batch.starter import NodeExclusionList
+from warrener_plugins.hpc.batch.status_files import read_status_files, save_verdict
+from warrener_plugins.hpc.batch.store import AttemptSubmission, BatchStore, StoredBatch
+from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSubmitter, JobCounts
+
+HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
+
+
+class ScriptedCommandRunner:
+    """A command runner that returns scripted results, and records each command with its time."""
+
+    def __init__(self, answer: Callable[[str, BatchCommand[Any]], CommandResult]) -> None:
+        self._answer = answer
+        self.calls: list[tuple[float, tuple[str, ...]]] = []
+
+    async def run(self, command: BatchCommand[Any]) -> Any:
+        self.calls.append((asyncio.get_running_loop().time(), tuple(command.argv)))
+        return command.parse(self._answer(command.argv[0], command))
+
+    def times(self, command: str) -> list[float]:
+        return [at_s for at_s, argv in self.calls if argv[0] == command]
+
+
+class InMemory:
+    """An in-memory replacement for `BatchStore`."""
+
+    def __init__(self) -> None:
+        self.sizes: list[int] = []
+        self.begun: dict[str, str] = {}
+
+    def find_started_id(self, name: str) -> str | None:
+        return self.begun.get(name)
+
+    def create(self, attempts: Collection[AttemptSubmission]) -> StoredBatch:
+        self.sizes.append(len(attempts))
+        name = f"wr{len(self.sizes):012}"
+        members = [attempt.directory.name for attempt in attempts]
+        return StoredBatch(JobArray(name, Path("/batches", name), len(members), "true"), members, None)
+
+    def record_submitted(self, name: str, number: str) -> None:
+        pass
+
+    def remove(self, name: str) -> None:
+        pass
+
+
+def takes_all(command: str, query: BatchCommand[Any]) -> CommandResult:
+    return CommandResult(0, "7" if command == "sbatch" else HEADER)
+
+
+# ── Rate limits ──
+
+
+def sparing(reach: ScriptedCommandRunner) -> RateLimitedRunner:
+    return RateLimitedRunner(reach, SlurmBatchSystem().is_rate_limited, queries_per_minute=6, updates_per_second=2)
+
+
+@virtual_time
+async def test_commands_to_batch_system_are_rate_limited() -> None:
+    reach = ScriptedCommandRunner(takes_all)
+    way = sparing(reach)
+    await asyncio.gather(
+        *(way.run(SlurmBatchSystem().build_status_command()) for _ in range(13)),
+        *(way.run(SlurmBatchSystem().build_cancel_command("7")) for _ in range(5)),
+    )
+    assert reach.times("squeue") == [0.0] * 6 + [60.0] * 6 + [120.0]
+    assert reach.times("scancel") == [0.0, 0.0, 1.0, 1.0, 2.0]
+
+
+@virtual_time
+async def test_rate_limit_warning_halves_request_rate_for_ten_minutes() -> None:
+    text = ["squeue: error: RPC rate limited 3 times. Sleeping for 4 seconds then trying again."]
+    reach = ScriptedCommandRunner(lambda _, __: CommandResult(0, HEADER, text.pop() if text else ""))
+    way = sparing(reach)
+    for _ in range(31):
+        await way.run(SlurmBatchSystem().build_status_command())
+    times = reach.times("squeue")
+    assert times[:6] == [0.0] * 3 + [60.0] * 3
+    assert len([at_s for at_s in times if at_s < SLOWDOWN_DURATION_S]) == 30
+
+
+# ── Submitting ──
+
+
+def submitter(reach: ScriptedCommandRunner, directories: InMemory, present: Callable[[], JobCounts]) -> BatchSubmitter:
+    return BatchSubmitter(directories, SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, present)  # type: ignore[arg-type]
+
+
+def attempt(number: int) -> AttemptSubmission:
+    return AttemptSubmission(Path("/attempts", str(number)), (), has_secrets=False)
+
+
+async def submit_in_a_stream(to: BatchSubmitter, number: int, every_s: float) -> None:
+    async def one(location: int) -> None:
+        await asyncio.sleep(location * every_s)
+        assert isinstance(await to.submit(attempt(location)), StoredBatch)
+
+    await asyncio.gather(*(one(location) for location in range(number)))
+
+
+@virtual_time
+async def test_single_attempt_is_submitted_without_waiting_for_batch() -> None:
+    reach, directories = ScriptedCommandRunner(takes_all), InMemory()
+    await submit_in_a_stream(submitter(reach, directories, lambda: JobCounts(0, 0)), 3, every_s=20.0)
+    assert reach.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
+
+
+@virtual_time
+async def test_batch_with_started_job_is_confirmed_while_batch_system_is_down() -> None:
+    reach, directories = ScriptedCommandRunner(lambda _, __: CommandResult(None)), InMemory()
+    to = submitter(reach, directories, lambda: JobCounts(0, 0))
+    late, earlier, behind = (directories.create([attempt(number)]) for number in range(3))
+    confirming = asyncio.create_task(to.confirm(late))
+    await asyncio.sleep(100)
+    directories.begun[earlier.batch.name] = "8"
+    assert await asyncio.wait_for(to.confirm(earlier), 1) == replace(earlier, id="8")
+    asyncio.get_running_loop().call_later(5, directories.begun.update, {behind.batch.name: "9"})
+    assert await asyncio.wait_for(to.confirm(behind), 5 + DEFAULT_BATCH_TIMEOUTS.confirm_poll_s) == replace(
+        behind, id="9"
+    )
+    assert not confirming.done()
+    directories.begun[late.batch.name] = "7"
+    assert await asyncio.wait_for(confirming, DEFAULT_BATCH_TIMEOUTS.confirm_poll_s) == replace(late, id="7")
+    assert not reach.times("sbatch")
+
+
+@pytest.mark.parametrize(
+    ("owner", "number"),
+    [("{} 1 77_1 node", "77"), ("", None), ("damaged", None), ("wr000000000000 1 77_1", None), ("{} 1 x", None)],
+)
+def test_only_job_of_same_batch_confirms_submission(tmp_path: Path, owner: str, number: str | None) -> None:
+    directories, attempts = BatchStore(tmp_path / "batches"), [tmp_path / "waits", tmp_path / "taken"]
+    for directory in attempts:
+        directory.mkdir()
+        (directory / "spec").touch()
+    name = directories.create(
+        [AttemptSubmission(directory, (), has_secrets=False) for directory in attempts]
+    ).batch.name
+    (tmp_path / "taken" / "owner").write_text(owner.format(name))
+    assert directories.find_started_id(name) == number
+    assert not (tmp_path / "waits" / "owner").exists()
+
+
+@virtual_time
+async def test_batches_grow_when_many_jobs_are_queued() -> None:
+    reach, directories = ScriptedCommandRunner(takes_all), InMemory()
+    await submit_in_a_stream(
+        submitter(reach, directories, lambda: JobCounts(*[sum(directories.sizes)] * 2)), 10_000, every_s=0.01
+    )
+    assert sum(directories.sizes) == 10_000
+    assert len(directories.sizes) <= 40
+
+
+@pytest.mark.parametrize(
+    "description",
+    [
+        "Munge encode failed\nslurm_send_node_msg: auth_g_create: REQUEST_SUBMIT_BATCH_JOB has authentication error",
+        "fetch_config: DNS SRV lookup failed\n_establish_config_source: failed to fetch config",
+        "ClusterName needs to be specified\nsbatch: fatal: Unable to process configuration file",
+    ],
+)
+def test_submission_is_deferred_while_host_cannot_reach_slurm(description: str) -> None:
+    query = SlurmBatchSystem().build_submit_command(JobArray("wr1", Path("/batches/wr1"), 1, "true"))
+    assert isinstance(query.parse(CommandResult(1, stderr=description)), SubmitDeferred)
+
+
+@virtual_time
+async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -> None:
+    description = "sbatch: error: AssocMaxSubmitJobLimit\nsbatch: error: Batch job submission failed: Job violates"
+    reach, directories, there = (
+        ScriptedCommandRunner(lambda *_: CommandResult(1, stderr=description)),
+        InMemory(),
+        [JobCounts(1000, 900)],
+    )
+    to = submitter(reach, directories, lambda: there[0])
+    answers = await asyncio.gather(*(to.submit(attempt(number)) for number in range(1200)))
+    assert all(isinstance(answer, SubmitDeferred) for answer in answers)
+    request = len(reach.calls)
+    assert request < 12
+    assert isinstance(await to.submit(attempt(0)), SubmitDeferred)
+    assert len(reach.calls) == request
+    there[0] = JobCounts(899, 800)
+    await to.submit(attempt(0))
+    assert len(reach.calls) > request
+
+
+# ── Cancelling ──
+
+
+@virtual_time
+async def test_whole_array_is_cancelled_in_one_command_before_partial_arrays() -> None:
+    rows = [f"{array}_{location}|PENDING|Priority||wr{array:012}" for array in (7, 8) for location in range(12)]
+    reach = ScriptedCommandRunner(
+        lambda command, _: CommandResult(0, HEADER + "\n".join(rows) if command == "squeue" else "")
+    )
+
+    async def received(_: float) -> None:
+        ours = [row for array in (7, 8) for row in queue.get_batch_statuses(f"wr{array:012}")]
+        await queue.cancel([row for row in ours if row.batch_id == "8" or row.member.index_in_batch in (0, 1, 2, 5)])
+
+    queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, received)
+    for array in (7, 8):
+        queue.add_id(f"wr{array:012}", str(array))
+    queue.refresh_if_due()
+    await asyncio.sleep(1)
+    assert [argv for _, argv in reach.calls[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
+
+
+@virtual_time
+async def test_burst_of_cancels_causes_few_polls_and_one_final_poll() -> None:
+    reach, started_s = ScriptedCommandRunner(takes_all), asyncio.get_running_loop().time()
+    queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, lambda _: asyncio.sleep(0))
+    for step in range(80):
+        if step <= 30:
+            queue.refresh_debounced()
+        queue.refresh_if_due()
+        await asyncio.sleep(0.5)
+    assert [at_s - started_s for at_s in reach.times("squeue")] == pytest.approx([0, 10.5, 16], abs=0.6)
+
+
+@virtual_time
+async def test_jobs_with_our_name_but_foreign_id_are_ignored() -> None:
+    name = "wr000000000001"
+    rows = f"9_0|PENDING|PartitionTimeLimit||{name} \n7_0|PENDING|Priority||{name} "
+    reach = ScriptedCommandRunner(lambda command, _: CommandResult(0, "" if command == "scancel" else HEADER + rows))
+    queue = BatchQueueCache(SlurmBatchSystem(), reach, DEFAULT_BATCH_TIMEOUTS, lambda _: queue.cancel_batch(name))
+    queue.add_id(name, "7")
+    queue.refresh_if_due()
+    await asyncio.sleep(1)
+    assert [argv for _, argv in reach.calls[1:]] == [("scancel", "7")]
+    assert [row.id for row in (*queue.get_member_statuses(BatchMember(name, 0)), *await queue.get_history([name]))] == [
+        "7_0",
+        "7_0",
+    ]
+
+
+def test_batch_counts_as_removed_only_while_the_parent_directory_is_readable(tmp_path: Path) -> None:
+    here = tmp_path / "batches"
+    waiting = stored, gone = "wr000000000001", "wr000000000002"
+    assert not BatchStore(here).find_removed(waiting)
+    (here / stored).mkdir(parents=True)
+    assert BatchStore(here).find_removed(waiting) == {gone}
+
+
+def test_busy_file_does_not_block_batch_removal_and_is_deleted_later(tmp_path: Path) -> None:
+    directories, first, second = BatchStore(tmp_path), "wr000000000001", "wr000000000002"
+    for name in (first, second):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "log").touch()
+    # This happens on NFS while a node has the file open.
+    with patch("os.unlink", side_effect=OSError(errno.EBUSY, "busy")):
+        directories.remove(first)
+    assert directories.find_removed({first: f"{tmp_path}/{first}"}) == {first}
+    assert len(list(tmp_path.glob("*/log"))) == 2
+    directories.remove(second)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"member": 1}', pytest.param("[" * 100_000, id="nested")])
+def test_batch_with_corrupt_metadata_is_skipped(tmp_path: Path, text: str) -> None:
+    (tmp_path / "wr000000000001").mkdir()
+    (tmp_path / "wr000000000001" / "batch.json").write_text(text)
+    assert not list(BatchStore(tmp_path).iter_batches())
+    assert BatchStore(tmp_path).find_started_id("wr000000000001") is None
+
+
+def test_batch_is_removed_even_if_disk_is_too_full_to_rename(tmp_path: Path) -> None:
+    (tmp_path / "wr000000000001").mkdir()
+    with patch("os.rename", side_effect=OSError(errno.ENOSPC, "full")):
+        BatchStore(tmp_path).remove("wr000000000001")
+    assert not list(tmp_path.iterdir())
+
+
+# ── Saved job results ──
+
+VERDICTS = [
+    JobLost("its node has failed", is_target_fault=True),
+    JobFinished(0, 0.0, "refused", "too long"),
+    JobFinished(-9, 0.0, "timeout"),
+    JobFinished(-9, 0.0, out_of_memory=True),
+    JobFinished(-15, 0.0, error="cancelled there"),
+]
+
+
+@pytest.mark.parametrize("first", VERDICTS)
+def test_first_saved_verdict_wins(tmp_path: Path, first: JobFinished | JobLost) -> None:
+    assert save_verdict(tmp_path, first) == first
+    assert save_verdict(tmp_path, JobLost("later")) == first == read_status_files(tmp_path).verdict
+    assert [path.name for path in tmp_path.iterdir()] == ["verdict"]
+
+
+@pytest.mark.parametrize(
+    "text", ["", "[" * 50_000, '["lost"]', '["ended", 0, null, null, false]', '["ended", -999, null, null, false]'],
+    ids=lambda text: text[:16],
+)  # fmt: skip
+def test_malformed_verdict_file_is_ignored(tmp_path: Path, text: str) -> None:
+    (tmp_path / "verdict").write_text(text)
+    assert read_status_files(tmp_path).verdict is None
+    assert save_verdict(tmp_path, JobLost("ours")) == JobLost("ours")
+
+
+def test_verdict_is_returned_even_if_it_cannot_be_saved(tmp_path: Path) -> None:
+    assert save_verdict(tmp_path / "gone", JobLost("ours")) == JobLost("ours")
+
+
+# ── Excluded nodes ──
+
+
+def test_excluded_nodes_are_limited_and_expire() -> None:
+    now_s = [0.0]
+    nodes, task = NodeExclusionList(lambda: now_s[0]), TaskRef(RunId("0123456789abcdef"), 1)
+    for number in range(7):
+        nodes.add(task, f"n{number}")
+    assert nodes.get_nodes(task) == ["n2", "n3", "n4", "n5", "n6"]
+    assert nodes.get_nodes(TaskRef(task.run, 2)) == []
+    now_s[0] = 7 * 3600.0
+    assert nodes.get_nodes(task) == []
+
+
+@pytest.mark.parametrize("description", [
+    "Transport endpoint is not connected", "Broken pipe", "Message receive failure", "Unexpected missing socket error",
+    "Unable to contact slurm controller (receive failure)",
+])  # fmt: skip
+def test_submission_is_unconfirmed_if_connection_breaks(description: str) -> None:
+    query = SlurmBatchSystem().build_submit_command(JobArray("wr", Path("/batch"), 1, "true"))
+    assert isinstance(
+        query.parse(CommandResult(1, stderr=f"sbatch: error: Batch job submission failed: {description}")),
+        SubmitUnconfirmed,
+    )

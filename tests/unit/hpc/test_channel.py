@@ -1,0 +1,83 @@
+"""Tests for the RPC channel to a remote host, using a real Python subprocess connected by pipes."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from asyncio.subprocess import PIPE
+from pathlib import Path
+
+import pytest
+
+from tests.support.waiting import wait_until
+from warrener.core.errors import UnavailableError
+from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT, build_helper_archive
+from warrener_plugins.hpc.remote.channel import RpcChannel
+
+
+@pytest.mark.parametrize(
+    ("before", "description"), [("", "Not a directory"), ("import sys; sys.version_info = (3, 9)", "but it has 3.9")]
+)
+async def test_remote_reads_whole_handshake_before_reporting_error(
+    before: str, description: str, tmp_path: Path
+) -> None:
+    (tmp_path / "file").touch()
+    there = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", before + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
+    )
+    assert there.stdout is not None
+    assert there.stdin is not None
+    text = {"root": str(tmp_path / "file" / "x"), "more than a pipe holds": "x" * 200_000}
+    with pytest.raises(UnavailableError, match=description):
+        await RpcChannel(there.stdout, there.stdin, lambda: None).handshake(text)
+    await there.stdin.drain()  # This raises if the remote side did not read everything.
+    await there.communicate()
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "targets.remote.target_server",
+        "targets.remote.run_dir_server",
+        "targets.remote.diagnostics",
+        "maintenance.remote_cleanup_server",
+    ],
+)
+def test_remote_module_needs_only_standard_library_and_helper_archive(program: str, tmp_path: Path) -> None:
+    subprocess.run(["tar", "x"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
+    subprocess.run([sys.executable, "-E", "-S", "-c", f"import warrener.{program}"], cwd=tmp_path, check=True)
+
+
+WAITS = """
+import asyncio, sys
+from warrener_plugins.hpc.remote.rpc_server import serve_rpc
+class Served:
+    waiting = set()
+    async def poll(self, name):
+        self.waiting.add(name)
+        try:
+            await asyncio.Future()
+        finally:
+            self.waiting.remove(name)
+    clean_up = poll
+    async def names(self):
+        return sorted(self.waiting)
+def main(options):
+    serve_rpc(Served())
+"""
+
+
+async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path: Path) -> None:
+    there = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
+    )
+    channel = RpcChannel(there.stdout, there.stdin, there.stdin.close)
+    await channel.handshake({"root": str(tmp_path), "program": "__main__"})
+    requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("clean_up", "poll")]
+    await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up", "poll"])
+    for one in requester:
+        one.cancel()
+    await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up"])
+    channel.close()
+    await there.communicate()
